@@ -165,7 +165,9 @@ impl SendDedup {
         // sends over two open connections, made too close together for a timeout, come from two different clients.
         let are_both_connected = || {
             let apart_ms = distance_ms(earlier.send_times.born_ms, candidate.send_times.born_ms);
+            // A send that has waited for a leader can be handled after its connection has ended, and after its own retry.
             accepting_broker(channel.id) == 0
+                && !channel.is_closed()
                 && apart_ms < as_ms(CLIENT_RETRY_DELAY_MIN)
                 && connections.has_timely_reply(before, physical_offset)
         };

@@ -125,6 +125,33 @@ async fn only_a_retry_of_one_producer_within_its_timeout_is_a_duplicate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_attempt_that_is_handled_after_its_retry_is_a_duplicate() {
+    let f = Fixture::start().await;
+    let (context, mut retrying) = (&f.broker.context, f.client().await);
+    retrying.call_ok(send_with_key(1, "", |_| ())).await;
+    f.wait_until(|f| count_stored_messages(&f.group, "T") == 1).await;
+    let unit = (0..4).find_map(|queue_id| f.group.store().queue("T", queue_id)?.get(0)).unwrap();
+    let record = f.group.store().record_at(unit.physical_offset).unwrap();
+    let stored = context.broker.send_encoder.find_duplicates(&record).unwrap().remove(0);
+
+    // The first attempt came over another connection, and has waited for a leader.
+    let network = &context.process.world.network;
+    let listener = network.listen(([127, 0, 0, 1], 0).into()).unwrap();
+    let _client = network.connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
+    let (stream, peer) = listener.accept().await.unwrap();
+    let channel = context.process.open_channel(77, peer, stream.into_split().1);
+    context.connections.add(channel.clone());
+    let group = raftmq_world::hash::hash_of(&*send_header("T").producer_group);
+    let candidate = context.dedup.new_candidate(stored.send_times, group);
+    let is_intentional =
+        || context.dedup.is_intentional(&stored, (&channel, &context.connections), &candidate);
+    assert!(is_intentional(), "two open connections belong to two clients");
+    context.close_channel(&channel);
+    assert!(!is_intentional());
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn send_that_only_resembles_a_retry_is_stored() {
     let f = Fixture::start().await;
     let mut client = f.client().await;
