@@ -423,9 +423,9 @@ impl RemoteMember {
             }));
         }
         // Even a refused peer may request frames: a member restored from a backup queries its membership only after startup, and
-        // may need to repair its log in order to start.
+        // may need to repair its log in order to start. One that names no group has lost the entry that does.
         let is_repair = matches!(message.kind, MessageKind::Frames | MessageKind::UncommittedFrames)
-            && self.theirs.group == self.peer_registry.own_hello().group;
+            && (self.theirs.group.is_none() || self.theirs.group == self.peer_registry.own_hello().group);
         if let Some(reason) = self.refusal_reason.as_ref().filter(|_| !is_repair) {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason.clone()));
         }

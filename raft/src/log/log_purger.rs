@@ -221,6 +221,14 @@ impl SnapshotInstaller {
         }
     }
 
+    /// Restarts this member if it does not know its group, because the next startup may find that in the repaired log.
+    pub(crate) fn restart_if_group_unknown(&self) {
+        if self.member_identity.group().is_none() {
+            let reason = "the log is repaired, and may now name the group of this directory".to_owned();
+            StopReason { reason, should_restart: true }.publish(&self.stop_reason);
+        }
+    }
+
     /// Records what the data directory has to be reset to, and stops the member with a request to restart it.
     fn stop_for_reset(&self, reset_target: ResetTarget, reason: String) {
         *self.reset_target.lock() = Some(reset_target);

@@ -84,7 +84,7 @@ impl LogRepair {
         Self { store, state, transport, seeds, corruption_found, snapshot_installer }
     }
 
-    /// Runs until its task is cancelled.
+    /// Repairs each corrupt frame that the store reports. Runs until its task is cancelled.
     pub(crate) async fn run(self) {
         loop {
             let corrupt_frames = self.store.corrupt_frames();
@@ -112,7 +112,9 @@ impl LogRepair {
                     self.snapshot_installer.skip_corruption(start, corrupt_frame.physical_offset);
                 }
             }
-            if !is_any_repaired {
+            if is_any_repaired {
+                self.snapshot_installer.restart_if_group_unknown();
+            } else {
                 sleep(MISSING_FRAMES_RETRY_INTERVAL).await;
             }
         }

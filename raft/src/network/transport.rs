@@ -235,7 +235,8 @@ impl Transport {
                 format!("node {} has no log", theirs.node()),
             ));
         }
-        if theirs.group != group {
+        // A directory that has lost both its identity and the entry that names its group needs that entry from the others.
+        if group.is_some() && theirs.group != group {
             return Err(io::Error::other(format!("node {} does not belong to this group", theirs.node())));
         }
         let mut out = BytesMut::new();

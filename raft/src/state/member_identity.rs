@@ -143,6 +143,10 @@ impl MemberIdentity {
                 );
                 IdentityRecord::from_log(&store, node, random)?
             }
+            // The entry that names the group may have been corrupt when the identity was restored.
+            Ok(Some(record)) if record.group.is_none() && store.log().last().is_some() => {
+                IdentityRecord::from_log(&store, node, random)?
+            }
             Ok(Some(record)) => record,
             Ok(None) => IdentityRecord::from_log(&store, node, random)?,
             Err(error) if error.is_lost_data() => {

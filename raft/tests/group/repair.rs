@@ -67,6 +67,39 @@ async fn corrupt_messages_are_repaired_from_other_members_while_the_group_serves
     }
 }
 
+/// Without its identity and its first entries, a directory does not know to which group it belongs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_without_identity_and_founding_entry_is_repaired() {
+    let (dir, members) = (tempfile::tempdir().unwrap(), members());
+    let groups = start_all(&members, dir.path()).await;
+    let first = wait_for_leader(&groups).await;
+    send_messages(&first, 0, &bodies("a", 3)).await;
+    for group in &groups {
+        wait_until("every message", || read_all(group, 0).len() == 3).await;
+    }
+    stop_all(&groups).await;
+    for name in ["member", "metadata", "dispatched"] {
+        remove_path(&node_dir(dir.path(), 3).join(name));
+    }
+    let segment = std::fs::OpenOptions::new().write(true).open(&log_segment_files(dir.path(), 3)[0]).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&segment, &[7; 512], 0).unwrap();
+    let start = |id| try_start(group_config(id, &members, dir.path()), 1, World::system());
+    let mut groups = vec![start(1).await.unwrap(), start(2).await.unwrap()];
+    let repaired = async {
+        loop {
+            match start(3).await {
+                Err(StartError::RestartRequired(_)) => {}
+                Ok(group) if group.status().group_id.is_none() => group.shutdown().await,
+                started => return started.unwrap(),
+            }
+        }
+    };
+    groups.push(tokio::time::timeout(Duration::from_secs(60), repaired).await.unwrap());
+    wait_until("the member to count again", || groups[2].status().ready).await;
+    assert_eq!(read_all(&groups[2], 0), bodies("a", 3));
+    stop_all(&groups).await;
+}
+
 /// Makes a group store messages after its last checkpoint, and puts every member in the state in which a kill would leave it.
 /// Returns the messages.
 async fn kill_after_checkpoint(members: &[Member], dir: &Path) -> Vec<String> {
