@@ -8,6 +8,7 @@ use raftmq_client::{Client, ClientConfig, ClientError};
 use raftmq_world::World;
 use tokio::time::{Instant, sleep};
 
+pub(crate) const DEFAULT_NAME_SERVER: &str = "127.0.0.1:9876";
 /// A command waits this long for a route, because the leader of a new group first has to register its topics with the name
 /// servers.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -18,7 +19,7 @@ const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NameServerArgs {
     /// Name servers as host:port;host:port
-    #[arg(long, value_name = "LIST", default_value = "127.0.0.1:9876")]
+    #[arg(long, value_name = "LIST", default_value = DEFAULT_NAME_SERVER)]
     namesrv: String,
 }
 
@@ -50,7 +51,7 @@ impl NameServerArgs {
                 self.namesrv
             ),
             ClientError::NameServer { .. } => anyhow!(
-                "{error}; start a group with `scripts/cluster up`, or name another one with --namesrv HOST:PORT"
+                "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv HOST:PORT"
             ),
             _ => error.into(),
         }

@@ -10,7 +10,7 @@ use raftmq_world::{Disk, World};
 use serde::{Deserialize, Serialize};
 
 use crate::admin::members::{AdminClient, set_role};
-use crate::cli::{BrokerArgs, Peers};
+use crate::config::BrokerArgs;
 
 /// The names of the two copies of the settings in the data directory. Earlier releases write only the first.
 const SETTINGS_FILES: [&str; 2] = ["joined", "joined.copy"];
@@ -81,8 +81,8 @@ pub(crate) async fn joined_settings(args: &BrokerArgs, world: &World) -> anyhow:
         cluster: joined.cluster,
         broker_name: joined.broker_name,
         segment_size: joined.segment_bytes,
-        namesrv: args.namesrv.clone().or_else(|| Some(joined.name_servers.join(";"))),
-        peers: Some(Peers(nodes)),
+        namesrv: args.namesrv.clone().or(Some(joined.name_servers)),
+        peers: nodes,
         ..args.clone()
     })
 }
@@ -97,7 +97,7 @@ fn read_settings(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Option<JoinedGro
             .and_then(|text| text.map(|text| JoinedGroup::from_text(&text, identity.as_ref())).transpose());
         match joined {
             Ok(joined) => found.extend(joined),
-            Err(error) => tracing::warn!("cannot use {}: {error:#}", path.display()),
+            Err(error) => tracing::warn!(event = "corrupt-data", "cannot use {}: {error:#}", path.display()),
         }
     }
     let is_copy_missing = found.len() < SETTINGS_FILES.len();
@@ -105,7 +105,10 @@ fn read_settings(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Option<JoinedGro
     if let Some(joined) = joined.as_ref().filter(|_| is_copy_missing)
         && let Err(error) = write_settings(disk, dir, joined)
     {
-        tracing::warn!("cannot write the second copy of the group's settings: {error:#}");
+        tracing::warn!(
+            event = "disk-failure",
+            "cannot write the second copy of the group's settings: {error:#}"
+        );
     }
     Ok(joined)
 }

@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `cli` | the command line |
+//! | `config`, `config_command` | the settings of a broker; the command that checks, shows and changes them |
 //! | `roles` | runs the chosen subcommand, from start to stop |
 //! | `node` | a broker process: members of one or more groups, the admin API and a name server |
 //! | `member_config`, `member` | the settings of one group's member; its start and its restarts after failures |
@@ -17,6 +18,11 @@
 //! | `name_server_port` | a name server within the supervisor, which answers while no broker is running |
 //! | `watchdog` | reports to systemd or the supervisor that this process serves and does not hang |
 //! | `signals` | signals that stop a process, and time limits for stopping |
+//! | `trial` | `raftmq dev` and `raftmq cluster`: nodes on this machine |
+//! | `init`, `secret_file` | writes the files for real hosts; creates the members' secret |
+//! | `doctor`, `log_file` | checks a host and writes bug reports; reads the end of a log file |
+//! | `metrics` | the metrics for Prometheus |
+//! | `logging` | the log |
 //! | `causes` | formats errors for people |
 
 #![cfg_attr(
@@ -32,24 +38,35 @@ mod admin;
 mod causes;
 mod cli;
 mod client_command;
+mod config;
+mod config_command;
+mod doctor;
+#[cfg(test)]
+mod generated_pages;
+mod init;
 mod join;
 mod kv;
+mod log_file;
+mod logging;
 mod member;
 mod member_config;
+mod metrics;
 mod name_server_port;
 mod node;
 mod occupied;
 mod receive;
 mod recover;
 mod roles;
+mod secret_file;
 mod send;
 mod signals;
 mod supervise;
+mod trial;
 mod watchdog;
 
 pub use admin::members::set_role;
-pub use causes::with_causes;
-pub use cli::{BrokerArgs, Cli};
+pub use cli::Cli;
+pub use config::BrokerArgs;
 pub use member::MemberEnd;
 pub use node::{Node, requires_restart};
 pub use raftmq_raft::{Role, RoleState, StopReason};

@@ -4,6 +4,8 @@
 //! was reset or repaired, otherwise after growing pauses. If a node serves a single group, the process ends with its member, and
 //! the service manager or supervisor restarts it.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,13 +15,13 @@ use raftmq_broker::state::{KvConfigTable, State, Views};
 use raftmq_front::{BrokerConfig, BrokerLookup, BrokerServer, ProcessContext, vip_address};
 use raftmq_raft::{Endpoint, Group, Role, RoleState, Secret, StartError, StopReason};
 use raftmq_store::OpenFiles;
-use raftmq_world::{Acceptor, ConnectionLimit, LimitPolicy, is_inherited};
+use raftmq_world::{Acceptor, ConnectionLimit, LimitPolicy, LogScope, is_inherited};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::causes::with_causes;
-use crate::cli::BrokerArgs;
+use crate::config::BrokerArgs;
 use crate::member_config::MemberConfig;
 
 /// The pause before restarting a member starts at the minimum and doubles with each consecutive failure, up to the maximum.
@@ -30,6 +32,8 @@ const IMMEDIATE_RESTARTS_MAX: u32 = 3;
 /// The longest pause before a restart that the member itself requested, for example to install a snapshot. The leader keeps the
 /// log entries that follow a snapshot for only ten seconds, so a later restart would need a new snapshot.
 const RESTORE_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A member that has started checks at this interval whether it knows the group's settings yet.
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The resources that all members of a node share.
 pub(crate) struct NodeResources {
@@ -129,6 +133,10 @@ impl Member {
         &self.config.broker
     }
 
+    fn log_scope(&self) -> LogScope {
+        LogScope::of_group(self.name())
+    }
+
     /// Returns the running instance, or the reason why there is none.
     pub(crate) fn running(&self) -> Result<RunningMember, String> {
         match &*self.state.lock() {
@@ -174,7 +182,7 @@ impl Member {
     async fn try_start(&self) -> Result<RunningMember, StartFailure> {
         let Self { config, resources, .. } = self;
         let args = &resources.args;
-        let views = Views::new(&resources.files, &config.dir, args.dedup.window());
+        let views = Views::new(&resources.files, &config.dir, args.dedup);
         let state = State::of(&views);
         let name_lookup = Arc::new(BrokerLookup::new(&config.broker, resources.process.clone()));
         let group_config =
@@ -210,6 +218,7 @@ impl Member {
         let previous_reason = self.state.lock().stop_reason.replace(stop_reason.clone());
         if self.restarts_itself && previous_reason.as_ref() != Some(&stop_reason) {
             tracing::error!(
+                event = "member-stopped",
                 group = self.name(),
                 "this node does not serve the group: {}",
                 stop_reason.reason
@@ -231,11 +240,11 @@ impl Member {
     pub(crate) fn start_and_run(self: &Arc<Self>) -> oneshot::Receiver<Result<(), StartFailure>> {
         let (sender, receiver) = oneshot::channel();
         let member = self.clone();
-        let run_task = tokio::spawn(async move {
+        let run_task = tokio::spawn(self.log_scope().wrap(async move {
             // The node may have stopped waiting. It still gets a `MemberEnd` if the start fails.
             let _ = sender.send(member.start().await);
             member.run().await;
-        });
+        }));
         *self.run_task.lock() = Some(run_task);
         receiver
     }
@@ -246,7 +255,11 @@ impl Member {
         loop {
             if let Ok(running) = self.running() {
                 let began = Instant::now();
-                let stop_reason = self.publish_role(&running.group).await;
+                let stop_reason = tokio::select! {
+                    biased;
+                    stop_reason = self.publish_role(&running.group) => stop_reason,
+                    never = self.report_ignored_settings(&running) => match never {},
+                };
                 self.record_end(stop_reason, true);
                 restart_backoff.reset_after(began.elapsed());
                 if self.restarts_itself {
@@ -285,6 +298,21 @@ impl Member {
         }
     }
 
+    /// Logs each setting of the configuration file for which the group has another value, once the member is up to date.
+    async fn report_ignored_settings(&self, running: &RunningMember) -> Infallible {
+        let given = &self.resources.args.file_group_values;
+        // A new group takes the file's settings before it creates its first topic.
+        let is_up_to_date = || running.group.status().ready && running.server.state().topics.count() > 0;
+        while !given.is_empty() && !is_up_to_date() {
+            sleep(SETTINGS_POLL_INTERVAL).await;
+        }
+        let current: Vec<_> = running.server.settings().values().collect();
+        for difference in given.iter().filter_map(|given| given.difference(self.name(), &current)) {
+            tracing::warn!(event = "setting-differs", "{difference}");
+        }
+        pending().await
+    }
+
     /// Starts tasks that close each new client connection at once, so that clients turn to other brokers. This is only needed for
     /// sockets that the supervisor holds open; on other ports the kernel refuses connections.
     fn refuse_clients(&self) {
@@ -313,14 +341,14 @@ impl Member {
     pub(crate) async fn transfer_leadership(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
         if let Ok(running) = self.running() {
-            running.server.transfer_leadership().await;
+            self.log_scope().wrap(running.server.transfer_leadership()).await;
         }
     }
 
     /// Serves the clients that still connect to this member, for `timeout` at most.
     pub(crate) async fn drain(&self, timeout: Duration) {
         if let Ok(running) = self.running() {
-            running.server.drain(timeout).await;
+            self.log_scope().wrap(running.server.drain(timeout)).await;
         }
     }
 
@@ -336,7 +364,7 @@ impl Member {
         }
         let running = self.state.lock().running.take();
         if let Some(running) = running {
-            running.stop().await;
+            self.log_scope().wrap(running.stop()).await;
         }
     }
 }

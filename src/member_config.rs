@@ -1,20 +1,18 @@
-//! Derives the settings of each member from the command line. A node runs one member for each broker group that it serves.
+//! Derives the settings of each member from those of the node. A node runs one member for each broker group that it serves.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::bail;
-use raftmq_broker::dynamic_config::DynamicConfig;
-use raftmq_client::parse_name_servers;
+use anyhow::{Context, anyhow, bail};
 use raftmq_front::BrokerConfig;
 use raftmq_raft::{GroupConfig, NameLookup, Secret};
 use raftmq_store::ViewSet;
-use raftmq_world::World;
+use raftmq_world::{Disk, World};
 use tokio::time::timeout;
 
-use crate::cli::{BrokerArgs, ServedGroup};
+use crate::config::{BrokerArgs, ServedGroup};
 
 /// The subdirectory for the data of all groups except the first one.
 const GROUPS_DIR: &str = "groups";
@@ -29,21 +27,31 @@ pub(crate) struct MemberConfig {
 }
 
 impl MemberConfig {
-    /// Derives the settings of the member of `group` from the node's command line.
+    /// Derives the settings of each member from those of the node.
     ///
     /// # Errors
     /// The settings contradict each other.
-    pub(crate) fn new(
-        args: &BrokerArgs,
-        group: &ServedGroup,
-        groups: &[ServedGroup],
-    ) -> anyhow::Result<Self> {
-        if args.nodes().iter().all(|member| member.id != args.id) {
-            bail!("--peers has no member {}, the number that --id gives to this node", args.id);
+    pub(crate) fn of_all_groups(args: &BrokerArgs) -> anyhow::Result<Vec<Self>> {
+        let groups = args.groups();
+        let configs: anyhow::Result<_> = groups.iter().map(|group| Self::new(args, group, &groups)).collect();
+        if configs.is_ok() && args.namesrv.as_ref().map_or(args.namesrv_listen.is_none(), Vec::is_empty) {
+            bail!(
+                "no name server is given: set namesrv (--namesrv), or namesrv_listen to run one in this process"
+            );
+        }
+        configs
+    }
+
+    fn new(args: &BrokerArgs, group: &ServedGroup, groups: &[ServedGroup]) -> anyhow::Result<Self> {
+        if args.peers.iter().all(|member| member.id != args.id) {
+            bail!(
+                "peers has no member {}, the id of this node: add it to peers (--peers), or correct id",
+                args.id
+            );
         }
         let ServedGroup { name, listen } = group;
         if groups.iter().filter(|other| other.name == *name).count() > 1 {
-            bail!("the group {name} is given twice");
+            bail!("the group {name} is given twice: give each group a name of its own");
         }
         let is_first = *name == args.broker_name;
         let advertise = advertised_address(args, group)?;
@@ -62,13 +70,15 @@ impl MemberConfig {
             vip: args.vip,
             store_host: advertise.parse().unwrap_or(*listen),
             advertise,
-            namesrv: args.namesrv.as_deref().map(parse_name_servers).unwrap_or_default(),
+            namesrv: args.namesrv.clone().unwrap_or_default(),
             delay_levels: args.message_delay_level.clone(),
-            dynamic_config: DynamicConfig {
-                transactions: args.transactions.settings(),
-                retention: args.retention.settings(),
-                ..DynamicConfig::default()
-            },
+            dynamic_config: args.dynamic_config.clone(),
+            initial_settings: args
+                .file_group_values
+                .iter()
+                .map(|given| (given.name, given.value.clone()))
+                .collect(),
+            histogram_topics: args.histogram_topics.clone(),
         };
         let dir = if is_first { args.dir.clone() } else { args.dir.join(GROUPS_DIR).join(name) };
         Ok(Self { dir, is_preferred: is_preferred_leader(args, name, groups), broker })
@@ -87,6 +97,7 @@ impl MemberConfig {
                 let ip = Some(listen.ip()).filter(|ip| !ip.is_unspecified()).or_else(local_ip);
                 let address = SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), listen.port());
                 tracing::warn!(
+                    event = "host-setup",
                     %error, advertise, %address,
                     "cannot resolve the advertised name: message ids contain another address until the next start"
                 );
@@ -108,7 +119,7 @@ impl MemberConfig {
             node_id: args.id,
             dir: self.dir.clone(),
             views: derived,
-            members: args.nodes().to_vec(),
+            members: args.peers.to_vec(),
             bootstrap: args.found,
             secret,
             name_lookup: Some(name_lookup),
@@ -116,20 +127,42 @@ impl MemberConfig {
             can_lead: !args.never_lead,
             client: self.broker.advertise.clone(),
             admin: args.admin,
-            flush: args.flush.into(),
+            flush: args.flush,
             disk_reserve_bytes: args.disk_reserve,
             segment_bytes: args.segment_size,
             heartbeat_ms: args.heartbeat_ms,
-            election_timeout_ms: (args.election_ms.0, args.election_ms.1),
+            election_timeout_ms: args.election_ms,
+            finishes_upgrades: args.auto_finish_upgrade,
         }
     }
+}
+
+/// Reads the secret with which members authenticate each other. It is optional if only this machine can connect to `--raft`.
+pub(crate) fn read_secret(args: &BrokerArgs, disk: &dyn Disk) -> anyhow::Result<Option<Secret>> {
+    let Some(path) = &args.secret_file else {
+        if args.no_secret || args.raft.ip().is_loopback() {
+            return Ok(None);
+        }
+        bail!(
+            "the address {} of the setting raft accepts connections from strangers: set secret_file (--secret-file) to a file \
+             that all members have, or set no_secret",
+            args.raft
+        );
+    };
+    let content = disk.read(path).with_context(|| format!("read {}", path.display()))?;
+    let content = content.with_context(|| {
+        format!("there is no file {}: copy the members' secret there, or correct secret_file", path.display())
+    })?;
+    Secret::new(&content)
+        .map(Some)
+        .map_err(|e| anyhow!("the secret_file {} cannot be used: {e}", path.display()))
 }
 
 /// Returns true if this node is the preferred leader of the group `name`. If there are several groups, they are sorted by name
 /// and assigned to the nodes round-robin. With a single group, the flag `--preferred` decides.
 fn is_preferred_leader(args: &BrokerArgs, name: &str, groups: &[ServedGroup]) -> bool {
     let position = groups.iter().filter(|group| group.name.as_str() < name).count();
-    let mut nodes: Vec<_> = args.nodes().iter().map(|member| member.id).collect();
+    let mut nodes: Vec<_> = args.peers.iter().map(|member| member.id).collect();
     nodes.sort_unstable();
     if groups.len() > 1 { nodes[position % nodes.len()] == args.id } else { args.preferred }
 }
@@ -145,7 +178,9 @@ fn advertised_address(args: &BrokerArgs, group: &ServedGroup) -> anyhow::Result<
     };
     let is_unspecified = address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
     if is_unspecified || address.ends_with(":0") {
-        bail!("clients cannot connect to {address}: set --advertise to an address that they can reach");
+        bail!(
+            "clients cannot connect to {address}: set advertise (--advertise) to an address that they can reach"
+        );
     }
     Ok(address)
 }
@@ -166,14 +201,12 @@ mod tests {
 
     /// Parses the flags in `line`, together with a fixed `--dir` and `--peers`.
     fn args(line: &str) -> BrokerArgs {
-        let line = format!("raftmq broker --dir nowhere {PEERS} {line}");
+        let line = format!("raftmq broker --dir nowhere --namesrv-listen 127.0.0.1:9876 {PEERS} {line}");
         Cli::try_parse_from(line.split_whitespace()).unwrap().into_broker().unwrap()
     }
 
     fn member_configs(line: &str) -> anyhow::Result<Vec<MemberConfig>> {
-        let args = args(line);
-        let groups = args.groups();
-        groups.iter().map(|group| MemberConfig::new(&args, group, &groups)).collect()
+        MemberConfig::of_all_groups(&args(line))
     }
 
     #[test]

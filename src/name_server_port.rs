@@ -56,6 +56,7 @@ impl NameServerPort {
         match started {
             Ok(started) => self.fallback = Some(started),
             Err(error) => tracing::warn!(
+                event = "host-setup",
                 "cannot start the supervisor's name server; clients wait until the broker runs again: {error:#}"
             ),
         }

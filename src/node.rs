@@ -4,24 +4,23 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use raftmq_front::{Limits, ProcessContext};
 use raftmq_namesrv::{Namesrv, NamesrvConfig};
-use raftmq_raft::{Endpoint, RoleState, Secret, StartError, StopReason};
+use raftmq_raft::{Endpoint, RoleState, StartError, StopReason};
 use raftmq_store::OpenFiles;
-use raftmq_world::{Disk, World};
+use raftmq_world::World;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::admin::{self, AdminServer};
-use crate::cli::BrokerArgs;
+use crate::config::BrokerArgs;
 use crate::join;
 use crate::kv::GroupKv;
 use crate::member::{Member, MemberEnd, NodeResources, StartFailure};
-use crate::member_config::MemberConfig;
+use crate::member_config::{MemberConfig, read_secret};
 use crate::occupied;
 
 /// During startup, once one of this node's members has started, the node waits at most this long for the rest of them.
@@ -45,9 +44,7 @@ impl Node {
     pub async fn start(args: &BrokerArgs, world: World) -> anyhow::Result<Self> {
         occupied::wait_for_node(args, &world).await?;
         let args = &join::joined_settings(args, &world).await?;
-        let groups = args.groups();
-        let configs = groups.iter().map(|group| MemberConfig::new(args, group, &groups));
-        let mut configs = configs.collect::<anyhow::Result<Vec<_>>>()?;
+        let mut configs = MemberConfig::of_all_groups(args)?;
         let secret = read_secret(args, &*world.disk)?;
         let kv = Arc::new(GroupKv::default());
         let mut namesrv = match args.namesrv_listen {
@@ -57,11 +54,6 @@ impl Node {
         for config in &mut configs {
             if let (None, Some(own)) = (&args.namesrv, &namesrv) {
                 config.broker.namesrv = vec![own.local_addr().to_string()];
-            }
-            if config.broker.namesrv.is_empty() {
-                bail!(
-                    "no name server is given: set --namesrv, or --namesrv-listen to run one in this process"
-                );
             }
             config.resolve(&world).await;
         }
@@ -95,7 +87,8 @@ impl Node {
             members = %args.raft,
             admin = %admin_addr,
             groups = members.len(),
-            "started"
+            version = env!("CARGO_PKG_VERSION"),
+            "the node has started"
         );
         Ok(Self { namesrv, members, admin, member_ends: Mutex::new(member_ends) })
     }
@@ -198,24 +191,9 @@ pub fn requires_restart(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(StartError::RestartRequired(_)))
 }
 
-/// Reads the secret with which members authenticate each other. It is optional if only this machine can connect to `--raft`.
-fn read_secret(args: &BrokerArgs, disk: &dyn Disk) -> anyhow::Result<Option<Secret>> {
-    let Some(path) = &args.secret_file else {
-        if args.no_secret || args.raft.ip().is_loopback() {
-            return Ok(None);
-        }
-        bail!(
-            "--raft {} accepts connections from strangers: set --secret-file to a file that all members have, or use --no-secret",
-            args.raft
-        );
-    };
-    let content = disk.read(path).with_context(|| format!("read {}", path.display()))?;
-    let content = content.with_context(|| format!("--secret-file: there is no file {}", path.display()))?;
-    Secret::new(&content).map(Some).map_err(|e| anyhow!("--secret-file {}: {e}", path.display()))
-}
-
 #[cfg(test)]
 mod tests {
+    use anyhow::anyhow;
     use clap::Parser;
 
     use super::*;

@@ -13,7 +13,7 @@ use raftmq_front::vip_address;
 use raftmq_world::{Occupant, World, set_process_name};
 use tokio::time::{Instant, sleep};
 
-use crate::cli::BrokerArgs;
+use crate::config::BrokerArgs;
 use crate::signals::stop_time;
 
 /// The prefix of the process names of all `raftmq` commands, unless somebody has renamed the binary.

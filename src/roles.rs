@@ -1,6 +1,9 @@
 //! Runs the role that the subcommand selects, such as broker or name server: starts and stops its parts in order, and handles
 //! signals.
 
+use std::io::Write;
+use std::pin::Pin;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +15,10 @@ use raftmq_world::World;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::admin;
-use crate::admin::client::AdminArgs;
-use crate::admin::members::MemberArgs;
-use crate::cli::{BrokerArgs, Cli, NamesrvArgs, RoleArgs};
+use crate::causes::with_causes;
+use crate::cli::{Cli, NamesrvArgs, RoleArgs};
+use crate::config::{BrokerArgs, ConfigError, SettingFlags, Sources};
+use crate::logging::{self, LogFormat};
 use crate::node::{Node, requires_restart};
 use crate::occupied::{announce_stop, wait_for_addresses};
 use crate::receive;
@@ -23,31 +27,71 @@ use crate::send;
 use crate::signals::{STOP_TIMEOUT, Signals, stop_time};
 use crate::supervise;
 use crate::watchdog::{NETWORK_THREAD, SupervisorNotifier};
+use crate::{config_command, doctor, init, trial};
 
+/// The exit status for invalid settings. It is that of invalid flags, after which systemd does not restart a node.
+const INVALID_SETTINGS_STATUS: u8 = 2;
 /// On exit, the process waits at most this long for blocking tasks that are still running.
 const RUNTIME_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs the role that the command line names until it is done or a signal ends it.
-///
-/// # Errors
-/// The role cannot start or has failed.
-pub fn run(cli: &Cli) -> anyhow::Result<()> {
-    raftmq_world::inherit_sockets().context("take over the sockets that LISTEN_FDS counts")?;
-    match &cli.role {
-        RoleArgs::Broker(args) => run_broker_process(args),
-        RoleArgs::Supervise(args) => {
-            raise_file_limit();
-            create_runtime(Some(1))?.block_on(supervise::run(args))
-        }
-        RoleArgs::Namesrv(args) => run_namesrv(args),
-        RoleArgs::Admin(args) => run_admin_command(args),
-        RoleArgs::Member(args) => run_member_command(args),
-        RoleArgs::Recover(args) => create_runtime(Some(1))?.block_on(recover::recover(args, World::system())),
-        RoleArgs::Send(args) => client_command(send::run(args, World::system())),
-        RoleArgs::Receive(args) => client_command(receive::run(args, World::system())),
-        RoleArgs::Bench(args) => run_bench(args),
-        RoleArgs::NullServer(args) => raftmq_bench::run_null_server(args.listen, &World::system()),
+/// Runs the role that the command line names until it is done or a signal ends it, and reports its failure.
+pub fn run(cli: &Cli) -> ExitCode {
+    let result = run_role(&cli.role);
+    logging::finish();
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    if logging::is_json() {
+        tracing::error!("the process ends: {}", with_causes(&error));
+    } else {
+        // The write fails if nobody reads standard error any more. That must not cause a panic.
+        let _ = writeln!(std::io::stderr(), "raftmq: {}", with_causes(&error));
     }
+    if error.is::<ConfigError>() { ExitCode::from(INVALID_SETTINGS_STATUS) } else { ExitCode::FAILURE }
+}
+
+fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
+    raftmq_world::inherit_sockets().context("take over the sockets that LISTEN_FDS counts")?;
+    let resolve = |flags: SettingFlags| Sources::read(flags, true)?.resolve();
+    let world = World::system();
+    if !matches!(role, RoleArgs::Broker(_) | RoleArgs::Dev(_) | RoleArgs::Supervise(_)) {
+        start_command_log(role)?;
+    }
+    match role {
+        RoleArgs::Broker(flags) => run_broker_process(&resolve(flags.clone())?.args, false),
+        RoleArgs::Dev(args) => run_broker_process(&args.config()?.args, true),
+        RoleArgs::Supervise(args) => {
+            let broker = resolve(args.flags())?.args;
+            logging::start(&broker.log_filter, broker.log_format, Some(broker.id))?;
+            raise_file_limit();
+            run_command(supervise::run(args, &broker))
+        }
+        RoleArgs::Cluster(args) => run_command(trial::run_cluster_command(args, &world)),
+        RoleArgs::Init(args) => init::run(args),
+        RoleArgs::Config(action) => run_command(config_command::run(action, &world)),
+        RoleArgs::Doctor(args) => run_command(doctor::run(args, &world)),
+        RoleArgs::Namesrv(args) => run_namesrv(args),
+        RoleArgs::Admin(args) => run_command(admin::client::run(args, &*world.network)),
+        RoleArgs::Member(args) => run_command(admin::members::run(args, &*world.network)),
+        RoleArgs::Recover(args) => create_runtime(Some(1))?.block_on(recover::recover(args, world)),
+        RoleArgs::Send(args) => run_command(send::run(args, world)),
+        RoleArgs::Receive(args) => run_command(receive::run(args, world)),
+        RoleArgs::Bench(args) => run_bench(args),
+        RoleArgs::NullServer(args) => raftmq_bench::run_null_server(args.listen, &world),
+    }
+}
+
+/// Starts the log of a role that has no settings, so that only environment variables change it.
+fn start_command_log(role: &RoleArgs) -> anyhow::Result<()> {
+    let is_client = matches!(role, RoleArgs::Send(_) | RoleArgs::Receive(_));
+    let variable = |name, default: &str| {
+        std::env::var(name).ok().filter(|value| !value.is_empty()).unwrap_or(default.to_owned())
+    };
+    let filter = variable("RAFTMQ_LOG", if is_client { "warn" } else { logging::DEFAULT_FILTER });
+    let format = variable("RAFTMQ_LOG_FORMAT", "text");
+    logging::check_filter(&filter)
+        .map_err(|expected| ConfigError::from(format!("RAFTMQ_LOG={filter:?}: expected {expected}")))?;
+    let invalid_format =
+        |expected| ConfigError::from(format!("RAFTMQ_LOG_FORMAT={format:?}: expected {expected}"));
+    logging::start(&filter, LogFormat::parse(&format).map_err(invalid_format)?, None)
 }
 
 /// Runs a name server or `raftmq recover` with the clock, network and disk of `world`, for the simulator. A name server runs
@@ -66,11 +110,12 @@ pub async fn run_in(cli: &Cli, world: World) -> anyhow::Result<()> {
     }
 }
 
-/// Runs a broker until a signal or a failure ends it.
-fn run_broker_process(args: &BrokerArgs) -> anyhow::Result<()> {
+/// Runs a broker until a signal or a failure ends it. With `prints_welcome` it tells a developer how to use it.
+fn run_broker_process(args: &BrokerArgs, prints_welcome: bool) -> anyhow::Result<()> {
+    logging::start(&args.log_filter, args.log_format, Some(args.id))?;
     raise_file_limit();
     let runtime = create_runtime(args.threads)?;
-    let result = runtime.block_on(Box::pin(run_broker(args)));
+    let result = runtime.block_on(Box::pin(run_broker(args, prints_welcome)));
     runtime.shutdown_timeout(RUNTIME_STOP_TIMEOUT);
     result
 }
@@ -103,20 +148,10 @@ fn start_namesrv(args: &NamesrvArgs, world: &World) -> anyhow::Result<Namesrv> {
     raftmq_namesrv::start(&NamesrvConfig::new(args.listen), Arc::new(kv), world)
 }
 
-/// Queries a member's admin API.
-fn run_admin_command(args: &AdminArgs) -> anyhow::Result<()> {
-    create_runtime(Some(1))?.block_on(admin::client::run(args, &*World::system().network))
-}
-
-/// Shows or changes the members of a group.
-fn run_member_command(args: &MemberArgs) -> anyhow::Result<()> {
-    create_runtime(Some(1))?.block_on(admin::members::run(args, &*World::system().network))
-}
-
-/// Runs a command that is a client of the brokers. On exit, the process does not wait for pending DNS lookups.
-fn client_command(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+/// Runs a command on one thread. On exit, the process does not wait for pending DNS lookups.
+fn run_command(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = create_runtime(Some(1))?;
-    let done = runtime.block_on(command);
+    let done = runtime.block_on(Box::pin(command) as Pin<Box<dyn Future<Output = _>>>);
     runtime.shutdown_background();
     done
 }
@@ -127,7 +162,7 @@ fn run_bench(args: &BenchArgs) -> anyhow::Result<()> {
     raftmq_bench::run(args, &World::system())
 }
 
-async fn run_broker(args: &BrokerArgs) -> anyhow::Result<()> {
+async fn run_broker(args: &BrokerArgs, mut prints_welcome: bool) -> anyhow::Result<()> {
     let mut signals = Signals::new()?;
     let supervisor = SupervisorNotifier::from_env(&World::system())?;
     loop {
@@ -142,6 +177,10 @@ async fn run_broker(args: &BrokerArgs) -> anyhow::Result<()> {
             name = signals.next() => bail!("{name} while starting"),
         };
         supervisor.notify_ready();
+        if std::mem::take(&mut prints_welcome) {
+            let args = args.clone();
+            tokio::spawn(async move { trial::print_welcome(&args, World::system()).await });
+        }
         let mut stop_reason = tokio::select! {
             ended = node.wait_for_end() => Some(ended),
             name = signals.next() => {
@@ -194,6 +233,6 @@ fn raise_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "cannot raise the limit on open files");
+        tracing::warn!(event = "host-setup", %error, "cannot raise the limit on open files");
     }
 }

@@ -23,7 +23,6 @@ use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use clap::Parser;
 use command_fds::{CommandFdExt, FdMapping};
 use raftmq_world::{OsNetwork, World, check_program, program};
 use rustix::net::sockopt::set_socket_passcred;
@@ -34,7 +33,8 @@ use tokio::net::UnixDatagram;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cli::{BrokerArgs, Cli, SuperviseArgs};
+use crate::cli::SuperviseArgs;
+use crate::config::BrokerArgs;
 use crate::name_server_port::NameServerPort;
 use crate::occupied::{client_addresses, wait_for_addresses};
 use crate::signals::{Signals, stop_time};
@@ -57,16 +57,13 @@ const FAILED_STARTS_MAX: u32 = 2;
 /// The time limit for a stopping broker that does not report the time it needs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Keeps a broker running until a signal stops the broker and the supervisor.
+/// Keeps a broker running until a signal stops the broker and the supervisor. `broker` holds the settings that its flags give.
 ///
 /// # Errors
 /// An address is in use, the first start of the broker fails, or the broker fails while it is being stopped.
-pub(crate) async fn run(args: &SuperviseArgs) -> anyhow::Result<()> {
-    let line = ["raftmq".into(), "broker".into()].into_iter().chain(args.broker.iter().cloned());
-    let broker =
-        Cli::try_parse_from(line).unwrap_or_else(|error| error.exit()).into_broker().context("no broker")?;
+pub(crate) async fn run(args: &SuperviseArgs, broker: &BrokerArgs) -> anyhow::Result<()> {
     let mut signals = Signals::new()?;
-    let (world, addresses) = (World::system(), client_addresses(&broker)?);
+    let (world, addresses) = (World::system(), client_addresses(broker)?);
     tokio::select! {
         // If an earlier supervisor was killed, its broker dies with it, but its addresses are free only a moment later.
         free = wait_for_addresses(&addresses, stop_time(broker.drain), &world) => free?,
@@ -75,7 +72,7 @@ pub(crate) async fn run(args: &SuperviseArgs) -> anyhow::Result<()> {
     let mut launcher = Launcher {
         program: program().context("find the running program")?,
         args,
-        sockets: listen_for_clients(&broker)?,
+        sockets: listen_for_clients(broker)?,
         // With port 0 the broker picks a free port itself, so the supervisor cannot open it in advance.
         name_server: broker
             .namesrv_listen
@@ -101,15 +98,21 @@ pub(crate) async fn run(args: &SuperviseArgs) -> anyhow::Result<()> {
                 }
                 if exit.has_served {
                     (has_ever_served, failed_starts) = (true, 0);
-                    launcher.open_sockets(&broker);
+                    launcher.open_sockets(broker);
                 }
                 if !has_ever_served && exit.status.code().is_some() {
                     bail!("the broker cannot start: {}", exit.status);
                 }
-                tracing::warn!("the broker has ended unexpectedly: {}", exit.status);
+                tracing::warn!(
+                    event = "broker-restarted",
+                    "the broker has ended unexpectedly: {}",
+                    exit.status
+                );
             }
             // The binary may be in the middle of an upgrade, so the supervisor tries again.
-            Err(error) if has_ever_served => tracing::error!("{error:#}"),
+            Err(error) if has_ever_served => {
+                tracing::error!(event = "host-setup", "the broker cannot be started: {error:#}")
+            }
             Err(error) => return Err(error),
         }
         if started.elapsed() >= STABLE_RUN_TIME {
@@ -117,6 +120,7 @@ pub(crate) async fn run(args: &SuperviseArgs) -> anyhow::Result<()> {
         }
         if failed_starts == FAILED_STARTS_MAX {
             tracing::warn!(
+                event = "broker-restarted",
                 "the broker repeatedly fails to start; closing the client sockets, so that clients use other brokers"
             );
             launcher.close_sockets();
@@ -185,6 +189,7 @@ impl Launcher<'_> {
             match listen_for_clients(broker) {
                 Ok(sockets) => self.sockets = sockets,
                 Err(error) => tracing::warn!(
+                    event = "host-setup",
                     "cannot open the client sockets; clients are refused until the broker has started: {error:#}"
                 ),
             }
@@ -362,8 +367,8 @@ impl Broker {
                 name = signals.next() => self.stop(name)?,
                 () = overdue => {
                     match self.phase {
-                        Phase::Serving => tracing::error!("no sign of life from the broker for {:?}; killing it", self.watchdog),
-                        _ => tracing::error!("the broker has not stopped in time; killing it"),
+                        Phase::Serving => tracing::error!(event = "broker-restarted", "no sign of life from the broker for {:?}; killing it", self.watchdog),
+                        _ => tracing::error!(event = "broker-restarted", "the broker has not stopped in time; killing it"),
                     }
                     self.kill()?;
                 }

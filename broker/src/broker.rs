@@ -5,8 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_raft::{Group, Role};
+use raftmq_raft::{Group, Role, RoleState};
 use raftmq_store::{Arrival, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX};
+use tokio::sync::watch;
 
 use crate::clients::{ClientRegistry, Connection};
 use crate::config_manager::ConfigManager;
@@ -44,6 +45,10 @@ pub struct BrokerSettings {
     pub delay_levels: DelayLevels,
     /// The settings that this member starts with. Operators can change them at run time.
     pub dynamic_config: DynamicConfig,
+    /// The settings, by RocketMQ's names, that become the group's own if this member creates the group's first topics.
+    pub initial_settings: Vec<(&'static str, String)>,
+    /// The topics that get histograms of their own.
+    pub histogram_topics: Vec<String>,
     pub limits: Limits,
 }
 
@@ -74,13 +79,21 @@ pub struct Broker<C: Connection> {
     pub clients: Arc<ClientRegistry<C>>,
     group_cleaner: GroupCleaner<C>,
     table_usage: TableUsageMonitor,
+    role: watch::Receiver<RoleState>,
 }
 
 impl<C: Connection> Broker<C> {
     /// Creates the broker of a running member of `group`. `state` must hold that member's replicated tables, and `views` the
     /// ConsumeQueues and indexes derived from its log.
     pub fn new(settings: BrokerSettings, group: Group, state: State, views: Views, env: &BrokerEnv) -> Self {
-        let BrokerSettings { store_host, delay_levels, dynamic_config: startup_config, limits } = settings;
+        let BrokerSettings {
+            store_host,
+            delay_levels,
+            dynamic_config: startup_config,
+            initial_settings,
+            histogram_topics,
+            limits,
+        } = settings;
         // The size limit for a log entry's payload. An entry is stored as one frame (header and payload), which has a maximum
         // size and must also fit into one log segment.
         let entry_bytes =
@@ -95,7 +108,7 @@ impl<C: Connection> Broker<C> {
         let queues = Arc::new(QueueLookup::new(replica.clone()));
         let levels = delay_levels.count();
         let clients = Arc::new(ClientRegistry::new(&limits));
-        let traffic = Arc::new(Traffic::new(env.clock.clone()));
+        let traffic = Arc::new(Traffic::new(env.clock.clone(), &histogram_topics));
         let pull_service = Arc::new(PullService::new(
             replica.clone(),
             offsets.clone(),
@@ -113,7 +126,12 @@ impl<C: Connection> Broker<C> {
         let consume_progress =
             ConsumeProgress::new(replica.clone(), queues.clone(), offsets.clone(), clients.clone());
         Self {
-            config_manager: ConfigManager::new(replica.clone(), levels, dynamic_config.clone(), &limits),
+            config_manager: ConfigManager::new(
+                replica.clone(),
+                levels,
+                (dynamic_config.clone(), initial_settings),
+                &limits,
+            ),
             send_encoder: SendEncoder::new(replica.clone(), locks.clone(), send_settings, &views),
             submit_bytes: SUBMIT_BATCH_BYTES.min(entry_bytes),
             resets: OffsetResetter::new(
@@ -148,6 +166,7 @@ impl<C: Connection> Broker<C> {
                 env,
             ),
             table_usage: TableUsageMonitor::new(replica.clone(), dynamic_config.clone(), env.clock.clone()),
+            role: replica.watch_role(),
             views,
             replica,
             pull_service,
@@ -165,7 +184,8 @@ impl<C: Connection> Broker<C> {
     /// dispatching thread calls this.
     pub fn messages_arrived(&self, arrivals: &[Arrival]) {
         self.pull_service.messages_arrived(arrivals);
-        self.traffic.messages_arrived(arrivals);
+        let is_leader = self.role.borrow().role == Role::Leader;
+        self.traffic.messages_arrived(arrivals, is_leader);
         self.delay.messages_arrived(arrivals);
         self.transactions.messages_arrived(arrivals);
     }

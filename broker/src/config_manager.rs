@@ -29,6 +29,8 @@ pub struct ConfigManager {
     broker_name: String,
     delay_levels: u32,
     dynamic_config: Arc<DynamicConfigStore>,
+    /// The settings that a new group gets before its first topic.
+    initial_settings: Vec<(&'static str, String)>,
     queues_per_topic_max: u32,
 }
 
@@ -48,7 +50,7 @@ impl ConfigManager {
     pub fn new(
         replica: Arc<Replica>,
         delay_levels: u32,
-        dynamic_config: Arc<DynamicConfigStore>,
+        (dynamic_config, initial_settings): (Arc<DynamicConfigStore>, Vec<(&'static str, String)>),
         limits: &Limits,
     ) -> Self {
         let config = replica.group().config();
@@ -58,6 +60,7 @@ impl ConfigManager {
             replica,
             delay_levels,
             dynamic_config,
+            initial_settings,
             queues_per_topic_max: limits.queues_per_topic,
         }
     }
@@ -79,6 +82,7 @@ impl ConfigManager {
         &self,
         groups: impl IntoIterator<Item = String>,
     ) -> Result<(), Error> {
+        self.store_initial_settings().await?;
         for topic in system_topics(&self.cluster, &self.broker_name, self.delay_levels) {
             match self.replica.state().topics.get(&topic.name) {
                 None => self.add_topic(topic).await?,
@@ -93,6 +97,21 @@ impl ConfigManager {
                 tracing::debug!(group, %error, "a consumer group cannot be created");
             }
         }
+        Ok(())
+    }
+
+    /// Makes the initial settings the group's own if the group is new, which means that it has no system topic yet. Settings that
+    /// an operator has changed already stay as they are.
+    async fn store_initial_settings(&self) -> Result<(), Error> {
+        let state = self.replica.state();
+        let unset = self.initial_settings.iter().filter(|(name, _)| !state.config_overrides.has(name));
+        let unset: Vec<_> = unset.map(|(name, value)| (*name, value.as_str())).collect();
+        if unset.is_empty() || state.topics.all().iter().any(|topic| self.is_system_topic(&topic.name)) {
+            return Ok(());
+        }
+        self.replica.group().wait_for_first_feature_level().await;
+        self.dynamic_config.change_settings(&self.replica, &unset).await?;
+        tracing::info!(settings = ?unset, "the new group has taken its settings from the configuration file");
         Ok(())
     }
 

@@ -1,7 +1,8 @@
 //! Settings that operators change at run time. They are replicated through the Raft log, so all members have the same
 //! values. A replicated value overrides the one that a member was started with.
 //!
-//! To add a setting, add a field to [`DynamicConfig`] and an entry to [`SETTINGS`].
+//! To add a setting, add a field to [`DynamicConfig`] and an entry to [`SETTINGS`]. Its row in `src/config/settings.rs` gives it a
+//! key, a flag and a description.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -258,7 +259,15 @@ static SETTINGS: [SettingSpec; 22] = [
     setting!("storeReplyMessageEnable", BOOL_VALUES, stores_replies),
     setting!("traceOn", BOOL_VALUES, trace_on),
     setting!("osPageCacheBusyTimeOutMills", in ms, busy_after),
-    setting!("transactionTimeOut", in ms, transactions.times.first),
+    SettingSpec {
+        name: "transactionTimeOut",
+        values: "a number of ms",
+        get: |config| config.transactions.times.first.as_millis().to_string(),
+        set: |config, value| {
+            config.transactions.times.first = Duration::from_millis(value.parse().ok()?);
+            Some(())
+        },
+    },
     setting!("transactionCheckInterval", in ms, transactions.times.interval),
     setting!("transactionCheckMax", "a number", transactions.checks_max),
     SettingSpec {
@@ -316,6 +325,24 @@ static SETTINGS: [SettingSpec; 22] = [
     },
 ];
 
+impl DynamicConfig {
+    /// Returns the names and values of all settings, in RocketMQ's notation.
+    pub fn values(&self) -> impl Iterator<Item = (&'static str, String)> {
+        SETTINGS.iter().map(|spec| (spec.name, (spec.get)(self)))
+    }
+
+    /// Changes the setting that RocketMQ calls `name`.
+    ///
+    /// # Errors
+    /// The setting does not exist or the value is invalid.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<(), Error> {
+        let spec = SETTINGS.iter().find(|spec| spec.name == name);
+        let values = spec.map_or("nothing that can be set", |spec| spec.values);
+        spec.and_then(|spec| (spec.set)(self, value))
+            .ok_or_else(|| Error::Setting { name: name.to_owned(), values })
+    }
+}
+
 /// Combines the replicated settings with those that this member was started with.
 pub struct DynamicConfigStore {
     overrides: Arc<ConfigOverrides>,
@@ -350,19 +377,11 @@ impl DynamicConfigStore {
         let mut config = self.startup_config.clone();
         for ConfigOverride { name, value } in self.overrides.all().iter().map(|setting| &**setting) {
             // Unknown settings are ignored: they may have been set by a member that runs a later release.
-            if let Some(spec) = SETTINGS.iter().find(|spec| spec.name == name) {
-                (spec.set)(&mut config, value);
-            }
+            let _ = config.set(name, value);
         }
         let config = Arc::new(config);
         *self.cached.write() = (version, config.clone());
         config
-    }
-
-    /// Returns the names and values of all settings.
-    pub fn all_settings(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let config = self.current();
-        SETTINGS.iter().map(move |spec| (spec.name, (spec.get)(&config)))
     }
 
     pub fn has_setting(name: &str) -> bool {
@@ -374,13 +393,8 @@ impl DynamicConfigStore {
     /// # Errors
     /// A setting does not exist, a value is invalid, or this member is not the leader. No setting is changed then.
     pub async fn change_settings(&self, replica: &Replica, requested: &[(&str, &str)]) -> Result<(), Error> {
-        for (name, value) in requested {
-            let spec = SETTINGS.iter().find(|spec| spec.name == *name);
-            let values = spec.map_or("nothing that can be set", |spec| spec.values);
-            if spec.and_then(|spec| (spec.set)(&mut self.startup_config.clone(), value)).is_none() {
-                return Err(Error::Setting { name: (*name).to_owned(), values });
-            }
-        }
+        let mut trial = self.startup_config.clone();
+        requested.iter().try_for_each(|(name, value)| trial.set(name, value))?;
         let settings = requested
             .iter()
             .map(|(name, value)| ConfigOverride { name: (*name).into(), value: (*value).into() });

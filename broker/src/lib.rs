@@ -15,13 +15,14 @@
 //! | [`clients`] | connected producers and consumers by group, with their subscriptions |
 //! | [`queues`], [`message_search`] | reads from queues, and search for messages by key or tag |
 //! | [`consume_progress`], [`report`] | consumer lag, and a report on a consumer group |
+//! | [`lag`] | the lag of all consumer groups at once |
 //! | [`delay`] | delivery of delayed messages |
 //! | [`transactions`] | half messages, and their commit or rollback |
 //! | `term_entry` | log entries that must be appended in the Raft term in which they were prepared |
 //! | [`retention`] | deletion of expired messages |
 //! | `group_cleaner` | deletion of unused consumer groups |
 //! | `table_usage` | warnings before a replicated table is full |
-//! | [`traffic`] | recent message counts and rates by queue |
+//! | [`traffic`], [`traffic_histograms`] | message counts and rates by queue; delivery times and sizes |
 //! | `group_clock` | the Raft group's time, which decides when delayed messages are due |
 //! | [`mod@env`] | clock, threads and process id for the broker |
 //! | [`error`], [`limits`], [`names`], [`perm`] | errors, limits, checks of group names, topic permissions |
@@ -45,6 +46,7 @@ pub mod filter;
 pub mod filter_cache;
 mod group_cleaner;
 mod group_clock;
+pub mod lag;
 pub mod limits;
 pub mod locks;
 pub mod message_search;
@@ -64,6 +66,7 @@ mod term_entry;
 #[cfg(test)]
 mod tests;
 pub mod traffic;
+pub mod traffic_histograms;
 pub mod transactions;
 
 pub use broker::{Broker, BrokerSettings, BrokerTask};

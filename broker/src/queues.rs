@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
-use raftmq_store::{Boundary, LogSlice, Store, StoreError, Unit};
+use raftmq_message::record::store_timestamp_ms;
+use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
 
 use crate::error::Error;
 use crate::offsets::NewGroupQueue;
@@ -45,6 +46,22 @@ impl QueueLookup {
     pub fn store_time_at(&self, topic: &str, queue_id: u32, offset: u64) -> Option<i64> {
         let unit = self.store().queue(topic, queue_id)?.get(offset)?;
         store_time(self.store(), unit).ok()?
+    }
+
+    /// Returns the time at which the log's first message was stored, in ms since the epoch. May block on disk reads.
+    pub fn earliest_store_time(&self) -> Option<i64> {
+        /// Limits how many log entries are searched for the first message. A new log begins with entries that contain none.
+        const ENTRIES_MAX: usize = 4096;
+        let dispatched = self.store().dispatched_physical_offset();
+        let mut cursor = self.store().log().cursor_at(self.store().min_physical_offset());
+        for _ in 0..ENTRIES_MAX {
+            // An error does not mean corruption here: the start of the log can be deleted at any time.
+            let frame = cursor.next().ok()?.filter(|frame| frame.header.end() <= dispatched)?;
+            if frame.header.kind == FrameKind::Messages {
+                return store_timestamp_ms(frame.records());
+            }
+        }
+        None
     }
 
     /// Returns the queue offset that corresponds to a store time in ms since the epoch; 0 for a queue that never had a

@@ -241,6 +241,7 @@ impl Retention {
         }
         if let Some(FullDisk { disk: DiskReport { node, used }, limit }) = decision.forced_by {
             tracing::warn!(
+                event = "early-deletion",
                 physical_offset = decision.log,
                 "messages are deleted before their time, as the disk of node {node} is {used} % full and the limit is {limit} %"
             );
@@ -259,7 +260,7 @@ impl Retention {
         match Change::from_commands::<ExpiryOffsets>(expiry) {
             Ok(change) => change,
             Err(error) => {
-                tracing::error!(%error, "the list of expired topics does not fit into a log entry");
+                tracing::error!(event = "internal-error", %error, "the list of expired topics does not fit into a log entry");
                 None
             }
         }
@@ -269,7 +270,13 @@ impl Retention {
     fn add_losses(&self, losses: Vec<UnconsumedLoss>) {
         let mut status = self.status.lock();
         for UnconsumedLoss { group, topic, messages } in losses {
-            tracing::warn!(group, topic, messages, "messages expired before a group consumed them");
+            tracing::warn!(
+                event = "unconsumed-expired",
+                group,
+                topic,
+                messages,
+                "messages expired before a group consumed them"
+            );
             let key = (group, topic);
             if status.losses.len() < UNCONSUMED_LOSSES_MAX || status.losses.contains_key(&key) {
                 *status.losses.entry(key).or_default() += messages;

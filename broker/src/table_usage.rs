@@ -59,7 +59,12 @@ impl TableUsageMonitor {
             for TableUsage { what, count, limit, remedy } in
                 tables_with_new_high_usage(&self.usages(), &mut warned)
             {
-                tracing::warn!(count, limit, "the limit on {what} is nearly reached: {remedy}");
+                tracing::warn!(
+                    event = "table-limit",
+                    count,
+                    limit,
+                    "the limit on {what} is nearly reached: {remedy}"
+                );
             }
         }
     }

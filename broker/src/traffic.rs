@@ -13,9 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftmq_message::record::store_timestamp_ms;
 use raftmq_store::Arrival;
 use raftmq_world::Clock;
 use raftmq_world::hash::{HashMap, hash_of};
+
+use crate::traffic_histograms::TrafficHistograms;
 
 /// The length of a tick, which is the finest time resolution of the statistics.
 const TRAFFIC_TICK: Duration = Duration::from_secs(10);
@@ -98,6 +101,38 @@ struct TrafficSeries {
     now: TrafficCounts,
     /// Each tick that had traffic, with the totals at its start, oldest first.
     changes: VecDeque<(u64, TrafficCounts)>,
+    /// The names and totals that metrics report. Only the series of whole topics have them.
+    reported: Option<Box<TopicTraffic>>,
+}
+
+/// The totals of one kind of traffic in one topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicTraffic {
+    pub topic: Arc<str>,
+    pub kind: TopicTrafficKind,
+    pub messages: u64,
+    /// Size of the messages' records, in bytes.
+    pub bytes: u64,
+}
+
+/// A [`TrafficKind`] that owns the name of its consumer group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TopicTrafficKind {
+    /// Messages that were stored while this member led, so that the sum over all members counts each message once.
+    Put,
+    Got(Arc<str>),
+    SentBack(Arc<str>),
+}
+
+impl TopicTraffic {
+    fn new(topic: &str, kind: TrafficKind<'_>) -> Self {
+        let kind = match kind {
+            TrafficKind::Put => TopicTrafficKind::Put,
+            TrafficKind::Got(group) => TopicTrafficKind::Got(group.into()),
+            TrafficKind::SentBack(group) => TopicTrafficKind::SentBack(group.into()),
+        };
+        Self { topic: topic.into(), kind, messages: 0, bytes: 0 }
+    }
 }
 
 impl TrafficSeries {
@@ -159,23 +194,28 @@ struct SeriesTable {
     all_put: TrafficSeries,
     all_got: TrafficSeries,
     last_sweep: u64,
+    /// True if this member led when the latest messages were stored.
+    is_leader: bool,
 }
 
 /// Counts the traffic of all queues.
 pub struct Traffic {
     clock: Arc<dyn Clock>,
     table: Mutex<SeriesTable>,
+    pub histograms: TrafficHistograms,
 }
 
 impl Traffic {
-    pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, table: Mutex::default() }
+    /// `histogram_topics` are the topics that get histograms of their own.
+    pub fn new(clock: Arc<dyn Clock>, histogram_topics: &[String]) -> Self {
+        Self { clock, table: Mutex::default(), histograms: TrafficHistograms::new(histogram_topics) }
     }
 
     /// Counts messages that were stored.
-    pub fn messages_arrived(&self, arrivals: &[Arrival]) {
+    pub fn messages_arrived(&self, arrivals: &[Arrival], is_leader: bool) {
         let (tick, now_ms) = (tick_number(self.clock.monotonic()), self.clock.now_ms());
         let mut table = self.table.lock();
+        table.is_leader = is_leader;
         for Arrival { topic, queue_id, messages, bytes, store_timestamp_ms, .. } in arrivals {
             let took_ms = now_ms.saturating_sub(*store_timestamp_ms).max(0).unsigned_abs();
             if took_ms > COUNTED_MESSAGE_AGE_MAX_MS {
@@ -189,6 +229,19 @@ impl Traffic {
     /// Counts messages of a queue that a consumer group received or sent back.
     pub fn add(&self, queue: (&str, u32), kind: TrafficKind<'_>, counts: TrafficCounts) {
         self.table.lock().add(tick_number(self.clock.monotonic()), queue, kind, counts);
+    }
+
+    /// Records the age of the first message in `records`, which a consumer of `topic` is about to get.
+    pub(crate) fn record_delivery(&self, topic: &str, records: &[u8]) {
+        if let Some(stored_ms) = store_timestamp_ms(records) {
+            let age_ms = self.clock.now_ms().saturating_sub(stored_ms).max(0);
+            self.histograms.record_delivery(topic, Duration::from_millis(age_ms.unsigned_abs()));
+        }
+    }
+
+    /// Returns the totals of all topics that have had traffic, in no particular order.
+    pub fn by_topic(&self) -> Vec<TopicTraffic> {
+        self.table.lock().series.values().filter_map(|series| series.reported.as_deref().cloned()).collect()
     }
 
     /// Returns the recent counts of stored messages over all topics, and of pulled messages over all consumer groups.
@@ -241,15 +294,29 @@ impl SeriesTable {
             TrafficKind::SentBack(_) => {}
         }
         let of_topic = hash_of((topic, kind));
-        for (key, max) in [
-            (of_topic, TRAFFIC_SERIES_MAX),
-            (key_of_queue(of_topic, queue_id), TRAFFIC_SERIES_WITH_QUEUES_MAX),
-        ] {
-            if let Some(series) = self.series.get_mut(&key) {
-                series.add(tick, counts);
-            } else if self.series.len() < max {
-                self.series.entry(key).or_insert_with(|| TrafficSeries::new(tick)).add(tick, counts);
+        let is_reported = self.is_leader || !matches!(kind, TrafficKind::Put);
+        if let Some(series) = self.series_of(of_topic, tick, TRAFFIC_SERIES_MAX) {
+            series.add(tick, counts);
+            if is_reported {
+                let reported =
+                    series.reported.get_or_insert_with(|| Box::new(TopicTraffic::new(topic, kind)));
+                reported.messages += counts.messages;
+                reported.bytes += counts.bytes;
             }
+        }
+        if let Some(series) =
+            self.series_of(key_of_queue(of_topic, queue_id), tick, TRAFFIC_SERIES_WITH_QUEUES_MAX)
+        {
+            series.add(tick, counts);
+        }
+    }
+
+    /// Returns the series with this key. A missing one is created unless there are `max` series already.
+    fn series_of(&mut self, key: u64, tick: u64, max: usize) -> Option<&mut TrafficSeries> {
+        if self.series.len() < max {
+            Some(self.series.entry(key).or_insert_with(|| TrafficSeries::new(tick)))
+        } else {
+            self.series.get_mut(&key)
         }
     }
 }
@@ -281,7 +348,7 @@ mod tests {
     #[test]
     fn traffic_is_reported_by_minute_hour_and_day() {
         let clock = Arc::new(TestClock::default());
-        let traffic = Traffic::new(clock.clone());
+        let traffic = Traffic::new(clock.clone(), &[]);
         let one = TrafficCounts { messages: 1, bytes: 100, operations: 1, took_ms: 2 };
         // One message per second, for two days.
         for second in 0..2 * 86_400 {
@@ -307,9 +374,28 @@ mod tests {
     }
 
     #[test]
+    fn only_the_leader_reports_stored_messages() {
+        let traffic = Traffic::new(Arc::new(TestClock::default()), &[]);
+        let arrival = |queue_id| Arrival {
+            topic: "t".into(),
+            queue_id,
+            messages: 2,
+            bytes: 50,
+            max_offset: 2,
+            tags_code: 0,
+            store_timestamp_ms: 0,
+        };
+        traffic.messages_arrived(&[arrival(0)], false);
+        assert_eq!(traffic.by_topic(), []);
+        traffic.messages_arrived(&[arrival(0), arrival(1)], true);
+        let expected = TopicTraffic { messages: 4, bytes: 100, ..TopicTraffic::new("t", TrafficKind::Put) };
+        assert_eq!(traffic.by_topic(), [expected]);
+    }
+
+    #[test]
     fn silent_series_make_space_for_new_ones() {
         let clock = Arc::new(TestClock::default());
-        let traffic = Traffic::new(clock.clone());
+        let traffic = Traffic::new(clock.clone(), &[]);
         let one = TrafficCounts { messages: 1, ..TrafficCounts::default() };
         for queue in 0..TRAFFIC_SERIES_MAX as u32 {
             traffic.add(("t", queue), TrafficKind::Put, one);

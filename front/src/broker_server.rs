@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use parking_lot::Mutex;
+use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::report::{GroupReport, report_group};
 use raftmq_broker::retention::Retention;
 use raftmq_broker::state::{State, Views};
@@ -20,6 +21,7 @@ use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
 use crate::handlers::transactions::TransactionReport;
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
+use crate::metrics::BrokerMetrics;
 use crate::network::in_flight::wait_until;
 use crate::{
     dispatch::connection, dispatch::member_sync, group::stats, handlers::kv_config, handlers::transactions,
@@ -98,7 +100,7 @@ pub fn start(
             registration::maintain_registration(&context, index).await
         }));
     }
-    tasks.background.extend(context.broker.tasks().into_iter().map(tokio::spawn));
+    tasks.background.extend(context.broker.tasks().into_iter().map(raftmq_world::spawn));
     tasks.background.push(spawn(&context, |context| async move {
         context.rebalance_notifier.run_notifications(&context.state.groups, &context.broker.clients).await;
     }));
@@ -115,7 +117,7 @@ pub fn start(
         })
     }));
     for acceptor in acceptors {
-        tasks.acceptors.push(tokio::spawn(accept_clients(context.clone(), acceptor)));
+        tasks.acceptors.push(raftmq_world::spawn(accept_clients(context.clone(), acceptor)));
     }
     tracing::info!(
         %address, broker = context.config.broker_name, node_id = context.config.node_id,
@@ -152,7 +154,7 @@ fn spawn<F: Future<Output = ()> + Send + 'static>(
     context: &Arc<GroupContext>,
     run: impl FnOnce(Arc<GroupContext>) -> F,
 ) -> JoinHandle<()> {
-    tokio::spawn(run(context.clone()))
+    raftmq_world::spawn(run(context.clone()))
 }
 
 /// Aborts a task, and returns once the resources that it held are released.
@@ -182,6 +184,24 @@ impl BrokerServer {
 
     pub fn stats(&self) -> BrokerStats {
         self.context.stats()
+    }
+
+    /// Collects the figures of a scrape. May block on disk reads.
+    pub fn metrics(&self) -> BrokerMetrics {
+        BrokerMetrics::collect(&self.context)
+    }
+
+    /// Returns the group's current settings.
+    pub fn settings(&self) -> Arc<DynamicConfig> {
+        self.context.broker.dynamic_config.current()
+    }
+
+    /// Changes settings of the whole group, which go by RocketMQ's names.
+    ///
+    /// # Errors
+    /// A name or value is invalid, or this member is not the leader. No setting is changed then.
+    pub async fn change_settings(&self, changes: &[(&str, &str)]) -> Result<(), raftmq_broker::Error> {
+        self.context.change_settings(changes).await
     }
 
     /// Returns true for the broker's internal topics, such as the half-message topic.

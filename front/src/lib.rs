@@ -9,6 +9,7 @@
 //! | `handlers` | handlers of all requests |
 //! | `leadership_transfer` | planned leadership transfer, without failing requests |
 //! | `limits` | limits, intervals and timeouts |
+//! | `metrics` | the figures that a scrape reports |
 //! | `name_servers` | registration at the name servers, and queries to them |
 //! | `network` | channels to clients, and multiplexed connections between members |
 //! | `reply` | results of handlers |
@@ -33,6 +34,7 @@ mod group;
 mod handlers;
 mod leadership_transfer;
 mod limits;
+mod metrics;
 mod name_servers;
 mod network;
 mod reply;
@@ -45,4 +47,5 @@ pub use group::process_context::ProcessContext;
 pub use group::stats::BrokerStats;
 pub use handlers::transactions::TransactionReport;
 pub use limits::Limits;
+pub use metrics::{BrokerMetrics, ConnectionCount, TopicMetrics};
 pub use name_servers::name_lookup::BrokerLookup;

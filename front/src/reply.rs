@@ -24,6 +24,49 @@ pub(crate) struct Refusal {
     pub(crate) remark: Cow<'static, str>,
     /// True if nothing was done and the leader can serve the request instead.
     pub(crate) needs_leader: bool,
+    pub(crate) reason: RefusalReason,
+}
+
+/// The class of a refusal in the metrics. It says more than the response code, which is the same for all temporary failures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RefusalReason {
+    DiskFull,
+    Busy,
+    Unavailable,
+    OutcomeUnknown,
+    Corrupt,
+    NoTopic,
+    NoPermission,
+    Invalid,
+    Unsupported,
+    Other,
+}
+
+impl RefusalReason {
+    /// The label of each variant, in the same order.
+    pub(crate) const LABELS: [&str; 10] = [
+        "disk_full",
+        "busy",
+        "unavailable",
+        "outcome_unknown",
+        "corrupt",
+        "no_topic",
+        "no_permission",
+        "invalid",
+        "unsupported",
+        "other",
+    ];
+
+    fn of_code(code: i32) -> Self {
+        match code {
+            response::SERVICE_NOT_AVAILABLE => Self::Unavailable,
+            response::TOPIC_NOT_EXIST => Self::NoTopic,
+            response::NO_PERMISSION => Self::NoPermission,
+            response::MESSAGE_ILLEGAL | response::INVALID_PARAMETER => Self::Invalid,
+            response::REQUEST_CODE_NOT_SUPPORTED => Self::Unsupported,
+            _ => Self::Other,
+        }
+    }
 }
 
 pub(crate) type HandlerResult = Result<Reply, Refusal>;
@@ -45,7 +88,11 @@ impl Reply {
 
 impl Refusal {
     pub(crate) fn new(code: i32, remark: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, remark: remark.into(), needs_leader: false }
+        Self { code, remark: remark.into(), needs_leader: false, reason: RefusalReason::of_code(code) }
+    }
+
+    pub(crate) fn because(self, reason: RefusalReason) -> Self {
+        Self { reason, ..self }
     }
 
     /// Returns a refusal with the response code that every client takes as "try again": the request itself is valid.
@@ -55,7 +102,7 @@ impl Refusal {
 
     /// Returns a "busy" refusal for a limit that is temporarily reached. Clients treat it as retryable.
     pub(crate) fn busy(reason: impl std::fmt::Display) -> Self {
-        Self::unavailable(format!("[BUSY]{reason}"))
+        Self::unavailable(format!("[BUSY]{reason}")).because(RefusalReason::Busy)
     }
 
     pub(crate) fn invalid_parameter(remark: impl Into<Cow<'static, str>>) -> Self {
@@ -118,11 +165,15 @@ impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
         let remark = error.to_string();
         match error {
-            Error::LimitReached(LimitReached::Disk(_)) => Self::unavailable(remark),
+            Error::LimitReached(LimitReached::Disk(_)) => {
+                Self::unavailable(remark).because(RefusalReason::DiskFull)
+            }
             Error::LimitReached(_) => Self::busy(remark),
-            Error::NotServing(NotServing::Corrupt(_))
-            | Error::OutcomeUnknown(_)
-            | Error::TermChanged { .. } => Self::unavailable(remark),
+            Error::NotServing(NotServing::Corrupt(_)) => {
+                Self::unavailable(remark).because(RefusalReason::Corrupt)
+            }
+            Error::OutcomeUnknown(_) => Self::unavailable(remark).because(RefusalReason::OutcomeUnknown),
+            Error::TermChanged { .. } => Self::unavailable(remark),
             Error::NotServing(_) => Self { needs_leader: true, ..Self::unavailable(remark) },
             Error::NoTopic(_) | Error::TopicDeleted => Self::new(response::TOPIC_NOT_EXIST, remark),
             Error::GroupMayNotConsume(_)

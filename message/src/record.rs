@@ -131,6 +131,12 @@ pub fn is_record(buf: &[u8], size: u32) -> bool {
         && [MAGIC_V1, MAGIC_V2].contains(&i32::from_be_bytes([*m0, *m1, *m2, *m3]))
 }
 
+/// Returns the store timestamp of the record at the start of `buf`, in milliseconds since 1970, without validating the record.
+pub fn store_timestamp_ms(buf: &[u8]) -> Option<i64> {
+    let at = store_timestamp_at(i32::from_be_bytes(*buf.get(SYS_FLAG_AT..)?.first_chunk()?));
+    Some(i64::from_be_bytes(*buf.get(at..)?.first_chunk()?))
+}
+
 /// Writes the three fields that the leader assigns when it appends a record. It checks the record's size and magic, but does not
 /// validate its other fields.
 ///

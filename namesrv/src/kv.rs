@@ -74,6 +74,7 @@ impl KvFile {
                 world.disk.rename(&path, &aside).with_context(|| format!("rename {}", path.display()))?;
                 let (path, aside) = (path.display(), aside.display());
                 tracing::error!(
+                    event = "corrupt-data",
                     "{path} is corrupt and was renamed to {aside}; set its values again: {error:#}"
                 );
                 KvConfig::default()

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use raftmq_store::{FlushMode, MessagePosition, StoreError, ViewSet};
+use raftmq_world::HistogramCounts;
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -66,6 +67,9 @@ pub struct GroupConfig {
     pub heartbeat_ms: u64,
     /// Range of the election timeout in ms.
     pub election_timeout_ms: (u64, u64),
+    /// If true, this member raises the group's feature level as soon as it leads and all members are upgraded. Otherwise an
+    /// operator has to [finish the upgrade](crate::Group::finish_upgrade).
+    pub finishes_upgrades: bool,
 }
 
 /// Finds the brokers that are registered at the name servers under the group's name.
@@ -198,7 +202,7 @@ pub struct GroupStatus {
     pub flushed_physical_offset: u64,
     /// End of the messages that consumers can read from this member.
     pub dispatched_physical_offset: u64,
-    /// The highest feature level that every member can read.
+    /// The feature level that the group uses.
     pub feature_level: FeatureLevel,
     /// True on a leader that serves requests, and on a follower that hears from the leader, has its desired role and is
     /// in sync.
@@ -220,10 +224,26 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
+    /// Returns true if the member is ready and has disk space for new messages.
+    pub fn is_ready_to_store(&self) -> bool {
+        self.ready && self.disk_full_reason().is_none()
+    }
+
     /// Returns the reason why a lack of disk space prevents writes, if it does.
     pub fn disk_full_reason(&self) -> Option<&str> {
         self.disk.as_ref()?.full.as_deref()
     }
+}
+
+/// Counters and histograms of a member since its start.
+#[derive(Clone, Debug, Default)]
+pub struct RaftCounters {
+    /// The times from the proposal of an entry with messages until its commit.
+    pub commit_times: HistogramCounts,
+    /// The durations of the log's syncs.
+    pub sync_times: HistogramCounts,
+    /// The number of times that this member, while it served as the leader, has lost the leases of a majority or given them up.
+    pub lease_losses: u64,
 }
 
 /// Disk usage of a member.

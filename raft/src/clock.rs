@@ -433,6 +433,7 @@ impl Clocks {
             let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
             let ms = ahead_ms.unsigned_abs();
             tracing::warn!(
+                event = "clock-skew",
                 node = member,
                 ms,
                 "the clock of node {member} is {direction} this node's by {ms} ms"
@@ -442,6 +443,7 @@ impl Clocks {
             let away_ms = state.stamp_offset(own).saturating_sub(own);
             if !std::mem::replace(&mut state.is_skewed, away_ms != 0) && away_ms != 0 {
                 tracing::error!(
+                    event = "clock-skew",
                     ms = away_ms,
                     "this node's clock is far from the median of the voters' clocks, by which messages are now \
                      stamped: check the time synchronization of this node"

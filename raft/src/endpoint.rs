@@ -22,6 +22,7 @@ use crate::leadership::heartbeats::Heartbeats;
 use crate::leadership::lease::GrantedNodeLease;
 use crate::log::repair_server::RepairServer;
 use crate::network::handshake::receive_hello;
+use crate::network::hello::NO_MEMBER_REASON;
 use crate::network::transport::KEEP_ALIVE;
 use crate::network::wire::{self, LeaseReply, LeaseRequest};
 use crate::server::{AuthenticatedPeer, GroupServer};
@@ -282,7 +283,7 @@ impl EndpointInner {
                     .collect(),
                 None => vec![LeaseReply::default(); requests.len()],
             });
-        server.serve(stream, received, *authenticated_peer, grant_leases).await
+        server.log_scope.clone().wrap(server.serve(stream, received, *authenticated_peer, grant_leases)).await
     }
 
     /// Performs the handshake of an incoming connection, and returns the server for the group named in the peer's hello.
@@ -295,7 +296,7 @@ impl EndpointInner {
         let group = theirs.group_name();
         let service = self.groups.lock().services.get(group).cloned();
         match service {
-            None => Err(io::Error::other(format!("this process has no member of the group {group}"))),
+            None => Err(io::Error::other(format!("{NO_MEMBER_REASON} {group}"))),
             Some(ServiceState::Starting) => Err(io::Error::new(
                 io::ErrorKind::ConnectionReset,
                 format!("the member of the group {group} is starting"),

@@ -15,6 +15,7 @@
 //! | `role`, `status` | the current role of this member; its status for the admin API |
 //! | `clock` | the group's clock, which provides message timestamps |
 //! | `settings` | settings of openraft and the store, derived from the configuration |
+//! | `runtime` | the runtime of openraft's tasks |
 //! | `secret` | the secret that authenticates members |
 //! | `group_id` | ids of groups |
 //! | `record_file` | small files next to the log |
@@ -38,6 +39,7 @@ mod membership;
 mod network;
 mod record_file;
 mod role;
+mod runtime;
 mod secret;
 mod server;
 mod settings;
@@ -48,7 +50,7 @@ mod types;
 
 pub use api::{
     BatchCompletion, DiskStatus, GroupConfig, GroupStatus, Member, MemberStatus, MessageBatch, NameLookup,
-    NameLookupResult, ProposeError, RegisteredBroker, Role, RoleState, StartError, StopReason,
+    NameLookupResult, ProposeError, RaftCounters, RegisteredBroker, Role, RoleState, StartError, StopReason,
 };
 pub use clock::GroupTime;
 pub use endpoint::Endpoint;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -41,13 +42,20 @@ pub(crate) struct RolePublisher {
     leases: Arc<Leases>,
     /// The other members that are in sync, if this one leads.
     in_sync: RwLock<BTreeSet<u64>>,
+    /// Counts how often this member has stopped being a ready leader.
+    lease_losses: AtomicU64,
 }
 
 impl RolePublisher {
     /// Starts with the role of a follower without a leader.
     pub(crate) fn new(leases: Arc<Leases>) -> Self {
         let role = RoleState { role: Role::Follower, term: 0, leader: None, ready: false };
-        Self { role: watch::Sender::new(role), leases, in_sync: RwLock::default() }
+        Self {
+            role: watch::Sender::new(role),
+            leases,
+            in_sync: RwLock::default(),
+            lease_losses: AtomicU64::new(0),
+        }
     }
 
     /// The current role. It reflects an expired lease at once, whereas subscribers learn of it slightly later.
@@ -61,9 +69,14 @@ impl RolePublisher {
         self.role.send_if_modified(|published| {
             let is_ready = published.ready && published.term == role.term;
             published.ready &= !is_ready;
+            self.lease_losses.fetch_add(u64::from(is_ready), Ordering::Relaxed);
             is_ready
         });
         RoleState { ready: false, ..role }
+    }
+
+    pub(crate) fn lease_losses(&self) -> u64 {
+        self.lease_losses.load(Ordering::Relaxed)
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<RoleState> {
@@ -81,11 +94,13 @@ impl RolePublisher {
                 return false;
             }
             if is_worth_logging(old, &new) {
-                tracing::info!(role = ?new.role, term = new.term, leader = new.leader, "role");
+                tracing::info!(role = ?new.role, term = new.term, leader = new.leader, "this member's role or its leader has changed");
             }
             if new.role == Role::Leader && old.ready != new.ready {
-                tracing::info!(term = new.term, ready = new.ready, "as leader");
+                let verb = if new.ready { "serves" } else { "does not serve" };
+                tracing::info!(term = new.term, ready = new.ready, "this member {verb} as leader");
             }
+            self.lease_losses.fetch_add(u64::from(old.ready && !new.ready), Ordering::Relaxed);
             *old = new;
             true
         });

@@ -22,6 +22,7 @@ use futures_util::stream::FuturesOrdered;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use raftmq_store::Store;
+use raftmq_world::LogScope;
 use raftmq_world::{Mutation, Stream, Threads};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
@@ -35,6 +36,7 @@ use crate::leadership::lease::{GrantedNodeLease, Leases};
 use crate::log::log_purger::SnapshotInstaller;
 use crate::log::repair_server::FrameSource;
 use crate::network::handshake::{Handshake, ReceivedHello};
+use crate::network::hello::NOT_JOINED_REASON;
 use crate::network::hello::{Hello, PeerRegistry};
 use crate::network::transport::Transport;
 use crate::network::wire::{
@@ -80,6 +82,8 @@ pub(crate) struct GroupServer {
     request_handler: RequestHandler,
     membership_lookup: Arc<dyn MembershipLookup>,
     closed: SetOnce<()>,
+    /// The scope for this group's connections, which the endpoint accepts for all groups of the node.
+    pub(crate) log_scope: LogScope,
 }
 
 /// A member that has authenticated, with the permit for its connection.
@@ -114,6 +118,7 @@ impl GroupServer {
             request_handler,
             membership_lookup,
             closed: SetOnce::new(),
+            log_scope: LogScope::current(),
         }
     }
 
@@ -175,7 +180,7 @@ impl GroupServer {
             (Some(_), Some(_)) => {
                 self.request_handler.transport.register_peer(theirs.clone(), None).await.err()
             }
-            _ => Some("one of the two members has not joined a group yet".to_owned()),
+            _ => Some(NOT_JOINED_REASON.to_owned()),
         };
         let remote_member = RemoteMember {
             theirs,
@@ -477,7 +482,7 @@ impl RemoteMember {
                 self.check_sender(election_request.vote_request.vote.leader_id.voted_for)?;
                 // The vote runs in its own task, so that its result is recorded even if the connection closes: the Raft core may
                 // still grant it.
-                let voting = tokio::spawn(self.request_handler.clone().vote(election_request));
+                let voting = raftmq_world::spawn(self.request_handler.clone().vote(election_request));
                 Box::pin(async move {
                     wire::put_vote_reply(&mut out, id, &voting.await.ok()??);
                     Some(out)

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use crate::runtime::Runtime;
 use bytes::{Bytes, BytesMut};
 use openraft::entry::{RaftEntry, RaftPayload};
 use openraft::impls::leader_id_std;
@@ -29,9 +30,6 @@ pub(crate) type Membership = openraft::Membership<NodeId, BasicNode>;
 pub(crate) type CoreHeartbeats =
     BTreeMap<NodeId, Option<openraft::type_config::alias::SerdeInstantOf<TypeConfig>>>;
 pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, NodeId, BasicNode>;
-
-/// The tokio runtime, with a random number generator whose seed openraft's tasks inherit.
-pub(crate) type Runtime = openraft::rt::deterministic_rng::DeterministicRng<openraft::TokioRuntime>;
 
 /// openraft's type parameters.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]

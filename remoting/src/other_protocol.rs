@@ -132,12 +132,14 @@ impl OtherProtocolLog {
         }
         if client.is_http2 {
             tracing::warn!(
+                event = "client-refused",
                 client = %peer,
                 "a gRPC client has connected, and gRPC is not supported: use a client of the remoting protocol, such as \
                  rocketmq-client (Java, 4.x or 5.x) instead of rocketmq-client-java"
             );
         } else {
             tracing::warn!(
+                event = "client-refused",
                 client = %peer,
                 "a client begins with TLS, which is not supported: switch TLS off in it (Java: -Dtls.enable=false). gRPC \
                  clients, such as rocketmq-client-java, begin so too: use one of the remoting protocol, such as rocketmq-client"

@@ -465,6 +465,8 @@ impl Cluster {
         timeout: Duration,
     ) -> anyhow::Result<()> {
         let cli = Cli::try_parse_from(command.split_whitespace())?;
+        // A node that had just ended by itself must not be restarted while the command has its directory.
+        self.nodes[node].host.start_at = None;
         let outcome = Arc::new(Mutex::new(None));
         let (result, machine) = (outcome.clone(), self.machine(node).clone());
         let random = Random::seeded(self.random.number());
@@ -790,7 +792,7 @@ impl Cluster {
             line.extend([format!("--transaction-{flag}"), value.to_string()]);
         }
         line.extend(self.options.flags.iter().cloned());
-        Cli::try_parse_from(line)?.into_broker().context("it is no broker's")
+        Cli::try_parse_from(line)?.into_broker()
     }
 
     /// Ends all processes and returns the events.

@@ -70,7 +70,6 @@ fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
     tracing_subscriber::fmt()
         .with_env_filter(std::env::var("RAFTMQ_LOG").unwrap_or_else(|_| "off".to_owned()))
         .with_timer(SimulatedTime)
-        .with_ansi(false)
         .with_writer(std::io::stderr)
         .init();
     // In production a panic ends the process, so a panic in any task is recorded here and fails the run.

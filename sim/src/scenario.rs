@@ -66,7 +66,7 @@ const EQUAL_LOGS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaces `EQUAL_LOGS_TIMEOUT` if files were corrupted or lost. It is longer because the members must repair those files, and
 /// one member may have to start over with an empty directory.
 const REPAIRED_LOGS_TIMEOUT: Duration = Duration::from_secs(40);
-/// The largest clock error that the members tolerate.
+/// Messages may expire this much too early, because members do not correct a clock that is only about a minute off.
 const CLOCK_ERROR_MAX: Duration = Duration::from_secs(90);
 
 /// Simulates the normal run of a seed: programs use a cluster while faults are injected, and then all promises are checked.

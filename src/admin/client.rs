@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 /// The time limit for connecting. The same limit then applies separately to sending the request and reading the answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest answer that is read. Normal answers are far smaller.
-const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The largest answer that is read. Only the metrics of tens of thousands of topics come near it.
+const ANSWER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The target and the query of the command.
 #[derive(Args, Clone, Debug)]
@@ -47,6 +47,9 @@ enum AdminQuery {
     Rollback,
     Retention,
     Stats,
+    Settings,
+    Metrics,
+    Logs,
     Ready,
     Health,
 }
@@ -67,6 +70,9 @@ impl AdminQuery {
             Self::Transactions => "/transactions",
             Self::Retention => "/retention",
             Self::Stats => "/stats",
+            Self::Settings => "/settings",
+            Self::Metrics => "/metrics",
+            Self::Logs => "/logs",
             Self::Ready => "/health/ready",
             Self::Health => "/health",
         };
@@ -101,12 +107,12 @@ pub(crate) async fn run(args: &AdminArgs, network: &dyn Network) -> anyhow::Resu
     if status != 200 {
         bail!("{} answered {status}: {}", args.addr, body.trim());
     }
-    print_line(body)?;
+    print_line(body.trim_end())?;
     Ok(())
 }
 
 /// Sends a request and returns status and body of the answer. `json` is the body of the request and may be empty.
-pub(super) async fn send_request(
+pub(crate) async fn send_request(
     network: &dyn Network,
     method: &str,
     addr: &str,

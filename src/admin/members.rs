@@ -1,11 +1,15 @@
 //! `raftmq member`: lists and changes the members of a group. It asks any member for the leader, and then talks to the leader.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
+use raftmq_broker::state::FEATURE_LEVEL;
+use raftmq_raft::FeatureLevel;
 use raftmq_world::{Network, print_line};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -57,32 +61,72 @@ enum MemberAction {
     Transfer { node: u64 },
 }
 
-/// The fields of a `/cluster` response that `raftmq member` and `raftmq broker --join` use.
-#[derive(Clone, Debug, Deserialize)]
+/// The fields of a `/cluster` response that commands use.
+#[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct ClusterResponse {
     pub(crate) cluster: String,
     pub(crate) broker_name: String,
     pub(crate) segment_bytes: u64,
     pub(crate) name_servers: Vec<String>,
     pub(crate) members: Vec<MemberEntry>,
-    leader_id: Option<u64>,
+    pub(crate) node_id: u64,
+    pub(crate) role: String,
+    pub(crate) leader_id: Option<u64>,
+    pub(crate) term: u64,
+    pub(crate) commit_index: Option<u64>,
+    pub(crate) feature_level: FeatureLevel,
+    pub(crate) ready: bool,
+    pub(crate) stopped: Option<String>,
     /// The reason why the group has no leader or the member is not ready.
-    waits: Option<String>,
+    pub(crate) waits: Option<String>,
+    /// The corrupt parts of the log that wait for repair.
+    #[serde(default)]
+    pub(crate) damaged: Vec<String>,
+    pub(crate) disk: Option<DiskEntry>,
+}
+
+/// The state of the member's disk in a `/cluster` response.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct DiskEntry {
+    /// The reason why nothing can be stored.
+    pub(crate) full: Option<String>,
 }
 
 /// A member of the group in a `/cluster` response.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct MemberEntry {
     pub(crate) id: u64,
     pub(crate) raft: String,
     admin: Option<String>,
     role: String,
     voter: bool,
-    online: Option<bool>,
+    pub(crate) online: Option<bool>,
+    pub(crate) clock_ahead_ms: Option<i64>,
+    highest_feature_level: Option<FeatureLevel>,
     lag: Option<u64>,
 }
 
+impl MemberEntry {
+    /// Returns the address at which the member's admin API can be reached. If it listens on all addresses of its host, that is
+    /// the host at which the other members reach it.
+    fn admin_address(&self) -> Option<String> {
+        let admin = self.admin.as_ref()?;
+        match (admin.parse::<SocketAddr>(), self.raft.rsplit_once(':')) {
+            (Ok(listen), Some((host, _))) if listen.ip().is_unspecified() => {
+                Some(format!("{host}:{}", listen.port()))
+            }
+            _ => Some(admin.clone()),
+        }
+    }
+}
+
 impl ClusterResponse {
+    /// Names the members that do not read the feature level of this program's release.
+    pub(crate) fn nodes_of_earlier_releases(&self) -> Vec<String> {
+        let behind = self.members.iter().filter(|member| member.highest_feature_level < Some(FEATURE_LEVEL));
+        behind.map(|member| format!("node {}", member.id)).collect()
+    }
+
     fn member(&self, node: u64) -> Option<&MemberEntry> {
         self.members.iter().find(|member| member.id == node)
     }
@@ -109,17 +153,56 @@ impl AdminClient<'_> {
         path: &str,
         json: &str,
     ) -> anyhow::Result<(u16, String)> {
-        let group = self.broker.as_deref().map(|name| format!("/brokers/{}", percent_encoded(name)));
-        send_request(self.network, method, addr, &(group.unwrap_or_default() + path), json).await
+        send_request(self.network, method, addr, &self.path_of_group(path), json).await
     }
 
-    async fn fetch_cluster(&self, addr: &str) -> anyhow::Result<ClusterResponse> {
-        match self.send_request("GET", addr, "/cluster", "").await? {
+    /// Returns the form of `path` that is about the selected group.
+    pub(crate) fn path_of_group(&self, path: &str) -> String {
+        self.broker.as_deref().map(|name| format!("/brokers/{}", percent_encoded(name))).unwrap_or_default()
+            + path
+    }
+
+    async fn fetch<T: DeserializeOwned>(&self, addr: &str, path: &str) -> anyhow::Result<T> {
+        match self.send_request("GET", addr, path, "").await? {
             (200, body) => {
-                serde_json::from_str(&body).with_context(|| format!("parse the answer of {addr} to /cluster"))
+                serde_json::from_str(&body).with_context(|| format!("parse the answer of {addr} to {path}"))
             }
             (status, body) => bail!("{addr} answered {status}: {}", body.trim()),
         }
+    }
+
+    pub(crate) async fn fetch_cluster(&self, addr: &str) -> anyhow::Result<ClusterResponse> {
+        self.fetch(addr, "/cluster").await
+    }
+
+    /// Returns the items of a list that has a single page.
+    pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Vec<T>> {
+        #[derive(Deserialize)]
+        struct List<T> {
+            items: Vec<T>,
+        }
+        Ok(self.fetch::<List<T>>(&self.addr, path).await?.items)
+    }
+
+    /// Returns the broker name of the selected group, or of each of the node's groups if none is selected, with a client for it.
+    pub(crate) async fn groups(&self) -> anyhow::Result<Vec<(String, Self)>> {
+        #[derive(Deserialize)]
+        struct BrokerEntry {
+            broker_name: String,
+        }
+        let names = match &self.broker {
+            Some(name) => vec![name.clone()],
+            None => self
+                .list::<BrokerEntry>("/brokers")
+                .await?
+                .into_iter()
+                .map(|entry| entry.broker_name)
+                .collect(),
+        };
+        let client = |name: String| {
+            (name.clone(), Self { network: self.network, addr: self.addr.clone(), broker: Some(name) })
+        };
+        Ok(names.into_iter().map(client).collect())
     }
 
     /// Returns the group's state according to its leader, and the address of the leader's admin API. Waits for a leader if there
@@ -128,7 +211,7 @@ impl AdminClient<'_> {
         let began = Instant::now();
         loop {
             let reported = self.fetch_cluster(&self.addr).await?;
-            let leader = reported.leader_id.and_then(|leader| reported.member(leader)?.admin.clone());
+            let leader = reported.leader_id.and_then(|leader| reported.member(leader)?.admin_address());
             let at_leader = match &leader {
                 Some(admin) => self.fetch_cluster(admin).await.ok(),
                 None => None,
@@ -148,7 +231,7 @@ impl AdminClient<'_> {
     }
 
     /// Posts `json` to `path` on the leader. A 503 answer, as during a change of leader, is retried until `ELECTION_TIMEOUT`.
-    async fn send_to_leader(&self, path: &str, json: &serde_json::Value) -> anyhow::Result<()> {
+    pub(crate) async fn send_to_leader(&self, path: &str, json: &serde_json::Value) -> anyhow::Result<()> {
         let (began, json) = (Instant::now(), json.to_string());
         loop {
             let (_, leader) = self.leader().await?;
@@ -247,10 +330,11 @@ impl MemberAction {
 fn print_members(cluster: &ClusterResponse) -> anyhow::Result<()> {
     let (node, role, votes, behind, raft) = ("node", "role", "votes", "behind", "members' address");
     print_line(format_args!("{node:<6}{role:<10}{votes:<8}{behind:<9}{raft:<24}admin"))?;
-    for MemberEntry { id, raft, admin, role, voter, online, lag } in &cluster.members {
+    for member @ MemberEntry { id, raft, role, voter, online, lag, .. } in &cluster.members {
         let role = if *online == Some(false) { "away" } else { role };
         let behind = lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string());
-        let (votes, admin) = (if *voter { "yes" } else { "no" }, admin.as_deref().unwrap_or("-"));
+        let (votes, admin) =
+            (if *voter { "yes" } else { "no" }, member.admin_address().unwrap_or("-".to_owned()));
         print_line(format_args!("{id:<6}{role:<10}{votes:<8}{behind:<9}{raft:<24}{admin}"))?;
     }
     Ok(())
@@ -261,26 +345,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn wildcard_admin_address_gets_the_member_s_host() {
+        let member = |admin: &str| MemberEntry {
+            raft: "mq1:10912".into(),
+            admin: Some(admin.into()),
+            ..MemberEntry::default()
+        };
+        let reached = ["0.0.0.0:8081", "[::]:8082", "10.0.0.1:8081"]
+            .map(|admin| member(admin).admin_address().unwrap());
+        assert_eq!(reached, ["mq1:8081", "mq1:8082", "10.0.0.1:8081"]);
+    }
+
+    #[test]
     fn pending_status_is_reported_until_change_is_done() {
         let cluster = |members: &[(u64, bool, u64)]| ClusterResponse {
-            cluster: "C".into(),
-            broker_name: "b".into(),
-            segment_bytes: 1,
-            name_servers: Vec::new(),
             leader_id: Some(1),
-            waits: None,
             members: members
                 .iter()
                 .map(|(id, voter, lag)| MemberEntry {
                     id: *id,
-                    raft: String::new(),
-                    admin: None,
-                    role: String::new(),
                     voter: *voter,
-                    online: None,
                     lag: Some(*lag),
+                    ..MemberEntry::default()
                 })
                 .collect(),
+            ..ClusterResponse::default()
         };
         let (one, learning, done) =
             (cluster(&[(1, true, 0)]), cluster(&[(1, true, 0), (4, false, 7)]), cluster(&[(4, true, 0)]));

@@ -3,6 +3,8 @@
 //! | module | content |
 //! |---|---|
 //! | `view` | the JSON bodies, made from a member's state |
+//! | `operations` | the paths for metrics, logs, settings and upgrades |
+//! | `response` | the responses that all paths share |
 //! | `listener` | limits the number and the lifetime of connections |
 //! | `client` | `raftmq admin`, and the HTTP client that it needs |
 //! | `members` | `raftmq member` |
@@ -22,10 +24,13 @@
 //! | `POST /transactions/OFFSET` with `{"end": "commit"}` or `{"end": "rollback"}` | ends a transaction; leader only |
 //! | `/retention` | start of the log, reasons why old messages are kept, and messages that expired unconsumed |
 //! | `/stats` | counters of the broker |
+//! | `/settings` | the group's settings; `POST` changes one on the leader |
+//! | `POST /upgrade` with `{"finish": true}` | finishes an upgrade; leader only |
+//! | `/metrics`, `/logs` | the metrics of the whole node; the latest lines of its log |
 //! | `/health` | 200 while at least one of the node's groups runs here, otherwise 503 with the reason |
 //! | `/health/ready` | 200 while this node's member of every group is ready, otherwise 503 with the reason |
 //! | `/brokers` | the node's groups by broker name |
-//! | `/brokers/BROKER/cluster` | one of these groups; all paths above exist below `/brokers/BROKER` |
+//! | `/brokers/BROKER/cluster` | one of these groups; the paths of a group exist below `/brokers/BROKER` |
 //!
 //! Paths without a broker name refer to the node's first group, except the `/health` paths, which cover all groups. If a group's
 //! member is not running, `/cluster`, `/brokers` and the `/health` paths report the reason, and the other paths return 503 with
@@ -42,6 +47,8 @@
 pub(crate) mod client;
 mod listener;
 pub(crate) mod members;
+mod operations;
+mod response;
 mod view;
 
 use std::collections::BTreeMap;
@@ -52,7 +59,6 @@ use std::sync::Arc;
 use anyhow::Context;
 use axum::extract::rejection::{JsonRejection, PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
-use axum::http::header::ORIGIN;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -67,6 +73,7 @@ use tokio::task::JoinHandle;
 use crate::member::{Member, RunningMember};
 use client::percent_encoded;
 use listener::LimitedListener;
+use response::{NotServed, bad_request, change_response, error_response, ok_response, refuse_web_page};
 use view::{BrokerView, ClusterView, DelayView, GroupView, LevelView, MemberView, Page, TopicView};
 
 type EndTransactionFuture<'a> = Pin<Box<dyn Future<Output = Result<(), raftmq_broker::Error>> + Send + 'a>>;
@@ -204,19 +211,8 @@ impl SharedState {
 
     /// Returns access to the running member, or an error if the member is not running.
     fn source(&self) -> Result<Arc<dyn StatusSource>, NotServed> {
-        (self.source)().map_err(|status| {
-            let reason = status.stopped.unwrap_or_default();
-            NotServed(format!("this node does not serve {}: {reason}", self.broker_name))
-        })
-    }
-}
-
-/// The reason why this node does not serve a group.
-struct NotServed(String);
-
-impl From<NotServed> for Response {
-    fn from(NotServed(reason): NotServed) -> Self {
-        error_response(StatusCode::SERVICE_UNAVAILABLE, "not served", reason)
+        (self.source)()
+            .map_err(|status| NotServed::new(&self.broker_name, &status.stopped.unwrap_or_default()))
     }
 }
 
@@ -268,19 +264,20 @@ impl BoundListener {
             }
         };
         let shared = members.iter().map(shared).collect();
-        self.serve_sources(shared)
+        let operations = operations::routes(members, &self.world);
+        self.serve_sources(shared, operations)
     }
 
     /// Serves the admin API of `brokers` in a new task. The first broker group is also served without the prefix
     /// `/brokers/<name>`.
-    fn serve_sources(self, brokers: Vec<SharedState>) -> AdminServer {
+    fn serve_sources(self, brokers: Vec<SharedState>, more_routes: Router) -> AdminServer {
         let brokers: Arc<[Arc<SharedState>]> = brokers.into_iter().map(Arc::new).collect();
         let node_routes = Router::new()
             .route("/brokers", get(list_brokers))
             .route("/health", get(all_health))
             .route("/health/ready", get(all_ready))
             .with_state(brokers.clone());
-        let mut router = node_routes.merge(group_routes().with_state(brokers[0].clone()));
+        let mut router = node_routes.merge(more_routes).merge(group_routes().with_state(brokers[0].clone()));
         for shared in brokers.iter() {
             let health = Router::new().route("/health", get(health)).route("/health/ready", get(ready));
             let group_router = group_routes().merge(health).with_state(shared.clone());
@@ -291,7 +288,7 @@ impl BoundListener {
         let task = tokio::spawn(async move {
             // `serve` does not return, because it continues after failed accepts.
             if let Err(error) = axum::serve(listener, router).await {
-                tracing::error!(%error, "the admin API ended");
+                tracing::error!(event = "internal-error", %error, "the admin API ended");
             }
         });
         AdminServer { task }
@@ -402,7 +399,7 @@ enum TransactionEnd {
 }
 
 /// All paths of the admin API with their descriptions, which a request for `/` returns.
-const PATHS: [(&str, &str); 14] = [
+const PATHS: [(&str, &str); 18] = [
     ("/cluster", "this node's role, the leader, the term, positions in the log, disk usage, all members"),
     (
         "/members",
@@ -429,10 +426,20 @@ const PATHS: [(&str, &str); 14] = [
         "start of the log, reasons why old messages are kept, and messages that expired unconsumed",
     ),
     ("/stats", "counters since the start, and rates per second"),
+    (
+        "/settings",
+        "the group's settings; POST {\"name\": NAME, \"value\": TEXT} changes one, as `raftmq config set` does",
+    ),
+    ("/upgrade", "POST {\"finish\": true} finishes an upgrade, as `raftmq cluster finish-upgrade` does"),
+    ("/metrics", "the metrics of all the node's groups, for Prometheus"),
+    ("/logs", "the latest lines of this process's log"),
     ("/health", "200 while the node runs, otherwise 503 with the reason"),
     ("/health/ready", "200 while every group can count on its member, otherwise 503 with the reason"),
     ("/brokers", "the node's groups by broker name"),
-    ("/brokers/BROKER/cluster", "one of these groups; all paths above exist below /brokers/BROKER"),
+    (
+        "/brokers/BROKER/cluster",
+        "one of these groups; the paths above exist below /brokers/BROKER, except /metrics and /logs",
+    ),
     ("/", "this list"),
 ];
 
@@ -450,15 +457,6 @@ async fn unknown_path(uri: Uri) -> Response {
 async fn unknown_method(method: Method, uri: Uri) -> Response {
     let reason = format!("{} does not support {method}; / lists all paths", uri.path());
     error_response(StatusCode::METHOD_NOT_ALLOWED, "not allowed", reason)
-}
-
-/// Returns the response for an error.
-fn error_response(code: StatusCode, status: &str, reason: String) -> Response {
-    (code, Json(json!({ "status": status, "reason": reason }))).into_response()
-}
-
-fn bad_request(reason: String) -> Response {
-    error_response(StatusCode::BAD_REQUEST, "bad request", reason)
 }
 
 async fn list_brokers(State(brokers): AllGroupStatesArg) -> Json<Page<BrokerView>> {
@@ -527,16 +525,6 @@ async fn transactions(
     })
 }
 
-/// Returns an error response if the request comes from a web page, because web pages must not change anything.
-fn refuse_web_page(headers: &HeaderMap) -> Option<Response> {
-    // Browsers set `Origin` on such requests. Even a matching origin is refused, because a hostile page can make its own host
-    // name resolve to this address (DNS rebinding).
-    let is_from_web_page = headers.contains_key(ORIGIN);
-    is_from_web_page.then(|| {
-        error_response(StatusCode::FORBIDDEN, "forbidden", "web pages may not change anything".to_owned())
-    })
-}
-
 async fn set_role(
     State(shared): GroupStateArg,
     node: Result<Path<u64>, PathRejection>,
@@ -580,20 +568,6 @@ async fn transfer_leadership(
     }
 }
 
-/// Converts the result of a role change or leadership transfer into an HTTP response.
-fn change_response(result: Result<(), ProposeError>) -> Response {
-    match result {
-        Ok(()) => Json(json!({ "status": "ok" })).into_response(),
-        Err(error @ ProposeError::Refused(_)) => {
-            error_response(StatusCode::CONFLICT, "refused", error.to_string())
-        }
-        Err(error @ (ProposeError::OutcomeUnknown | ProposeError::Stopped(_))) => {
-            error_response(StatusCode::GATEWAY_TIMEOUT, "unknown", format!("{error}; check /cluster"))
-        }
-        Err(error) => error_response(StatusCode::SERVICE_UNAVAILABLE, "not done", error.to_string()),
-    }
-}
-
 async fn end_transaction(
     State(shared): GroupStateArg,
     queue_offset: Result<Path<u64>, PathRejection>,
@@ -613,7 +587,7 @@ async fn end_transaction(
         Err(not_served) => return not_served.into(),
     };
     match source.end_transaction(queue_offset, end == TransactionEnd::Commit).await {
-        Ok(()) => Json(json!({ "status": "ok" })).into_response(),
+        Ok(()) => ok_response(),
         Err(error @ raftmq_broker::Error::EndTransactionRejected(_)) => {
             error_response(StatusCode::NOT_FOUND, "not found", error.to_string())
         }
@@ -685,7 +659,7 @@ fn describe_reasons(brokers: &[Arc<SharedState>], reasons: &BTreeMap<String, Str
 /// Returns the response of a health check: 200, or 503 if there is a reason why the check fails.
 fn health_response(reason: Option<String>, status: &str) -> Response {
     match reason {
-        None => Json(json!({ "status": "ok" })).into_response(),
+        None => ok_response(),
         Some(reason) => error_response(StatusCode::SERVICE_UNAVAILABLE, status, reason),
     }
 }

@@ -160,7 +160,7 @@ impl TestServer {
         };
         let bound = bind("127.0.0.1:0".parse().unwrap(), World::system()).unwrap();
         let addr = bound.local_addr().to_string();
-        let admin = bound.serve_sources(names.iter().copied().map(shared).collect());
+        let admin = bound.serve_sources(names.iter().copied().map(shared).collect(), Router::new());
         Self { addr, status, down_reason: down, _admin: admin }
     }
 
@@ -379,6 +379,10 @@ async fn root_lists_every_path() {
     for item in list["items"].as_array().unwrap() {
         let path = item["path"].as_str().unwrap().replace("NAME", "a%25b%20c");
         let path = path.replace("BROKER", "broker-a");
+        // These paths need real members, so the module `operations` of the cluster tests covers them.
+        if ["/settings", "/upgrade", "/metrics", "/logs"].contains(&path.as_str()) {
+            continue;
+        }
         assert_eq!(admin.get(&path).await.0, 200, "{path}");
     }
     assert_eq!(admin.get("/topics?system=true").await, (200, json!({ "items": [] })));

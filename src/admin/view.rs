@@ -29,7 +29,7 @@ impl BrokerView {
             role: status.role,
             leader_id: status.leader_id,
             term: status.term,
-            ready: is_ready(&status),
+            ready: status.is_ready_to_store(),
             stopped: status.stopped,
         }
     }
@@ -109,7 +109,7 @@ impl ClusterView {
         name_servers: Vec<String>,
         status: GroupStatus,
     ) -> Self {
-        let ready = is_ready(&status);
+        let ready = status.is_ready_to_store();
         Self {
             cluster: cluster.to_owned(),
             broker_name: broker_name.to_owned(),
@@ -181,11 +181,6 @@ impl From<MemberStatus> for MemberView {
             lag: member.lag,
         }
     }
-}
-
-/// Returns true if the member reports itself as ready and has disk space for new messages.
-fn is_ready(status: &GroupStatus) -> bool {
-    status.ready && status.disk_full_reason().is_none()
 }
 
 /// Returns the reason why a member is not ready, or `None` if it is.

@@ -41,7 +41,7 @@ pub use files::mapped_file_queue::{MappedFileQueue, PositionedFile};
 pub use files::open_files::OpenFiles;
 pub use files::slotted_record::{OpenedRecord, SlottedRecord};
 pub use log::commit_log::{AppendedFrame, CommitLog, NewEntry};
-pub use log::disk_space::{DiskFull, DiskState};
+pub use log::disk_space::{DiskFull, DiskState, default_disk_reserve};
 pub use log::flush::{ASYNC_FLUSH_INTERVAL, FlushMode};
 pub use log::frame::{
     FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameError, FrameHeader, FrameKind, decode_frame,

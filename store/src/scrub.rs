@@ -377,7 +377,10 @@ impl Step for ScrubStep {
                 // Old segments were removed during this step, which may have caused the error, so try again.
                 return Next::Again;
             }
-            tracing::error!("the log is corrupt and cannot be repaired, so the node stops: {e}");
+            tracing::error!(
+                event = "corrupt-data",
+                "the log is corrupt and cannot be repaired, so the node stops: {e}"
+            );
             (self.on_failure)(e.to_string());
             Next::End
         })

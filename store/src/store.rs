@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_message::record::{RecordView, is_record};
+use raftmq_world::HistogramCounts;
 
 use crate::dispatch::checkpoint::{
     self, CheckpointScheduler, CheckpointStep, read_recorded_log_end, recover_views,
@@ -352,6 +353,11 @@ impl Store {
     /// Returns the mode that decides when an entry counts as stored.
     pub fn flush_mode(&self) -> FlushMode {
         self.flusher.mode()
+    }
+
+    /// Returns the durations of the log's syncs since the store was opened.
+    pub fn sync_times(&self) -> HistogramCounts {
+        self.flusher.sync_times.counts()
     }
 
     /// Returns the disk usage, measured at most a second ago; `None` if it is not known yet.

@@ -35,6 +35,7 @@ pub fn group_config(node_id: u64, members: &[Member], dir: &Path) -> GroupConfig
         segment_bytes: 1 << 20,
         heartbeat_ms: 50,
         election_timeout_ms: (150, 300),
+        finishes_upgrades: false,
     }
 }
 

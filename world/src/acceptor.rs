@@ -78,7 +78,7 @@ impl Acceptor {
             let (stream, peer) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept {} connection", self.connection_limit.owner);
+                    tracing::warn!(event = "connection-limit", %error, "cannot accept {} connection", self.connection_limit.owner);
                     tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                     continue;
                 }
@@ -86,7 +86,7 @@ impl Acceptor {
             match permit.or_else(|| self.connection_limit.permits.clone().try_acquire_owned().ok()) {
                 Some(permit) => return Accepted { stream, peer, permit },
                 None => {
-                    tracing::warn!(%peer, limit = self.connection_limit.limit, "too many connections, refusing {} one", self.connection_limit.owner);
+                    tracing::warn!(event = "connection-limit", %peer, limit = self.connection_limit.limit, "too many connections, refusing {} one", self.connection_limit.owner);
                 }
             }
         }

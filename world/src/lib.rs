@@ -10,8 +10,11 @@
 //! | `preserved_connections`, `tcp_info` | client connections that outlive the process; the bytes that each has transferred |
 //! | `occupant` | the process that holds an address or a file lock |
 //! | `os_machine` | facts about this process and its machine, such as memory, processors and the limit on open files |
+//! | `os_host` | facts for operators: the load of this process, the state of the clock |
 //! | `acceptor` | accepts connections up to a limit |
 //! | `output` | standard output |
+//! | `log_scope` | the broker group for which a task or thread works |
+//! | `histogram` | histograms of durations and sizes |
 //! | `random` | random numbers, from the operating system or from a seed |
 //! | `mutation` | deliberate faults that the simulator must detect |
 //! | `hash` | hash maps whose iteration order depends on a seed |
@@ -26,11 +29,14 @@ mod clock;
 mod disk;
 mod disk_layer;
 pub mod hash;
+mod histogram;
 mod inherited;
+mod log_scope;
 mod mutation;
 mod network;
 mod occupant;
 mod os_disk;
+mod os_host;
 mod os_machine;
 mod os_network;
 mod os_threads;
@@ -46,11 +52,14 @@ pub use acceptor::{Accepted, Acceptor, ConnectionLimit, LimitPolicy};
 pub use clock::{Clock, SystemClock};
 pub use disk::{Disk, DiskFile, DiskUsage, WriteWatch, data_end};
 pub use disk_layer::{DiskLayer, FileLayer};
+pub use histogram::{Histogram, HistogramCounts};
 pub use inherited::{inherit_sockets, is_inherited, unused_listeners};
+pub use log_scope::{LogScope, in_current_scope, spawn};
 pub use mutation::Mutation;
 pub use network::{KeepAlive, Listen, Listener, Network, ReadHalf, Socket, Stream, WriteHalf};
 pub use occupant::Occupant;
 pub use os_disk::{OsDisk, memory_file};
+pub use os_host::{ProcessUsage, is_clock_synchronized};
 pub use os_machine::{check_program, program, set_process_name, waits_for_disk};
 pub use os_network::OsNetwork;
 pub use os_threads::OsThreads;

@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::log_scope::LogScope;
 use crate::work::{Job, Next, Step, Threads, Worker};
 
 /// The maximum number of threads in one pool. More of them would only wait for the same disk or the same processors.
@@ -26,13 +27,15 @@ pub struct OsThreads {
 }
 
 impl Threads for OsThreads {
-    fn start(&self, name: &'static str, step: Box<dyn Step>) -> io::Result<Arc<dyn Worker>> {
+    fn start(&self, name: &'static str, mut step: Box<dyn Step>) -> io::Result<Arc<dyn Worker>> {
+        let scope = LogScope::current();
         let pool = self.pools.lock().entry(name).or_insert_with(|| Arc::new(Pool::new(name))).clone();
-        pool.start(step)
+        pool.start(Box::new(move || scope.clone().run(|| step.step())))
     }
 
     fn block(&self, job: Job) {
-        drop(tokio::task::spawn_blocking(job));
+        let scope = LogScope::current();
+        drop(tokio::task::spawn_blocking(|| scope.run(job)));
     }
 }
 
@@ -145,7 +148,11 @@ impl Pool {
             Ok(Next::End) => None,
             Ok(next) => Some((step, next)),
             Err(_) => {
-                tracing::error!("background work on thread {} has panicked and is not continued", self.name);
+                tracing::error!(
+                    event = "internal-error",
+                    "background work on thread {} has panicked and is not continued",
+                    self.name
+                );
                 None
             }
         }

@@ -101,7 +101,7 @@ impl<C: Connection> ConsumerGroup<C> {
         *same += 1;
         if *same == 1 && self.fingerprints.len() > 1 {
             let ways = self.fingerprints.len();
-            tracing::warn!(group, %client, ways, "the members of a consumer group subscribe differently");
+            tracing::warn!(event = "subscription-conflict", group, %client, ways, "the members of a consumer group subscribe differently");
         }
     }
 

@@ -74,7 +74,10 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
                 action
             }
             None => {
-                tracing::error!("planning a delivery of delayed messages has panicked and is repeated");
+                tracing::error!(
+                    event = "internal-error",
+                    "planning a delivery of delayed messages has panicked and is repeated"
+                );
                 tokio::time::sleep(DELIVERY_RETRY_DELAY).await;
                 // No delivery is in flight, so the replicated progress is the latest.
                 schedule = make(&driver.replica);
@@ -90,7 +93,7 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
             }
             Err(error) => {
                 if !std::mem::replace(&mut has_failed, true) {
-                    tracing::error!(%error, "delayed messages cannot be read");
+                    tracing::error!(event = "disk-failure", %error, "delayed messages cannot be read");
                 }
                 tokio::time::sleep(DELIVERY_RETRY_DELAY).await;
                 continue;
@@ -110,7 +113,12 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
             // The log has refused the entry because of one of its messages. To isolate that message, retry with a single message.
             TermEntryOutcome::Refused(_) if limit.messages > 1 => limit.messages = 1,
             TermEntryOutcome::Refused(reason) => {
-                tracing::error!(?progress, reason, "the log refuses a delayed message, so it is skipped");
+                tracing::error!(
+                    event = "delayed-message-skipped",
+                    ?progress,
+                    reason,
+                    "the log refuses a delayed message, so it is skipped"
+                );
                 limit.omit = true;
                 tokio::time::sleep(DELIVERY_RETRY_DELAY).await;
             }

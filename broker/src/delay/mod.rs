@@ -31,6 +31,7 @@ use std::time::Duration;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_raft::Role;
 use raftmq_store::{Arrival, TimerIndex};
+use raftmq_world::in_current_scope;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -111,13 +112,23 @@ impl DelayDelivery {
                 let make = move |replica: &Replica| {
                     LevelSchedule::new(level, delay_ms, replica.state().delay.next_offset_of_level(level))
                 };
-                schedules.spawn(driver::run_schedule(self.driver.clone(), term, make, wake.clone()));
+                schedules.spawn(in_current_scope(driver::run_schedule(
+                    self.driver.clone(),
+                    term,
+                    make,
+                    wake.clone(),
+                )));
             }
             let make = |replica: &Replica| TimerSchedule::new(replica.state().delay.timer_progress());
-            schedules.spawn(driver::run_schedule(self.driver.clone(), term, make, self.timer_wake.clone()));
+            schedules.spawn(in_current_scope(driver::run_schedule(
+                self.driver.clone(),
+                term,
+                make,
+                self.timer_wake.clone(),
+            )));
             while let Some(ended) = schedules.join_next().await {
                 if let Err(error) = ended {
-                    tracing::error!(%error, "the delivery of delayed messages has ended unexpectedly");
+                    tracing::error!(event = "internal-error", %error, "the delivery of delayed messages has ended unexpectedly");
                 }
             }
         }
@@ -132,7 +143,7 @@ impl DelayDelivery {
             let (replica, timers) = (replica.clone(), timers.clone());
             threads.block(Box::new(move || {
                 if let Err(error) = timers.repair(replica.store(), TIMER_TOPIC, 0) {
-                    tracing::error!(%error, "corrupt timer entries cannot be repaired yet");
+                    tracing::error!(event = "corrupt-data", %error, "corrupt timer entries cannot be repaired yet");
                 }
             }));
         }

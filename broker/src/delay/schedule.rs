@@ -202,7 +202,11 @@ impl<'a> DeliveryBatch<'a> {
                 Ok(true) => self.count += 1,
                 Ok(false) => return Ok(false),
                 Err(why) => {
-                    tracing::warn!(offset, "a delayed message cannot be delivered and is skipped: {why}")
+                    tracing::warn!(
+                        event = "delayed-message-skipped",
+                        offset,
+                        "a delayed message cannot be delivered and is skipped: {why}"
+                    )
                 }
             }
         }

@@ -251,6 +251,9 @@ impl PullValidator {
                     };
                     let queue = (valid_pull.topic.name.as_str(), valid_pull.queue_id);
                     self.traffic.add(queue, TrafficKind::Got(&valid_pull.group.name), got);
+                    if let Some(first) = records.first() {
+                        self.traffic.record_delivery(queue.0, first);
+                    }
                     result.records = records;
                 }
                 None => {

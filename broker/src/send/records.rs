@@ -34,7 +34,7 @@ pub struct SendSettings {
     pub(super) unique_keys: UniqueKeys,
     /// Limits pending half messages.
     pub(super) half_message_limit: Arc<HalfMessageLimit>,
-    /// Counts messages that consumers send back.
+    /// Counts the sizes of messages, and the messages that consumers send back.
     pub(super) traffic: Arc<Traffic>,
     /// The round-robin counter that selects a queue for messages without a queue id.
     pub(super) next_queue: AtomicU32,

@@ -87,6 +87,13 @@ impl<V: Clone> QueueMap<V> {
         self.0.get(group).map(|topics| sorted_by_topic_and_queue(topics)).unwrap_or_default()
     }
 
+    /// Returns each group and topic with the values of its queues, in no particular order.
+    pub(crate) fn by_topic(&self) -> impl Iterator<Item = (&str, &str, &BTreeMap<u32, V>)> {
+        self.0.iter().flat_map(|(group, topics)| {
+            topics.iter().map(|(topic, queues)| (group.as_str(), topic.as_str(), queues))
+        })
+    }
+
     /// Returns all values with their groups, topics and queue ids, sorted by these.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&str, &str, u32, &V)> {
         let mut groups: Vec<_> = self.0.iter().collect();

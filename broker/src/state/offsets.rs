@@ -3,6 +3,7 @@
 //! An operator *resets* an offset to make a consumer group continue elsewhere. A consumer *applies* the reset by pulling
 //! from the new offset; until then the reset is *pending*.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -112,6 +113,12 @@ impl Offsets {
         let committed = self.committed.read();
         let of_group = committed.values_of_group(group).into_iter();
         of_group.map(|(topic, queue_id, offset)| commit((group, topic, queue_id), *offset)).collect()
+    }
+
+    /// Calls `visit` with each group and topic, and the committed offsets by queue id. It works on a copy, so commits do not wait.
+    pub(crate) fn for_each_topic(&self, mut visit: impl FnMut(&str, &str, &BTreeMap<u32, u64>)) {
+        let committed = self.committed.read().clone();
+        committed.by_topic().for_each(|(group, topic, offsets)| visit(group, topic, offsets));
     }
 
     /// Returns the groups that have committed an offset for `topic`.

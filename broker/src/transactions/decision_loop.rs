@@ -114,6 +114,7 @@ impl Transactions {
                 Err(error) => {
                     if !had_failed {
                         tracing::error!(
+                            event = "disk-failure",
                             %error,
                             "the transaction queues cannot be read; this is retried every {DECISION_RETRY_DELAY:?}"
                         );
@@ -279,6 +280,7 @@ impl Transactions {
     /// If it has several, their reservations end, so that each can be tried in a log entry of its own.
     fn postpone_plan(&self, mut plan: TransactionPlan, reason: String) {
         tracing::error!(
+            event = "internal-error",
             reason,
             halves = ?plan.half_messages,
             "the log refused an entry that decides transactions"

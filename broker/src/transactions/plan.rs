@@ -308,6 +308,7 @@ impl PlanBuilder<'_> {
                 }
                 record => {
                     tracing::warn!(
+                        event = "transaction-discarded",
                         %group,
                         offset,
                         checks = half.checks,
@@ -320,6 +321,7 @@ impl PlanBuilder<'_> {
                     match encoded {
                         Some(Ok(())) => self.count += 1,
                         other => tracing::error!(
+                            event = "transaction-discarded",
                             offset,
                             ?other,
                             "the message of a discarded transaction cannot be kept"
@@ -344,7 +346,9 @@ impl PlanBuilder<'_> {
             }
             match op_message::write_op_message(kind, offsets, start, (now_ms, store_host), &mut records) {
                 Ok(()) => count += 1,
-                Err(error) => tracing::error!(%error, "an op message cannot be encoded"),
+                Err(error) => {
+                    tracing::error!(event = "internal-error", %error, "an op message cannot be encoded")
+                }
             }
         }
         plan.entry = TermEntry { records, count, change: None };

@@ -228,7 +228,7 @@ impl TransactionState {
                 OpKind::Checked => self.pending.record_check(offset, check_delay, now),
                 OpKind::Decided if !self.pending.remove(offset) && offset >= self.from => {
                     let at = record.physical_offset();
-                    tracing::error!(offset, at, "a transaction was decided twice");
+                    tracing::error!(event = "internal-error", offset, at, "a transaction was decided twice");
                 }
                 OpKind::Decided => {}
             }

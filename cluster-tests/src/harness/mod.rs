@@ -222,6 +222,22 @@ impl Group {
         run_raftmq(&["member", "--addr", &addr], arguments)
     }
 
+    /// Runs `raftmq cluster finish-upgrade` against the admin API of a node and returns its output.
+    pub fn finish_upgrade(&self, via: u64) -> Result<String> {
+        run_raftmq(
+            &["cluster", "finish-upgrade", "--addr", &self.node(via).addr(PortKind::Admin).to_string()],
+            "",
+        )
+    }
+
+    /// Stops a node, starts it with another program, and waits until all members have caught up.
+    pub fn restart_with(&mut self, id: u64, binary: &Path, timeout: Duration) -> Result<()> {
+        self.stop_node(id, timeout)?;
+        self.set_binary(id, binary)?;
+        self.start_node(id)?;
+        self.wait_all_caught_up(timeout).map(drop)
+    }
+
     /// Runs `raftmq recover` on a node's directory and returns its output.
     pub fn run_recover_command(&self, id: u64, arguments: &str) -> Result<String> {
         run_raftmq(&["recover", "--dir", &self.node(id).dir().display().to_string()], arguments)

@@ -1,7 +1,5 @@
 //! The name servers of all nodes share their KV configuration.
 
-use std::path::Path;
-
 use raftmq_client::World;
 use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, PortKind, raftmq_binary};
 use raftmq_cluster_tests::released::released_binary;
@@ -63,13 +61,6 @@ fn name_servers_keep_topic_orders_after_all_nodes_are_killed() {
     wait_for_order_configs(&mut group, &topics);
 }
 
-fn upgrade_node(group: &mut Group, node: u64, binary: &Path) {
-    group.stop_node(node, TIMEOUT).unwrap();
-    group.set_binary(node, binary).unwrap();
-    group.start_node(node).unwrap();
-    group.wait_all_caught_up(TIMEOUT).unwrap();
-}
-
 #[test]
 fn topic_order_set_during_upgrade_reaches_all_name_servers() {
     let _shared = share_machine();
@@ -78,11 +69,15 @@ fn topic_order_set_during_upgrade_reaches_all_name_servers() {
     let options = GroupOptions { binary: Some(released), ..GroupOptions::default() };
     let (mut group, upgraded) = (Group::start(&options).unwrap(), raftmq_binary().unwrap());
     group.wait_all_caught_up(TIMEOUT).unwrap();
-    upgrade_node(&mut group, 1, &upgraded);
+    group.restart_with(1, &upgraded, TIMEOUT).unwrap();
     set_order_config(&group, 1, "Early");
-    upgrade_node(&mut group, 2, &upgraded);
-    upgrade_node(&mut group, 3, &upgraded);
-    group.wait_feature_level(TIMEOUT).unwrap();
+    group.restart_with(2, &upgraded, TIMEOUT).unwrap();
+    group.restart_with(3, &upgraded, TIMEOUT).unwrap();
+    group.finish_upgrade(1).unwrap();
+    let level = group.leader().unwrap().feature_level;
+    group
+        .wait_for(TIMEOUT, "the new level", |group| (group.status(1)?.feature_level == level).then_some(()))
+        .unwrap();
     set_order_config(&group, 1, "Late");
     wait_for_order_configs(&mut group, &["Early", "Late"]);
 }

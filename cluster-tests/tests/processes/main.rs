@@ -11,6 +11,7 @@
 //! | `golden` | data directories that an earlier build has written |
 //! | `kv_config` | the KV configuration of the name servers |
 //! | `membership` | nodes that join and leave |
+//! | `operations` | `raftmq dev`, `cluster`, `config` and `doctor`; metrics and the log |
 //! | `output` | a process whose log has no reader |
 //! | `partitions` | members that cannot reach each other |
 //! | `recover` | a group that has lost a majority for good |
@@ -19,7 +20,7 @@
 //! | `shared_address` | members behind a load balancer |
 //! | `supervised` | a broker whose client sockets another process holds |
 //! | `systemd_unit` | the system calls and limits of the systemd unit |
-//! | `upgrade` | members of the last release that are upgraded to this build |
+//! | `upgrade` | members of the last release that are upgraded to this build, and rolled back |
 //!
 //! `cargo test -p raftmq-cluster-tests --test processes expiry::` runs one module.
 
@@ -40,6 +41,7 @@ mod full_disks;
 mod golden;
 mod kv_config;
 mod membership;
+mod operations;
 mod output;
 mod partitions;
 mod recover;

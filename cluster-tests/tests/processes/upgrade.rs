@@ -1,4 +1,4 @@
-//! Members of the last release are upgraded to this build while some of their files are corrupt.
+//! Members of the last release are upgraded to this build, also while some of their files are corrupt, and rolled back.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use raftmq_cluster_tests::commit_logs::CommitLogFiles;
 use raftmq_cluster_tests::corruption::FlippedByte;
 use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, raftmq_binary};
+use raftmq_cluster_tests::readback::{disable_expiry, read_back};
 use raftmq_cluster_tests::released::released_binary;
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 
@@ -62,6 +63,72 @@ fn directories_of_last_release_with_corrupt_logs_open_without_loss() {
     group.start_all().unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     check_no_messages_lost(group, workload);
+}
+
+#[test]
+fn rollback_works_until_the_upgrade_is_finished() {
+    let _shared = share_machine();
+    let dir = tempfile::tempdir().unwrap();
+    let Some(released) = released_binary(dir.path()).unwrap() else { return };
+    let (mut group, upgraded) = (start_released_group(released.clone()), raftmq_binary().unwrap());
+    group.wait_feature_level(TIMEOUT).unwrap();
+    let released_level = group.wait_ready(TIMEOUT).unwrap().feature_level;
+    let workload = Workload::start(workload_options(&group)).unwrap();
+    for (binary, is_rollback) in [(&upgraded, false), (&released, true), (&upgraded, false)] {
+        for id in NODE_IDS {
+            // A rollback has to work after a crash as well as after a stop.
+            if is_rollback && id == 2 {
+                group.kill_node(id).unwrap();
+                group.set_binary(id, binary).unwrap();
+                group.start_node(id).unwrap();
+                group.wait_all_caught_up(TIMEOUT).unwrap();
+                let refusal = group.finish_upgrade(3).unwrap_err().to_string();
+                assert!(refusal.contains("upgrade and start node 1"), "{refusal}");
+            } else {
+                group.restart_with(id, binary, TIMEOUT).unwrap();
+            }
+        }
+        workload.wait_for_acks(SEVERAL_SEGMENTS_ACKS, TIMEOUT).unwrap();
+        assert_eq!(group.wait_ready(TIMEOUT).unwrap().feature_level, released_level);
+    }
+    group.finish_upgrade(1).unwrap();
+    assert!(group.wait_ready(TIMEOUT).unwrap().feature_level > released_level);
+    group.stop_node(3, TIMEOUT).unwrap();
+    group.set_binary(3, &released).unwrap();
+    let exit = group.run_until_exit(3, &[], TIMEOUT).unwrap();
+    assert!(exit.code != Some(0) && exit.output.contains("reads changes up to feature level"), "{exit:?}");
+    group.set_binary(3, &upgraded).unwrap();
+    group.start_node(3).unwrap();
+    check_no_messages_lost(group, workload);
+}
+
+#[test]
+fn rollback_works_after_messages_have_expired() {
+    let _shared = share_machine();
+    let dir = tempfile::tempdir().unwrap();
+    let Some(released) = released_binary(dir.path()).unwrap() else { return };
+    let flags = ["--retention-ms", "3000"].map(str::to_owned).to_vec();
+    let (segment_size, binary) = ("256KiB".to_owned(), Some(released.clone()));
+    let mut group =
+        Group::start(&GroupOptions { segment_size, binary, flags, ..GroupOptions::default() }).unwrap();
+    group.wait_feature_level(TIMEOUT).unwrap();
+    let workload = Workload::start(workload_options(&group)).unwrap();
+    for binary in [raftmq_binary().unwrap(), released] {
+        NODE_IDS.into_iter().for_each(|id| group.restart_with(id, &binary, TIMEOUT).unwrap());
+        let end = group.wait_ready(TIMEOUT).unwrap().max_physical_offset;
+        let has_expired = |group: &Group| {
+            NODE_IDS
+                .into_iter()
+                .try_for_each(|id| (group.status(id)?.min_physical_offset > end).then_some(()))
+        };
+        group.wait_for(TIMEOUT, "this release to delete segments", has_expired).unwrap();
+    }
+    let options = workload.options().clone();
+    let mut history = workload.stop().unwrap();
+    history.first_offsets = disable_expiry(&options).unwrap();
+    group.wait_converged(TIMEOUT).unwrap();
+    let verdict = read_back(&options, &history).unwrap();
+    assert!(verdict.is_clean() && verdict.read > 0 && history.unacknowledged_count() == 0, "{verdict}");
 }
 
 /// Starts a group that runs `binary`, the program of an earlier release.

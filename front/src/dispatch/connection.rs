@@ -88,7 +88,7 @@ fn spawn_connection(
         counted_input: 0,
         has_refused: false,
     };
-    tokio::spawn(async move {
+    raftmq_world::spawn(async move {
         connection.run(reader, inherited).await;
         drop(permit);
     });
@@ -119,7 +119,7 @@ struct Connection {
 impl Connection {
     /// Serves the connection until it closes. `inherited` is set if it was taken over from the previous broker process.
     async fn run(&mut self, reader: ReadHalf, inherited: Option<PreservedConnection>) {
-        let writing = tokio::spawn({
+        let writing = raftmq_world::spawn({
             let channel = self.channel.clone();
             async move { channel.write_loop().await }
         });

@@ -56,7 +56,7 @@ impl RequestForwarder {
     /// Starts forwarding for the client on `channel`. `connection` is the connection id under which the leader serves it.
     fn with_connection(connection: u64, context: &Arc<GroupContext>, channel: &Arc<Channel>) -> Self {
         let queue = Arc::new(ForwardQueue::new(context.clone(), channel.clone(), connection));
-        tokio::spawn(forward_requests(queue.clone(), forward_alone));
+        raftmq_world::spawn(forward_requests(queue.clone(), forward_alone));
         Self { queue, batch: ForwardBatch::default() }
     }
 

@@ -2,6 +2,7 @@
 //! client requests, to tell each other which clients are connected, and to relay broker requests to those clients.
 
 use raftmq_world::hash::HashMap;
+use raftmq_world::in_current_scope;
 use std::io;
 use std::sync::Arc;
 
@@ -43,7 +44,9 @@ pub(crate) async fn maintain_connections(context: Arc<GroupContext>) {
             is_member
         });
         for member in others {
-            members.entry(member).or_insert_with(|| tasks.spawn(maintain_mux(context.clone(), member)));
+            members
+                .entry(member)
+                .or_insert_with(|| tasks.spawn(in_current_scope(maintain_mux(context.clone(), member))));
         }
         // Check the member list again periodically, and also after a leader change, as a new leader can bring a new membership.
         tokio::select! {
@@ -161,7 +164,7 @@ fn forward_to_client(context: &Arc<GroupContext>, mux: &Arc<MuxSession>, mut req
         return channel.iter().for_each(|channel| channel.send_oneway(&mut request));
     }
     let (mux, request) = (mux.clone(), request.with_own_memory());
-    tokio::spawn(async move {
+    raftmq_world::spawn(async move {
         let request_head = request.without_content();
         let answer = match channel {
             Some(channel) => {
@@ -219,15 +222,16 @@ fn apply_client_update(
     let connection = RemoteClient::new(number, mux.clone(), client as u64, address);
     let id = connection.id;
     let result = match command.code {
-        request::HEART_BEAT => {
-            heartbeat::apply_heartbeat(context, ClientConnection::Remote(connection), command).and_then(
-                |outcome| {
-                    let (context, groups) = (context.clone(), outcome.groups);
-                    tokio::spawn(async move { heartbeat::create_missing_groups(&context, groups).await });
-                    outcome.first_refusal
-                },
-            )
-        }
+        request::HEART_BEAT => heartbeat::apply_heartbeat(
+            context,
+            ClientConnection::Remote(connection),
+            command,
+        )
+        .and_then(|outcome| {
+            let (context, groups) = (context.clone(), outcome.groups);
+            raftmq_world::spawn(async move { heartbeat::create_missing_groups(&context, groups).await });
+            outcome.first_refusal
+        }),
         request::UNREGISTER_CLIENT => UnregisterClientHeader::decode(command)
             .map(|header| heartbeat::leave_groups(context, id, &header))
             .map_err(Refusal::from),

@@ -140,6 +140,7 @@ impl RequestDispatcher {
         {
             return Err(refusal.clone());
         }
+        self.context.stats.count_failed_result(&result);
         if !command.is_oneway() {
             self.channel.write(|out| write_result(out, command, result));
         }
@@ -169,7 +170,7 @@ impl RequestDispatcher {
         let (context, channel, forward_alone) =
             (self.context.clone(), self.channel.clone(), self.forward_alone);
         let is_local = self.is_local_client();
-        tokio::spawn(async move {
+        raftmq_world::spawn(async move {
             let result = result.await;
             if let Err(refusal) = &result
                 && is_local
@@ -179,6 +180,7 @@ impl RequestDispatcher {
                     forward_alone(&context, &channel, &request);
                 }
             } else {
+                context.stats.count_failed_result(&result);
                 channel.write_when_drained(|out| write_result(out, &request, result)).await;
             }
             channel.end_requests(1, 0);
@@ -213,6 +215,7 @@ impl RequestDispatcher {
         if refusal.needs_leader {
             return Err(refusal);
         }
+        self.context.stats.count_refusals(requests::is_send(command.code), &refusal, 1);
         let is_withheld = self.is_local_client() && refusal.is_withheld(command.code);
         if !command.is_oneway() && !is_withheld {
             self.channel.append(|out| refusal.write(out, command.serialization, command.opaque));

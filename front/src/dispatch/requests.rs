@@ -139,6 +139,11 @@ pub(crate) fn find_spec(code: i32) -> Result<&'static RequestSpec, Refusal> {
     })
 }
 
+/// Returns true if requests with this code store messages.
+pub(crate) fn is_send(code: i32) -> bool {
+    find_spec(code).is_ok_and(|spec| matches!(spec.handler, Handler::Send))
+}
+
 macro_rules! immediate {
     ($handler:path, context) => {
         Handler::Immediate(|context, _, _| $handler(context))

@@ -28,4 +28,8 @@ pub struct BrokerConfig {
     pub delay_levels: DelayLevels,
     /// Initial values of the settings that operators can change at run time.
     pub dynamic_config: DynamicConfig,
+    /// The settings, by RocketMQ's names, that become the group's own when it is created.
+    pub initial_settings: Vec<(&'static str, String)>,
+    /// The topics that get histograms of their own in the metrics.
+    pub histogram_topics: Vec<String>,
 }

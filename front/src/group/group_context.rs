@@ -70,6 +70,8 @@ impl GroupContext {
             store_host: config.store_host,
             delay_levels: config.delay_levels.clone(),
             dynamic_config: config.dynamic_config.clone(),
+            initial_settings: config.initial_settings.clone(),
+            histogram_topics: config.histogram_topics.clone(),
             limits: process.limits.group.clone(),
         };
         let world = &process.world;
@@ -161,6 +163,13 @@ impl GroupContext {
         Ok(outcome)
     }
 
+    /// Changes settings of the whole group, which go by RocketMQ's names. Either all of the changes take effect or none does.
+    pub(crate) async fn change_settings(&self, changes: &[(&str, &str)]) -> Result<(), Error> {
+        self.broker.dynamic_config.change_settings(&self.replica, changes).await?;
+        tracing::info!(settings = ?changes, "the group's settings have changed");
+        Ok(())
+    }
+
     /// Returns a refusal if the oldest unanswered send has waited longer than the `busy_after` setting. A new send would most
     /// likely time out at the client, yet its message would eventually be stored.
     pub(crate) fn check_overload(&self) -> Result<(), Refusal> {
@@ -181,7 +190,7 @@ impl GroupContext {
         let remark = format!("{}: {}", refusal.remark, self.replica.group().write_bottleneck());
         let now_ms = self.process.uptime_ms();
         if let Some(before) = self.refusal_log.record("", refusal.code, now_ms) {
-            tracing::warn!(before, "sends are refused: {remark}");
+            tracing::warn!(event = "overload", before, "sends are refused: {remark}");
         }
         *self.last_overload.lock() = Some((now_ms, remark.clone()));
         Refusal { remark: remark.into(), ..refusal }

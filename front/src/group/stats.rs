@@ -5,7 +5,10 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use raftmq_world::Histogram;
 use serde::Serialize;
+
+use crate::reply::{HandlerResult, Refusal, RefusalReason};
 
 /// Interval between two samples of the totals.
 pub(crate) const SAMPLE_SECONDS: usize = 10;
@@ -23,7 +26,7 @@ pub struct TrafficTotals {
     pub(crate) put_failed: u64,
     /// Retried sends that were answered with the position of the stored message, and not stored again.
     #[serde(rename = "put_again")]
-    pub(crate) duplicates_skipped: u64,
+    pub duplicates_skipped: u64,
     /// Sends that were identical to a stored message, but were stored anyway because they were not retries.
     #[serde(rename = "put_alike")]
     pub(crate) duplicates_stored: u64,
@@ -169,6 +172,12 @@ pub(crate) struct Stats {
     put_times: [AtomicU64; PUT_TIME_STEPS_MS.len() + 1],
     put_longest_ms: AtomicU64,
     get_longest_ms: AtomicU64,
+    /// The times from the submission of sends to the log until their acknowledgement.
+    pub(crate) send_times: Histogram,
+    /// The times from forwarding a request to the leader until its answer.
+    pub(crate) forward_times: Histogram,
+    /// The numbers of refused requests by reason: at index 1 those of sends, and at index 0 those of all other requests.
+    refusals: [[AtomicU64; RefusalReason::LABELS.len()]; 2],
     /// The sampled totals of the last 10 min, oldest first.
     samples: Mutex<VecDeque<TrafficTotals>>,
     daily_totals: Mutex<DailyTotals>,
@@ -218,6 +227,23 @@ impl Stats {
 
     pub(crate) fn count_put_failed(&self, requests: u64) {
         self.put_failed.fetch_add(requests, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_refusals(&self, are_sends: bool, refusal: &Refusal, requests: u64) {
+        self.refusals[usize::from(are_sends)][refusal.reason as usize].fetch_add(requests, Ordering::Relaxed);
+    }
+
+    /// Counts the result of a request other than a send, if it is a refusal.
+    pub(crate) fn count_failed_result(&self, result: &HandlerResult) {
+        if let Err(refusal) = result {
+            self.count_refusals(false, refusal, 1);
+        }
+    }
+
+    /// Returns each reason with its number of refused sends, or of other refused requests.
+    pub(crate) fn refusals(&self, of_sends: bool) -> Vec<(&'static str, u64)> {
+        let counts = self.refusals[usize::from(of_sends)].iter().map(|count| count.load(Ordering::Relaxed));
+        RefusalReason::LABELS.into_iter().zip(counts).collect()
     }
 
     pub(crate) fn count_skipped_duplicate(&self) {

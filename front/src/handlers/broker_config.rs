@@ -74,7 +74,8 @@ fn all_settings(context: &GroupContext) -> BTreeMap<&'static str, String> {
         ("timerMaxDelaySec", TIMER_DELAY_MAX.as_secs().to_string()),
     ];
     let fixed = FIXED_SETTINGS.map(|(name, value)| (name, value.to_owned()));
-    fixed.into_iter().chain(own).chain(context.broker.dynamic_config.all_settings()).collect()
+    let dynamic_config = context.broker.dynamic_config.current();
+    fixed.into_iter().chain(own).chain(dynamic_config.values()).collect()
 }
 
 /// RocketMQ settings that can only be set at startup, each with the command-line flag that sets it.
@@ -97,8 +98,7 @@ pub(crate) async fn update_broker_config(context: &GroupContext, command: &Comma
     let text = std::str::from_utf8(&command.body)
         .map_err(|_| Refusal::invalid_parameter("the settings are not valid UTF-8"))?;
     let changes = parse_changes(text)?;
-    context.broker.dynamic_config.change_settings(&context.replica, &changes).await?;
-    tracing::info!(settings = ?changes, "settings changed");
+    context.change_settings(&changes).await?;
     Reply::empty()
 }
 

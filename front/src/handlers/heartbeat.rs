@@ -145,6 +145,7 @@ fn log_rejected_group(context: &GroupContext, client: &Client<ClientConnection>,
         let address = client.connection.address();
         let client = &client.id;
         tracing::warn!(
+            event = "client-refused",
             group, %client, %address, before,
             "a client is not registered in a consumer group: {error}"
         );

@@ -30,7 +30,7 @@ pub(crate) fn reply(
     context.process.admit_bytes(bytes)?;
     context.process.bytes_in_flight.add(bytes);
     let (context, channel, command) = (context.clone(), channel.clone(), command.with_own_memory());
-    let delivery = tokio::spawn(async move {
+    let delivery = raftmq_world::spawn(async move {
         let outcome = deliver_and_store(&context, &channel, &command).await;
         context.process.bytes_in_flight.sub(bytes);
         outcome

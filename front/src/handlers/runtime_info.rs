@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_message::RecordView;
 use raftmq_raft::GroupStatus;
 use raftmq_remoting::body::KvTable;
-use raftmq_store::FrameKind;
 
 use crate::group::group_context::GroupContext;
 use crate::reply::{HandlerResult, json};
@@ -47,7 +45,7 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
         ("consumeQueueDiskRatio", disk_ratio.clone()),
         ("dispatchBehindBytes", behind.to_string()),
         ("remainHowManyDataToFlush", format!("{flush_behind} B")),
-        ("earliestMessageTimeStamp", earliest_store_time(context).to_string()),
+        ("earliestMessageTimeStamp", context.broker.queues.earliest_store_time().unwrap_or(-1).to_string()),
         (ROLE_KEY, format!("{:?}", status.role)),
         ("raftTerm", status.term.to_string()),
         (MEMBERS_KEY, format_members(&status)),
@@ -129,26 +127,6 @@ fn traffic_table(context: &GroupContext) -> Vec<(String, String)> {
         table.push((format!("msgGetTotal{when}"), totals.get_messages.to_string()));
     }
     table
-}
-
-/// Returns the time at which the log's first message was stored, or -1 if the log has none.
-fn earliest_store_time(context: &GroupContext) -> i64 {
-    /// Limits how many log entries are searched for the first message. A new log begins with entries that contain none.
-    const ENTRIES_MAX: usize = 4096;
-    let store = context.replica.store();
-    let dispatched = store.dispatched_physical_offset();
-    let mut cursor = store.log().cursor_at(store.min_physical_offset());
-    for _ in 0..ENTRIES_MAX {
-        // An error does not mean corruption here: the start of the log can be deleted at any time.
-        let Ok(Some(frame)) = cursor.next() else { break };
-        if frame.header.end() > dispatched {
-            break;
-        }
-        if frame.header.kind == FrameKind::Messages {
-            return RecordView::parse(frame.records()).map_or(-1, |record| record.store_timestamp_ms());
-        }
-    }
-    -1
 }
 
 /// Returns the used fraction of the log's disk, and the disk's size in RocketMQ's format. The fraction is between 0 and 1, or -1

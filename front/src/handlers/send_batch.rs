@@ -12,6 +12,7 @@ use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::{EncodeError, write_response, write_send_response};
 use raftmq_remoting::header::SendResponse;
 use raftmq_remoting::{Command, Serialization};
+use tokio::time::Instant;
 
 use crate::group::group_context::GroupContext;
 use crate::limits::{BATCH_REPLY_IDS_MAX, LATE_REPLY_THRESHOLD};
@@ -117,7 +118,6 @@ impl SendBatch {
         } = std::mem::take(self);
         self.capacity = capacity;
         let bytes = records.len();
-        let since_ms = context.process.uptime_ms();
         let (own, channel) = (context.clone(), channel.clone());
         let pending_sends = Box::new(PendingSends {
             context: own,
@@ -127,7 +127,7 @@ impl SendBatch {
             count,
             bytes,
             _in_flight_guard: in_flight_guard,
-            submitted_ms: since_ms,
+            submitted_at: Instant::now(),
         });
         pending_sends.count_as_open();
         context.replica.submit(MessageBatch {
@@ -152,8 +152,7 @@ struct PendingSends {
     bytes: usize,
     /// Counts the sends as in flight until they are answered.
     _in_flight_guard: Option<InFlightGuard>,
-    /// Time at which the sends were submitted, in ms since the process started.
-    submitted_ms: u64,
+    submitted_at: Instant,
 }
 
 impl BatchCompletion for PendingSends {
@@ -189,6 +188,7 @@ impl PendingSends {
     fn complete_stored(&self, positions: &[MessagePosition]) {
         if positions.len() != self.count as usize {
             tracing::error!(
+                event = "internal-error",
                 places = positions.len(),
                 count = self.count,
                 "the log has returned a wrong number of message positions"
@@ -222,10 +222,11 @@ impl PendingSends {
     fn record_replies(&self, positions: &[MessagePosition]) {
         let (Some(first), Some(last)) = (positions.first(), positions.last()) else { return };
         let stored = first.physical_offset..last.physical_offset + 1;
-        let waited = self.context.process.uptime_ms().saturating_sub(self.submitted_ms);
-        self.context.stats.record_put_time(self.replies.len() as u64, waited);
+        let waited = self.submitted_at.elapsed();
+        self.context.stats.record_put_time(self.replies.len() as u64, waited.as_millis() as u64);
+        self.context.stats.send_times.record_duration(waited, self.replies.len() as u64);
         self.context.dedup.record_answered_until(stored.end);
-        self.record_timely_replies(Some(stored).filter(|_| waited < LATE_REPLY_THRESHOLD.as_millis() as u64));
+        self.record_timely_replies(Some(stored).filter(|_| waited < LATE_REPLY_THRESHOLD));
     }
 
     /// Records on the connection that the sends at the physical offsets `stored` were answered within `LATE_REPLY_THRESHOLD`.
@@ -248,6 +249,7 @@ impl PendingSends {
         if !positions.iter().all(MessagePosition::is_in_queue) {
             self.context.stats.count_put_failed(1);
             let deleted = Refusal::from(Error::TopicDeleted);
+            self.context.stats.count_refusals(true, &deleted, 1);
             return deleted.write(out, reply.serialization, reply.opaque);
         }
         let written = if reply.is_code_only {
@@ -264,6 +266,7 @@ impl PendingSends {
     /// Counts all of these sends as failed, and answers each with `refusal` unless it is one-way.
     fn refuse(&self, refusal: &Refusal) {
         self.context.stats.count_put_failed(self.replies.len() as u64);
+        self.context.stats.count_refusals(true, refusal, self.replies.len() as u64);
         self.channel.append(|out| {
             for reply in self.replies.iter().filter(|reply| !reply.is_oneway) {
                 refusal.write(out, reply.serialization, reply.opaque);
@@ -356,7 +359,7 @@ mod tests {
             count: 2,
             bytes: 0,
             _in_flight_guard: in_flight_guard,
-            submitted_ms: 0,
+            submitted_at: Instant::now(),
         };
         assert_eq!(context.connections.count_with_open_work(), 0);
         pending_sends.count_as_open();

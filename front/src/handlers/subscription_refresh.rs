@@ -68,7 +68,7 @@ fn wait_for_refresh(context: &Arc<GroupContext>, channel: &Arc<Channel>, command
         EnqueueOutcome::Queued => {}
         EnqueueOutcome::First(delay_ms) => {
             let (context, channel) = (context.clone(), channel.clone());
-            tokio::spawn(async move {
+            raftmq_world::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 refresh_and_serve(&context, &channel, &client, &group).await;
             });

@@ -205,7 +205,11 @@ fn record_outcome(context: &GroupContext, index: usize, mut status: NameServerSt
     let name_server = &context.config.namesrv[index];
     match (before.is_warned, status.is_warned) {
         (false, true) => {
-            tracing::warn!(name_server, "the name server does not answer; this member keeps trying")
+            tracing::warn!(
+                event = "name-server-unreachable",
+                name_server,
+                "the name server does not answer; this member keeps trying"
+            )
         }
         (true, false) => tracing::info!(name_server, "the name server answers again"),
         _ => {}

@@ -126,6 +126,7 @@ impl<S: Sink> Channel<S> {
         output.append(encode);
         if output.len() > self.limits.output_close {
             tracing::warn!(
+                event = "client-refused",
                 peer = %self.peer, waiting = output.len(), limit = self.limits.output_close,
                 "closing the connection of a client that does not read"
             );

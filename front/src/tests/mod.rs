@@ -239,6 +239,8 @@ fn broker_config(group: &Group) -> BrokerConfig {
         namesrv: Vec::new(),
         delay_levels: DelayLevels::default(),
         dynamic_config: DynamicConfig::default(),
+        initial_settings: Vec::new(),
+        histogram_topics: Vec::new(),
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use openraft::Raft;
 use raftmq_store::{Store, StoreError};
 use raftmq_world::World;
+use raftmq_world::in_current_scope;
 use tokio::sync::{SetOnce, watch};
 use tokio::task::JoinSet;
 
@@ -19,8 +20,8 @@ use crate::log::log_repair::{LogRepair, retry_after_repair};
 use crate::log::repair_server::{FrameSource, RepairServer};
 use crate::network::handshake::Handshake;
 use crate::network::transport::Transport;
+use crate::runtime::Runtime;
 use crate::state::state_machine::{RaftCore, StateMachine};
-use crate::types::Runtime;
 
 /// If startup takes longer than this, the member begins to serve its log frames before it has finished starting: members with
 /// corrupt logs may each need the other's frames in order to start.
@@ -68,7 +69,7 @@ pub(super) async fn start_core(
         snapshot_installer.clone(),
     );
     let mut tasks = JoinSet::new();
-    tasks.spawn(log_repair.run());
+    tasks.spawn(in_current_scope(log_repair.run()));
     let repair_server = RepairServer {
         handshake: handshake.clone(),
         source: FrameSource { store: store.clone(), threads: world.threads.clone() },

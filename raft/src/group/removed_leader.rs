@@ -35,6 +35,7 @@ fn config(node_id: u64, members: &[Member], dir: &std::path::Path) -> GroupConfi
         heartbeat_ms: 50,
         // These long timeouts make leases last long enough that the old leader still holds one when its successor is elected.
         election_timeout_ms: (1500, 3000),
+        finishes_upgrades: false,
     }
 }
 

@@ -3,16 +3,22 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use raftmq_world::{Clock, Stream};
+use tokio::time::{Instant, sleep};
 
 use super::handle::Group;
 use crate::api::{MessageBatch, ProposeError};
 use crate::clock::{GroupTime, TimestampClock};
 use crate::server::StreamHandler;
 use crate::state::member_identity::node_of;
-use crate::tables::table::{Change, FeatureLevel, Outcomes};
+use crate::tables::table::{Change, FIRST_LEVEL, FeatureLevel, Outcomes};
+
+/// The longest wait for a new group to raise its feature level.
+const FIRST_RAISE_TIMEOUT: Duration = Duration::from_secs(3);
+const FIRST_RAISE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Group {
     /// Submits messages to be appended, and returns at once. The batch's completion receives the outcome.
@@ -49,10 +55,27 @@ impl Group {
         self.inner.member_identity.is_member()
     }
 
-    /// The highest feature level (format version of table changes) that every member can read. Changes of a higher level are
-    /// refused.
+    /// The feature level (format version of table changes) that the group uses. Changes of a higher level are refused.
     pub fn feature_level(&self) -> FeatureLevel {
         self.inner.members.level()
+    }
+
+    /// Waits until a new group has raised its feature level to that of its members' release, which takes about a second. Returns
+    /// at once in an older group, and after a few seconds if a member has not reported its release.
+    pub async fn wait_for_first_feature_level(&self) {
+        let until = Instant::now() + FIRST_RAISE_TIMEOUT;
+        while self.feature_level() == FIRST_LEVEL && Instant::now() < until {
+            sleep(FIRST_RAISE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Declares an upgrade finished: the group begins to use the feature level of the release that its members run, and refuses
+    /// earlier releases from then on. Returns that level.
+    ///
+    /// # Errors
+    /// This member does not lead, or the members run different releases.
+    pub async fn finish_upgrade(&self) -> Result<FeatureLevel, ProposeError> {
+        self.inner.member_table_updater().finish_upgrade().await
     }
 
     /// Checks that this member's disk and, as far as this member knows, the disks of a majority have enough free space

@@ -69,7 +69,6 @@ async fn open(
 ) -> Result<Group, StartError> {
     let world = endpoint.world();
     let directory = MemberDirectory::open_directory(&config, tables, endpoint).await?;
-    let max_feature_level = directory.max_feature_level;
     let handshake = new_handshake(&config, &own, &directory, world);
     let seeds = config.members.iter().map(|member| (member.id, member.raft.clone())).collect();
     let transport = Transport::new(world.network.clone(), handshake.clone(), seeds, directory.clocks.clone());
@@ -82,7 +81,7 @@ async fn open(
     peer_registry.set_progress_source(Box::new(move || progress(&metrics.borrow_watched())));
     let inner = new_member(config, directory, core, peer_registry, transport, endpoint_registration, world);
     let inner = Arc::new(inner);
-    inner.spawn_tasks(endpoint, handshake, own, max_feature_level);
+    inner.spawn_tasks(endpoint, handshake, own);
     Ok(Group { inner })
 }
 

@@ -6,7 +6,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
 use super::handle::Group;
-use crate::api::{GroupStatus, RoleState};
+use crate::api::{GroupStatus, RaftCounters, RoleState};
 use crate::leadership::disk_space::DiskReport;
 use crate::state::member_identity::node_of;
 use crate::status::StatusParts;
@@ -31,6 +31,14 @@ impl Group {
             disk_full: inner.group_disk_space.check_new_proposal().err().map(|error| error.to_string()),
         };
         parts.status()
+    }
+
+    pub fn counters(&self) -> RaftCounters {
+        RaftCounters {
+            commit_times: self.inner.proposer.commit_times.counts(),
+            sync_times: self.inner.store.sync_times(),
+            lease_losses: self.inner.role_publisher.lease_losses(),
+        }
     }
 
     /// The current role of this member. If the role has `ready` set, this member has the latest committed state.

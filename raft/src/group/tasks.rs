@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_world::World;
+use raftmq_world::{World, in_current_scope};
 
 use super::handle::GroupInner;
 use crate::api::{Member, StopReason};
@@ -24,46 +24,42 @@ use crate::role::RoleTracker;
 use crate::server::{GroupServer, RequestHandler};
 use crate::settings::members_text;
 use crate::state::clock_file;
-use crate::tables::table::FeatureLevel;
 
 impl GroupInner {
     /// Starts all tasks, and accepts connections of other members.
-    pub(super) fn spawn_tasks(
-        self: &Arc<Self>,
-        endpoint: &Endpoint,
-        handshake: Handshake,
-        own: Member,
-        max_feature_level: FeatureLevel,
-    ) {
+    pub(super) fn spawn_tasks(self: &Arc<Self>, endpoint: &Endpoint, handshake: Handshake, own: Member) {
         self.stop_on_store_failure();
         let foreign_hellos = handshake.foreign_hellos.clone();
-        let mut tasks = self.tasks.lock();
         let membership_reconciler = Arc::new(self.membership_reconciler());
-        tasks.spawn(self.log_purger().run());
-        tasks.spawn(clock_file::save_corrections(
+        self.spawn(self.log_purger().run());
+        self.spawn(clock_file::save_corrections(
             self.clocks.clone(),
             self.store.clone(),
             self.threads.clone(),
         ));
-        tasks.spawn(membership_reconciler.clone().run());
+        self.spawn(membership_reconciler.clone().run());
         let server = GroupServer::new(handshake, membership_reconciler.clone(), self.request_handler());
         self.endpoint_registration.start_serving(server);
-        tasks.spawn(self.proposer.clone().run(self.raft.clone()));
-        tasks.spawn(self.role_tracker().run());
-        tasks.spawn(self.lease_renewal(endpoint.heartbeats().clone()).run());
-        tasks.spawn(self.leadership_transfer().step_down_when_removed());
-        tasks.spawn(self.full_majority_step_down().run());
+        self.spawn(self.proposer.clone().run(self.raft.clone()));
+        self.spawn(self.role_tracker().run());
+        self.spawn(self.lease_renewal(endpoint.heartbeats().clone()).run());
+        self.spawn(self.leadership_transfer().step_down_when_removed());
+        self.spawn(self.full_majority_step_down().run());
         if self.config.can_lead {
-            tasks.spawn(self.elections().run());
+            self.spawn(self.elections().run());
         }
-        tasks.spawn(self.member_table_updater(max_feature_level).run());
-        tasks.spawn(self.outage_watch().run());
-        drop(tasks);
+        self.spawn(self.member_table_updater().run());
+        self.spawn(self.outage_watch().run());
         // This task is not in `tasks`, because it is the one that shuts `tasks` down.
-        tokio::spawn(self.clone().stop_on_failure());
+        raftmq_world::spawn(self.clone().stop_on_failure());
         let group_discovery =
             self.group_discovery(own, membership_reconciler, foreign_hellos, endpoint.world());
         self.spawn_group_discovery(group_discovery);
+    }
+
+    /// Starts a task that ends when the member stops.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().spawn(in_current_scope(task));
     }
 
     /// Installs a listener that stops this member when its store fails.
@@ -78,7 +74,7 @@ impl GroupInner {
     /// Spawns the task that finds and joins this member's group. The member stops if it cannot join, or needs a new Raft id.
     fn spawn_group_discovery(&self, group_discovery: GroupDiscovery) {
         let stop_sender = self.stop_reason.clone();
-        self.tasks.lock().spawn(async move {
+        self.spawn(async move {
             let stop_reason = match group_discovery.run().await {
                 Ok(RaftIdChange(reason)) => StopReason { reason, should_restart: true },
                 Err(error) => StopReason::without_restart(error),
@@ -178,7 +174,7 @@ impl GroupInner {
         }
     }
 
-    fn member_table_updater(&self, max_feature_level: FeatureLevel) -> MemberTableUpdater {
+    pub(super) fn member_table_updater(&self) -> MemberTableUpdater {
         MemberTableUpdater {
             raft: self.raft.clone(),
             role: self.role_publisher.subscribe(),
@@ -186,7 +182,7 @@ impl GroupInner {
             peer_registry: self.peer_registry.clone(),
             change_proposer: self.change_proposer.clone(),
             clocks: self.clocks.clone(),
-            max_feature_level,
+            finishes_upgrades: self.config.finishes_upgrades,
         }
     }
 

@@ -207,7 +207,7 @@ impl GroupDiskSpace {
         let Some(before) = self.follower_space.lock().reports.insert(member, report) else { return };
         let node = node_of(member);
         match (before.has_space, has_space) {
-            (true, false) => tracing::warn!(node, "the disk of node {node} is full"),
+            (true, false) => tracing::warn!(event = "disk-full", node, "the disk of node {node} is full"),
             (false, true) => tracing::info!(node, "the disk of node {node} has free space again"),
             _ => {}
         }

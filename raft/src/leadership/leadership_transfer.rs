@@ -179,6 +179,7 @@ impl FullDiskStepDown {
             longest_log.and_then(|(longest_log, _)| membership.nodes().find(|(id, _)| **id == longest_log));
         let Some((target, node)) = target else { return };
         tracing::warn!(
+            event = "disk-full",
             successor = node_of(*target),
             "the disks of a majority are full and lack the last entries, so a member without these entries is to lead"
         );

@@ -9,6 +9,7 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use raftmq_store::Store;
+use raftmq_world::in_current_scope;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -73,11 +74,11 @@ impl LeaseRenewal {
                 if let Some(Leadership { vote, joint_config, others }) = &leadership {
                     self.leases.begin_leadership(vote.leader_id.term, joint_config.clone());
                     for (id, address) in others {
-                        tasks.spawn(
+                        tasks.spawn(in_current_scope(
                             self.heartbeats
                                 .clone()
                                 .request_leases(Arc::new(self.lease_target(*id, address, *vote))),
-                        );
+                        ));
                     }
                 }
                 current = leadership;

@@ -62,7 +62,7 @@ impl OutageWatch {
             {
                 let before = self.outage.lock().replace(reason.clone());
                 if before.as_ref() != Some(&reason) {
-                    tracing::error!("{reason}");
+                    tracing::error!(event = "no-leader", "{reason}");
                 }
             }
         }

@@ -14,7 +14,7 @@ use crate::log::proposer::propose_error;
 use crate::network::hello::PeerRegistry;
 use crate::state::state_machine::RaftCore;
 use crate::tables::members::Members;
-use crate::tables::table::{Change, Outcomes};
+use crate::tables::table::{Change, FIRST_LEVEL, Outcomes};
 use crate::types::{ChangeProposal, Proposal, WriteResponder};
 
 /// Checks changes to the replicated tables, and proposes them.
@@ -55,10 +55,10 @@ impl ChangeProposer {
         let behind = addresses.values().filter(|member| member.max_feature_level < needed);
         let behind: Vec<_> =
             behind.map(|member| format!("node {} reads {}", member.id, member.max_feature_level)).collect();
-        let lagging_members = if behind.is_empty() {
-            "not every member has reported its level".to_owned()
-        } else {
-            behind.join(", ")
+        let lagging_members = match (behind.is_empty(), level) {
+            (true, FIRST_LEVEL) => "not every member has reported its level".to_owned(),
+            (true, _) => "the upgrade is not finished: run `raftmq cluster finish-upgrade`".to_owned(),
+            (false, _) => behind.join(", "),
         };
         let reason =
             format!("this needs feature level {needed}, and the group is at {level} ({lagging_members})");

@@ -116,6 +116,7 @@ impl LogPurger {
                 }
                 Some(Err(error)) => {
                     tracing::warn!(
+                        event = "disk-failure",
                         "an expired segment could not be deleted; this is tried again when the next one expires: {error}"
                     );
                 }

@@ -14,7 +14,9 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use raftmq_store::EntryId;
+use raftmq_world::Histogram;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::api::{BatchCompletion, MessageBatch, ProposeError};
 use crate::state::member_identity::node_of;
@@ -44,6 +46,8 @@ pub(crate) struct Proposer {
     /// Called with the reason if the member has to stop.
     on_failure: FailureHandler,
     check_disk_space: DiskSpaceCheck,
+    /// The times from the proposal of an entry until its senders are told that it is committed.
+    pub(crate) commit_times: Histogram,
 }
 
 /// Checks the disk space for a proposal. The argument is `None` for ordinary messages. For a batch that names a term, such as a
@@ -106,6 +110,7 @@ impl Proposer {
             entry_bytes,
             on_failure,
             check_disk_space,
+            commit_times: Histogram::default(),
         }
     }
 
@@ -224,6 +229,7 @@ impl Proposer {
             completions,
             bytes,
             answered: false,
+            proposed_at: Instant::now(),
         };
         (Proposal::Messages(MessageProposal { change, term, pieces, append_outcome }), waiting)
     }
@@ -251,6 +257,7 @@ pub(crate) struct PendingMessages {
     completions: Vec<(usize, Box<dyn BatchCompletion>)>,
     bytes: usize,
     answered: bool,
+    proposed_at: Instant,
 }
 
 impl PendingMessages {
@@ -275,6 +282,7 @@ impl PendingMessages {
                     describe_append(other)
                 );
                 tracing::error!(
+                    event = "internal-error",
                     "the positions of committed messages are unknown, the member stops: {reason}"
                 );
                 (self.proposer.on_failure)(reason);
@@ -283,6 +291,7 @@ impl PendingMessages {
         };
         self.answered = true;
         self.proposer.finish_proposal(self.bytes);
+        self.proposer.commit_times.record_duration(self.proposed_at.elapsed(), 1);
         let mut rest = &positions[..];
         for (count, completion) in std::mem::take(&mut self.completions) {
             let (own, others) = rest.split_at(count);

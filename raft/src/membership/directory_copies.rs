@@ -32,7 +32,7 @@ pub(crate) async fn register_restarted(
 ) -> Result<(), String> {
     // The check runs in its own task, so that it finishes even if this connection closes and the next connection can use its
     // result.
-    let detection = tokio::spawn(async move {
+    let detection = raftmq_world::spawn(async move {
         if let Some((original, address)) = find_running_original(&probe, &theirs, addresses).await {
             peer_registry.record_copy(&theirs, &original, &address);
         }

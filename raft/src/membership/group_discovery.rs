@@ -170,6 +170,7 @@ impl GroupDiscovery {
         let late = |_| Err(StoreError::Stopped("the disk does not answer".into()));
         if let Err(error) = timeout(RETIRE_TIMEOUT, recording).await.unwrap_or_else(late) {
             tracing::warn!(
+                event = "disk-failure",
                 "the disk did not record that this directory must not serve any more, so the next start has to detect it again: {error}"
             );
         }
@@ -222,6 +223,7 @@ impl GroupDiscovery {
         }
         if warned.insert(group) {
             tracing::error!(
+                event = "two-groups",
                 "two groups have the name {name}: {own}, and {group} with node {} at {}. Messages are spread over both: \
                  stop one of the two groups for good",
                 theirs.node(),

@@ -1,5 +1,6 @@
 //! The leader's task that keeps the replicated member table current: each member's Raft id, addresses and highest supported
-//! feature level, as in its last hello. It also raises the group's feature level once all members support the next one.
+//! feature level, as in its last hello. It also raises the group's feature level: at once in a new group, and otherwise when an
+//! upgrade is declared finished, because members can return to the earlier release only until then.
 //!
 //! A *hello* is the handshake message in which a member identifies itself. A *feature level* is a format version of the table
 //! changes in the log.
@@ -17,7 +18,7 @@ use crate::network::hello::PeerRegistry;
 use crate::state::member_identity::node_of;
 use crate::state::state_machine::RaftCore;
 use crate::tables::members::{Members, MembersCommand, common_level};
-use crate::tables::table::{Change, FeatureLevel};
+use crate::tables::table::{Change, FIRST_LEVEL, FeatureLevel};
 
 /// A leader compares the hellos with the member table at this interval.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,8 +31,8 @@ pub(crate) struct MemberTableUpdater {
     pub(crate) peer_registry: Arc<PeerRegistry>,
     pub(crate) change_proposer: Arc<ChangeProposer>,
     pub(crate) clocks: Arc<Clocks>,
-    /// The highest feature level that this release supports.
-    pub(crate) max_feature_level: FeatureLevel,
+    /// True if an upgrade counts as finished as soon as all members run the new release.
+    pub(crate) finishes_upgrades: bool,
 }
 
 impl MemberTableUpdater {
@@ -42,6 +43,7 @@ impl MemberTableUpdater {
             if !self.role.borrow().ready {
                 continue;
             }
+            let _proposing = self.members.proposal_lock.lock().await;
             for command in self.pending_commands() {
                 if let Err(e) = self.propose(&command).await {
                     tracing::debug!("the member table is not updated yet: {command:?}: {e}");
@@ -63,17 +65,49 @@ impl MemberTableUpdater {
             _ => true,
         });
         let mut commands: Vec<_> = changed_members.map(MembersCommand::Put).collect();
-        if commands.is_empty() {
-            let ids: Vec<u64> = {
-                let metrics = self.raft.metrics();
-                let metrics = metrics.borrow_watched();
-                metrics.membership_config.membership().nodes().map(|(id, _)| node_of(*id)).collect()
-            };
-            let common = common_level(ids, &recorded).map(|level| level.min(self.max_feature_level));
-            let raised = common.filter(|level| *level > self.members.level());
-            commands.extend(raised.map(MembersCommand::RaiseLevel));
+        let is_new_group = self.members.level() == FIRST_LEVEL;
+        if commands.is_empty() && (is_new_group || self.finishes_upgrades) {
+            let common = common_level(self.nodes(), &recorded);
+            let common = common.map(|level| level.min(self.members.max_feature_level));
+            commands
+                .extend(common.filter(|level| *level > self.members.level()).map(MembersCommand::RaiseLevel));
         }
         commands
+    }
+
+    /// Returns the node ids of all members.
+    fn nodes(&self) -> Vec<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().nodes().map(|(id, _)| node_of(*id)).collect()
+    }
+
+    /// Raises the group's feature level to the highest that its members read, and returns that level.
+    pub(crate) async fn finish_upgrade(&self) -> Result<FeatureLevel, ProposeError> {
+        let _proposing = self.members.proposal_lock.lock().await;
+        let role = self.role.borrow().clone();
+        if !role.ready {
+            return Err(ProposeError::NotLeader { leader: role.leader });
+        }
+        // A hello is newer than the table, so it shows a member that has just returned to the earlier release.
+        let mut members = self.members.all();
+        members.extend(self.peer_registry.member_infos());
+        let level_of = |node: &u64| members.get(node).map(|member| member.max_feature_level);
+        let nodes = self.nodes();
+        let highest =
+            nodes.iter().filter_map(level_of).fold(self.members.max_feature_level, FeatureLevel::max);
+        let behind = nodes.iter().filter(|node| level_of(node) != Some(highest));
+        let behind: Vec<_> = behind.map(|node| format!("node {node}")).collect();
+        if !behind.is_empty() {
+            return Err(ProposeError::Refused(format!(
+                "not every member runs the new release: upgrade and start {} first",
+                behind.join(", ")
+            )));
+        }
+        if highest > self.members.level() {
+            self.propose(&MembersCommand::RaiseLevel(highest)).await?;
+        }
+        Ok(highest)
     }
 
     async fn propose(&self, command: &MembersCommand) -> Result<(), ProposeError> {
@@ -82,7 +116,7 @@ impl MemberTableUpdater {
         // need a higher feature level.
         self.change_proposer.propose(change, None, true).await?;
         if let MembersCommand::RaiseLevel(level) = command {
-            tracing::info!(level, "every member supports this feature level");
+            tracing::info!(level, "the group uses this feature level from now on");
         }
         Ok(())
     }

@@ -433,7 +433,11 @@ impl MembershipReconciler {
                     change.describe_change()
                 )
             }
-            Err(_) => tracing::warn!("membership change not committed yet: {}", change.describe_change()),
+            Err(_) => tracing::warn!(
+                event = "membership-stalled",
+                "membership change not committed yet: {}",
+                change.describe_change()
+            ),
         }
     }
 

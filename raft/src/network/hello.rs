@@ -19,6 +19,10 @@ use crate::tables::members::{MemberInfo, Members, too_old_reason};
 use crate::tables::table::FeatureLevel;
 use crate::types::NodeId;
 
+/// The reasons for refusing a connection that occur at every start and stop, and need no operator.
+pub(crate) const NOT_JOINED_REASON: &str = "one of the two members has not joined a group yet";
+pub(crate) const NO_MEMBER_REASON: &str = "this process has no member of the group";
+
 /// A member's description of itself at the start of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
@@ -414,7 +418,7 @@ impl PeerRegistry {
             original.node(),
             copy.raft
         );
-        tracing::warn!("{reason}");
+        tracing::warn!(event = "member-refused", "{reason}");
         self.copies.lock().insert(copy.id, DirectoryCopy { boot: copy.boot, reason });
     }
 

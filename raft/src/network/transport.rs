@@ -32,6 +32,7 @@ use crate::log::log_purger::RestartingMembers;
 use crate::membership::directory_copies::{HelloProbe, register_restarted};
 use crate::network::handshake::Handshake;
 use crate::network::hello::{Hello, PeerRegistry};
+use crate::network::hello::{NO_MEMBER_REASON, NOT_JOINED_REASON};
 use crate::network::wire::{
     self, AppendRequest, AppendResponse, ElectionRequest, MembershipReply, Message, MessageKind,
     SnapshotChunk, SnapshotChunkReply, VoteRequest, VoteResponse,
@@ -283,7 +284,18 @@ impl Transport {
         let reason = error.to_string();
         if self.refusals.lock().insert(target, reason.clone()).as_ref() != Some(&reason) {
             let node = node_of(target);
-            tracing::warn!(node, "this member and node {node} cannot communicate: {reason}");
+            if [NOT_JOINED_REASON, NO_MEMBER_REASON].iter().any(|passing| reason.contains(passing)) {
+                tracing::info!(
+                    node,
+                    "this member and node {node} cannot communicate at the moment: {reason}"
+                );
+            } else {
+                tracing::warn!(
+                    event = "member-refused",
+                    node,
+                    "this member and node {node} cannot communicate: {reason}"
+                );
+            }
         }
         error
     }
@@ -305,7 +317,7 @@ impl Transport {
         let has_hello = self.handshake.peer_registry.is_known(target);
         if !member.warned && (has_hello || member.since.elapsed() >= START_GRACE_PERIOD) {
             member.warned = true;
-            tracing::warn!(address, "node {node} is unreachable: {error}");
+            tracing::warn!(event = "member-unreachable", address, "node {node} is unreachable: {error}");
         }
     }
 }

@@ -31,7 +31,10 @@ pub(crate) fn restore(store: &Store, clocks: &Clocks) {
         }
         // Without the corrections, messages expire by their timestamps alone.
         Err(error) => {
-            tracing::warn!("earlier corrections of the clock are lost, so messages may expire early: {error}")
+            tracing::warn!(
+                event = "corrupt-data",
+                "earlier corrections of the clock are lost, so messages may expire early: {error}"
+            )
         }
     }
 }
@@ -44,7 +47,10 @@ pub(crate) async fn save_corrections(clocks: Arc<Clocks>, store: Arc<Store>, thr
         let store = store.clone();
         match threads.run(move || record_file::write_record(&store, CLOCK_FILE, &record)).await {
             Some(Ok(())) => {}
-            Some(Err(error)) => tracing::warn!("a correction of the clock could not be stored: {error}"),
+            Some(Err(error)) => tracing::warn!(
+                event = "disk-failure",
+                "a correction of the clock could not be stored: {error}"
+            ),
             None => return,
         }
     }

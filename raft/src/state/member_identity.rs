@@ -150,7 +150,10 @@ impl MemberIdentity {
             Ok(Some(record)) => record,
             Ok(None) => IdentityRecord::from_log(&store, node, random)?,
             Err(error) if error.is_lost_data() => {
-                tracing::warn!("the identity of this directory is restored from the log: {error}");
+                tracing::warn!(
+                    event = "corrupt-data",
+                    "the identity of this directory is restored from the log: {error}"
+                );
                 IdentityRecord::from_log(&store, node, random)?
             }
             Err(error) => return Err(error),

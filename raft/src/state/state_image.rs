@@ -92,7 +92,10 @@ impl StateImage {
     pub(crate) fn read_or_rebuild(store: &Store) -> Result<Option<Self>, StoreError> {
         match Self::read(store) {
             Err(error) if error.is_lost_data() => {
-                tracing::warn!("the replicated state is rebuilt from the log: {error}");
+                tracing::warn!(
+                    event = "corrupt-data",
+                    "the replicated state is rebuilt from the log: {error}"
+                );
                 Self::from_newest_snapshot(store)
             }
             Ok(None) if store.log().last().is_some() => Self::from_newest_snapshot(store),
@@ -123,7 +126,11 @@ impl StateImage {
                 Ok(Some(image)) => return Ok(Some(image)),
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::warn!(physical_offset = start, "a snapshot cannot be used: {error}");
+                    tracing::warn!(
+                        event = "corrupt-data",
+                        physical_offset = start,
+                        "a snapshot cannot be used: {error}"
+                    );
                     last_error = Some(error);
                 }
             }

@@ -382,13 +382,13 @@ impl StateMachine {
         self.last_checkpoint = (last, end, now);
         let (state, frozen, checkpoint_duration) =
             (self.state.clone(), self.state.capture_state(), self.checkpoint_duration.clone());
-        tokio::spawn(async move {
+        raftmq_world::spawn(async move {
             let written = state.write_when_checkpointed(frozen, end).await;
             let duration = match written {
                 Ok(duration) => duration,
                 Err(StoreError::Stopped(_)) => return,
                 Err(e) => {
-                    tracing::error!("the state could not be checkpointed: {e}");
+                    tracing::error!(event = "disk-failure", "the state could not be checkpointed: {e}");
                     CHECKPOINT_INTERVAL / CHECKPOINT_PAUSE_FACTOR
                 }
             };

@@ -1,9 +1,9 @@
 //! The replicated table of members: their addresses, the highest feature level that each can read, and the group's feature level.
 //!
 //! A feature level is a format version of the table changes in the log. A change may be proposed once the group has reached the
-//! level that the change needs. The leader raises the group's level when all members have reported that they can read the next
-//! one. From then on, a member with an older release gets an error when it connects or starts, so it never meets an entry that it
-//! cannot read.
+//! level that the change needs. The level rises when all members have reported that they can read the next one and the upgrade
+//! is declared finished. From then on, a member with an older release gets an error when it connects or starts, so it never meets
+//! an entry that it cannot read.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +52,10 @@ pub(crate) struct MembersImage {
 pub(crate) struct Members {
     node_id: u64,
     /// The highest feature level that this member can read.
-    max_feature_level: FeatureLevel,
+    pub(crate) max_feature_level: FeatureLevel,
     state: RwLock<MembersState>,
+    /// Held from choosing a command until it is applied, so that a lower level never follows a higher one into the log.
+    pub(crate) proposal_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -68,6 +70,7 @@ impl Members {
             node_id,
             max_feature_level,
             state: RwLock::new(MembersState { members: BTreeMap::new(), level: FIRST_LEVEL }),
+            proposal_lock: tokio::sync::Mutex::default(),
         }
     }
 

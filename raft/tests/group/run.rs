@@ -255,6 +255,46 @@ async fn leader_reports_clock_differences_and_offline_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgraded_group_keeps_its_level_until_the_upgrade_is_finished() {
+    let (dir, members) = (tempfile::tempdir().unwrap(), members());
+    let start_all = async |levels: [FeatureLevel; 3], finishes_upgrades| {
+        let mut groups = Vec::new();
+        for (id, level) in (1..).zip(levels) {
+            let config = GroupConfig { finishes_upgrades, ..group_config(id, &members, dir.path()) };
+            groups.push(try_start(config, level, World::system()).await.unwrap());
+        }
+        groups
+    };
+    let mut groups = start_all([2; 3], false).await;
+    wait_until("the first level", || groups.iter().all(|group| group.feature_level() == 2)).await;
+    for (levels, is_automatic, expected) in [([3, 2, 3], true, 2), ([3; 3], false, 3), ([4; 3], true, 4)] {
+        for group in groups {
+            group.shutdown().await;
+        }
+        groups = start_all(levels, is_automatic).await;
+        let leader = wait_for_leader(&groups).await;
+        let is_known =
+            |(id, level)| leader.member_info(id).is_some_and(|member| member.max_feature_level == level);
+        wait_until("the members' releases", || (1..).zip(levels).all(is_known)).await;
+        match expected {
+            2 => {
+                assert!(leader.finish_upgrade().await.unwrap_err().to_string().contains("start node 2 first"))
+            }
+            3 => {
+                // The leader would raise the level at its next check, a second after it has recorded the releases.
+                tokio::time::sleep(Duration::from_millis(1500)).await;
+                assert_eq!((leader.feature_level(), leader.finish_upgrade().await), (2, Ok(3)));
+            }
+            _ => {}
+        }
+        wait_until("the level", || groups.iter().all(|group| group.feature_level() == expected)).await;
+    }
+    for group in groups {
+        group.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn feature_level_rises_once_every_member_supports_it() {
     let dir = tempfile::tempdir().unwrap();
     let members = members();

@@ -380,13 +380,16 @@ impl Step for CheckpointStep {
             // messages. But if the removal of old segments is waiting for a checkpoint, this one is retried, because only that
             // removal frees disk space.
             if !std::mem::replace(&mut self.is_disk_full, true) {
-                tracing::warn!("no checkpoint can be written until the disk has more free space: {failed}");
+                tracing::warn!(
+                    event = "disk-full",
+                    "no checkpoint can be written until the disk has more free space: {failed}"
+                );
             }
             let in_progress = self.in_progress.take().filter(|_| self.snapshots.needs_checkpoint());
             let is_postponed = in_progress.is_some_and(|checkpoint| self.checkpoints.postpone(checkpoint));
             return if is_postponed { Next::WaitFor(DISK_FULL_PAUSE) } else { Next::Again };
         }
-        tracing::error!("a checkpoint failed, the node stops: {failed}");
+        tracing::error!(event = "disk-failure", "a checkpoint failed, the node stops: {failed}");
         (self.on_failure)(format!("checkpoint: {failed}"));
         Next::End
     }

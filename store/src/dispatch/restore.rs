@@ -84,6 +84,6 @@ pub(crate) fn restore_if_scheduled(
 /// Deletes a corrupt restore file and leaves the log unchanged. The Raft layer still needs the restore, so it schedules a new
 /// one.
 fn cancel_restore(disk: &dyn Disk, path: &Path, error: &StoreError) -> Result<(), StoreError> {
-    tracing::warn!(file = %path.display(), "the log is kept, as the snapshot to restore is corrupt: {error}");
+    tracing::warn!(event = "corrupt-data", file = %path.display(), "the log is kept, as the snapshot to restore is corrupt: {error}");
     disk.remove(path).map_err(StoreError::io("remove", path))
 }

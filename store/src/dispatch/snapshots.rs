@@ -105,6 +105,7 @@ impl SegmentSnapshots {
                 Err(error) if is_alone => return Err(error),
                 Err(error) => {
                     tracing::error!(
+                        event = "corrupt-data",
                         "the log will begin at a later segment, because this snapshot is unreadable: {error}"
                     );
                     corrupt.get_or_insert(error);
@@ -137,9 +138,13 @@ impl SegmentSnapshots {
         let path = self.path_of(start);
         let read = self.read_file(&path, start).or_else(|error| {
             let Ok(copy) = self.read_file(&self.copy_path_of(start), start) else { return Err(error) };
-            tracing::warn!("a segment snapshot is restored from its copy: {error}");
+            tracing::warn!(event = "corrupt-data", "a segment snapshot is restored from its copy: {error}");
             if let Err(error) = self.disk.replace(&path, &copy.encode()) {
-                tracing::warn!("the segment snapshot {} could not be restored: {error}", path.display());
+                tracing::warn!(
+                    event = "disk-failure",
+                    "the segment snapshot {} could not be restored: {error}",
+                    path.display()
+                );
             }
             Ok(copy)
         })?;
@@ -179,6 +184,7 @@ impl SegmentSnapshots {
         let read = self.read(start);
         read.inspect_err(|error| {
             tracing::warn!(
+                event = "corrupt-data",
                 "the log cannot begin at physical offset {start}, where the snapshot is unreadable: {error}"
             );
             self.state.lock().written.remove(&start);
@@ -331,7 +337,11 @@ impl SegmentSnapshots {
         match self.disk.replace(&path, &snapshot.encode()) {
             Ok(()) => drop(self.state.lock().copied.insert(start)),
             Err(error) => {
-                tracing::warn!("cannot write {}, the copy of a segment snapshot: {error}", path.display())
+                tracing::warn!(
+                    event = "disk-failure",
+                    "cannot write {}, the copy of a segment snapshot: {error}",
+                    path.display()
+                )
             }
         }
     }

@@ -212,7 +212,7 @@ impl MappedFileQueue {
     /// Returns the positions that the files cover, or `None` if there is no file.
     pub fn range(&self) -> Option<Range<u64>> {
         if let Err(error) = self.list_directory() {
-            tracing::error!(%error, "cannot list the files of a queue");
+            tracing::error!(event = "disk-failure", %error, "cannot list the files of a queue");
         }
         let table = self.table.read();
         (!table.files.is_empty()).then(|| table.start..table.end(self.file_len))

@@ -48,7 +48,11 @@ impl ReserveFile {
         let (bytes, path, mut state) = (reserve / RESERVE_RATIO, self.path.display(), self.state.lock());
         let (changed, next) = match *state {
             State::Unverified | State::Allocated if free < bytes / 2 => {
-                tracing::warn!(free, "the disk is full, so {path} is removed to free its space");
+                tracing::warn!(
+                    event = "disk-full",
+                    free,
+                    "the disk is full, so {path} is removed to free its space"
+                );
                 (self.disk.remove(&self.path).map_err(StoreError::io("remove", &self.path)), State::Missing)
             }
             State::Unverified | State::Missing
@@ -61,6 +65,7 @@ impl ReserveFile {
         *state = changed.map_or_else(
             |error| {
                 tracing::warn!(
+                    event = "disk-failure",
                     "cannot create or remove {path}, so other programs may take its disk space until this \
                      member restarts: {error}"
                 );

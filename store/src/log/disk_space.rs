@@ -42,6 +42,11 @@ const VIEW_SPACE_RATIO: u64 = 64;
 /// keeps small changes, such as replacing a checkpoint, from switching the state back and forth.
 const HYSTERESIS_RATIO: u64 = 8;
 
+/// Returns the number of bytes to keep free on a disk of `all` bytes, unless an operator has chosen another number.
+pub fn default_disk_reserve(all: u64) -> u64 {
+    DEFAULT_RESERVE_BYTES.min(all / SMALL_DISK_RESERVE_RATIO)
+}
+
 /// The reason why no entries are accepted: too little disk space.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -120,7 +125,7 @@ impl DiskSpace {
 
     /// Returns the number of bytes to keep free on a disk of `all` bytes: `self.reserve` if it is set, otherwise the default.
     fn reserve_of(&self, all: u64) -> u64 {
-        self.reserve.unwrap_or(DEFAULT_RESERVE_BYTES.min(all / SMALL_DISK_RESERVE_RATIO))
+        self.reserve.unwrap_or(default_disk_reserve(all))
     }
 
     /// Returns the state of the disk at the last check, if there was one.
@@ -220,6 +225,7 @@ impl DiskSpace {
         match &last_check.disk_full {
             Some(disk_full) if !was_full => {
                 tracing::error!(
+                    event = "disk-full",
                     "the disk is full, so messages are refused: {disk_full}. Free some disk space, or lower \
                      --disk-reserve"
                 );

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_world::{Clock, Mutation, Next, Step, Threads};
+use raftmq_world::{Clock, Histogram, Mutation, Next, Step, Threads};
 
 use crate::error::StoreError;
 use crate::log::commit_log::CommitLog;
@@ -57,6 +57,8 @@ pub(crate) struct Flusher {
     possible_loss: Mutex<Option<EntryId>>,
     state: Mutex<State>,
     worker: StepHandle,
+    /// The durations of the syncs that have made new entries durable.
+    pub(crate) sync_times: Histogram,
 }
 
 #[derive(Default)]
@@ -111,6 +113,7 @@ impl Flusher {
             committed: Mutex::new(committed),
             state: Mutex::default(),
             worker: StepHandle::default(),
+            sync_times: Histogram::default(),
         }
     }
 
@@ -443,7 +446,11 @@ impl FlushStep {
                 "the log ends at physical offset {end}, but was flushed up to {flushed}"
             )));
         }
+        let began = self.clock.monotonic();
         self.flusher.log.segments.sync(flushed, end)?;
+        if end > flushed {
+            self.flusher.sync_times.record_duration(self.clock.monotonic().saturating_sub(began), 1);
+        }
         self.durable = durable;
         self.flusher.flushed.store(end, Ordering::Release);
         // Forget that acknowledged entries may have been lost once the durable log is at least as up to date as the last of them.
@@ -508,7 +515,7 @@ impl FlushStep {
     fn fail(&mut self, operation: &str, e: &StoreError, left: Vec<Callback>) -> Next {
         self.flusher.state.lock().stop_reason.get_or_insert_with(|| format!("a {operation} failed: {e}"));
         let next = self.end(left);
-        tracing::error!("{operation} failed, the node stops: {e}");
+        tracing::error!(event = "disk-failure", "{operation} failed, the node stops: {e}");
         (self.on_failure)(format!("{operation}: {e}"));
         next
     }

@@ -264,6 +264,7 @@ impl LogIntegrity {
         drop(state);
         if is_new {
             tracing::error!(
+                event = "corrupt-data",
                 physical_offset,
                 "the log has a corrupt frame, which is repaired from another member: {what}"
             );

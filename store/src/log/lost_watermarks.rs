@@ -32,6 +32,7 @@ pub(crate) fn open_watermarks(
     };
     let flushed = read_recorded_log_end(disk, dir)?.map(|(end, _)| end).unwrap_or_default();
     tracing::warn!(
+        event = "corrupt-data",
         durable_until = flushed.tail.end,
         "the watermarks are lost, and are rebuilt from the last checkpoint: {lost}"
     );

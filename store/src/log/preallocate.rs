@@ -89,7 +89,10 @@ impl Step for PreallocateStep {
         let may_preallocate = self.check_disk_space();
         self.disk_space.adjust_reserve_file();
         if !may_preallocate && let Err(e) = self.log.segments.remove_spare_segment() {
-            tracing::warn!("an unused segment still takes disk space, because it cannot be removed: {e}");
+            tracing::warn!(
+                event = "disk-failure",
+                "an unused segment still takes disk space, because it cannot be removed: {e}"
+            );
         }
         if self.steps_until_retry > 0 {
             self.steps_until_retry -= 1;

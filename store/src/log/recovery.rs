@@ -101,6 +101,7 @@ pub(crate) fn open_log(
             .max(corrupt_entry);
         if let Some(lost_entry) = lost_entry {
             tracing::warn!(
+                event = "corrupt-data",
                 physical_offset = tail.end,
                 "the log is corrupt here and has lost entries up to {lost_entry:?}, which this member may \
                  have acknowledged"
@@ -384,6 +385,7 @@ impl<'a> LogScan<'a> {
             return Ok(false);
         };
         tracing::warn!(
+            event = "corrupt-data",
             physical_offset = at,
             until = resync.tail.end,
             "the log is corrupt here, and is repaired from another member: {what}"

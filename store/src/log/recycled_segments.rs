@@ -64,6 +64,7 @@ impl RecycledSegments {
         };
         if state == Some(None) {
             tracing::warn!(
+                event = "corrupt-data",
                 file = %path.display(),
                 "the record of recycled segments is corrupt, so other members may be asked for intact frames"
             );

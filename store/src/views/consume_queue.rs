@@ -290,7 +290,7 @@ impl ConsumeQueue {
     /// Returns the unit at `queue_offset`. If its file cannot be opened, the error is logged and the result is `None`.
     pub fn get(&self, queue_offset: u64) -> Option<Unit> {
         self.unit_at(queue_offset).unwrap_or_else(|error| {
-            tracing::error!(%error, queue_offset, "cannot read a consume queue");
+            tracing::error!(event = "disk-failure", %error, queue_offset, "cannot read a consume queue");
             None
         })
     }
@@ -301,7 +301,7 @@ impl ConsumeQueue {
         let (units, failed) = self.read_available(from, max_units);
         if let Some(error) = failed {
             let queue_offset = from + units.len() as u64;
-            tracing::error!(%error, queue_offset, "cannot read a consume queue");
+            tracing::error!(event = "disk-failure", %error, queue_offset, "cannot read a consume queue");
         }
         units
     }

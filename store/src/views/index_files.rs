@@ -124,7 +124,7 @@ impl IndexFiles {
         let entries = entries.filter(|left| (1..self.shape.entries).contains(left));
         let writable = WritableIndex::recover(self.open_file(last)?, self.shape, last, limit, entries)?;
         if writable.is_corrupt() {
-            tracing::error!(file = %self.path_of(last).display(), "index entries are corrupt");
+            tracing::error!(event = "corrupt-data", file = %self.path_of(last).display(), "index entries are corrupt");
         }
         Ok(State { start, full, writable: Some(writable), corrupt, ..State::default() })
     }
@@ -152,7 +152,7 @@ impl IndexFiles {
             Ok(header) => Ok(FullFile::new(&header, format)),
             Err(error @ StoreError::Contradiction { .. }) => Err(error),
             Err(error) => {
-                tracing::error!(%error, "the header of an index file is corrupt");
+                tracing::error!(event = "corrupt-data", %error, "the header of an index file is corrupt");
                 corrupt.insert(start);
                 Ok(FullFile::with_unknown_times(start, next, format))
             }
@@ -393,7 +393,7 @@ impl IndexFiles {
         };
         if let Some(((file, number), format)) = writable_search {
             search.follow_chain(&*file, self.shape, format, number).inspect_err(|error| {
-                tracing::error!(%error, "the index is corrupt");
+                tracing::error!(event = "corrupt-data", %error, "the index is corrupt");
                 let mut state = self.state.lock();
                 // The file may have become full since the lock was released.
                 let State { writable, corrupt, full, .. } = &mut *state;
@@ -414,7 +414,7 @@ impl IndexFiles {
             }
             walked.inspect_err(|error| {
                 if self.state.lock().corrupt.insert(full.start) {
-                    tracing::error!(%error, "the index is corrupt");
+                    tracing::error!(event = "corrupt-data", %error, "the index is corrupt");
                 }
             })?;
         }

@@ -258,6 +258,7 @@ impl MaxOffsets {
         match written.write(disk, dir) {
             Err(error) if error.is_disk_full() => {
                 tracing::warn!(
+                    event = "disk-full",
                     "the next start reads all queue files, because maximum offsets cannot be written: {error}"
                 );
                 Ok(())

@@ -288,7 +288,7 @@ impl TimerIndex {
             if let Err(error) = read(&files, id, written, |entry| smallest.keep_if_small(entry), Err)
                 && self.mark_corrupt(id, &files)
             {
-                tracing::error!(%error, "timer entries are corrupt");
+                tracing::error!(event = "corrupt-data", %error, "timer entries are corrupt");
                 return Err(error);
             }
             from = id + 1;

@@ -78,7 +78,7 @@ impl SendFixture {
             salt: 2,
         };
         let half_message_limit = Arc::new(HalfMessageLimit::new(1));
-        let traffic = Arc::new(Traffic::new(env.clock.clone()));
+        let traffic = Arc::new(Traffic::new(env.clock.clone(), &[]));
         let config = DynamicConfig { message_bytes: 100, ..DynamicConfig::default() };
         let dynamic_config = Arc::new(DynamicConfigStore::new(state.config_overrides.clone(), config));
         let settings =

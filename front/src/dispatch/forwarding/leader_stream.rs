@@ -22,7 +22,7 @@ use crate::limits::{CLIENT_RETRY_DELAY_MIN, LEADER_WAIT_MAX, OLD_LEADER_TIMEOUT,
 use crate::network::buffers;
 use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
-use crate::reply::{Refusal, may_be_refused};
+use crate::reply::{Refusal, RefusalReason, may_be_refused};
 
 /// A client's stream to a member that leads or has led the group.
 pub(super) struct LeaderStream {
@@ -35,7 +35,7 @@ impl LeaderStream {
     pub(super) fn open(queue: &Arc<ForwardQueue>, member: u64, mux: &Arc<MuxSession>) -> Self {
         let (reader, writer) = mux.open_stream(queue.connection, queue.channel.peer).into_split();
         let in_flight: Arc<Mutex<InFlightRequests>> = Arc::default();
-        tokio::spawn(receive_replies(queue.clone(), member, reader, in_flight.clone()));
+        raftmq_world::spawn(receive_replies(queue.clone(), member, reader, in_flight.clone()));
         Self { writer, in_flight }
     }
 
@@ -175,7 +175,8 @@ fn retry_or_refuse(queue: &ForwardQueue, mut unanswered: Vec<Request>) {
             let until = request.deadline.max(Instant::now() + LEADER_WAIT_MAX);
             queue.requeue(Request { deadline: until, ..request });
         } else {
-            let refusal = Refusal::unavailable("the outcome is unknown: the leader is gone");
+            let refusal = Refusal::unavailable("the outcome is unknown: the leader is gone")
+                .because(RefusalReason::OutcomeUnknown);
             queue.refuse(&request.reply_to, &refusal);
         }
     }
@@ -235,7 +236,12 @@ fn copy_replies(
             queue.requeue(request.retry_later());
             continue;
         }
-        if request.is_send && now.saturating_duration_since(request.forwarded_at) >= CLIENT_RETRY_DELAY_MIN {
+        let waited = now.saturating_duration_since(request.forwarded_at);
+        // A pull may be held on purpose, so its time says nothing about forwarding.
+        if !request.is_pull {
+            queue.context.stats.forward_times.record_duration(waited, 1);
+        }
+        if request.is_send && waited >= CLIENT_RETRY_DELAY_MIN {
             in_flight.late_since = in_flight.late_since.or(Some(request.forwarded_at));
         }
         if !request.reply_to.is_oneway {

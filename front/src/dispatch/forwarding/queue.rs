@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use crate::dispatch::requests;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_world::hash::HashSet;
@@ -112,6 +113,7 @@ impl ForwardQueue {
     /// Appends a refusal to the client's output. Nothing is sent for a one-way request, or for a temporary error in reply to a
     /// consumer offset query, which clients would misread as "no offset".
     pub(super) fn refuse(&self, reply_to: &ReplyTarget, refusal: &Refusal) {
+        self.context.stats.count_refusals(requests::is_send(reply_to.code), refusal, 1);
         if !reply_to.is_oneway && !refusal.is_withheld(reply_to.code) {
             self.channel.append(|out| refusal.write(out, reply_to.serialization, reply_to.opaque));
         }

@@ -45,7 +45,7 @@ impl Request {
             frame: Bytes::new(),
             reply_to,
             is_idempotent: spec.is_some_and(RequestSpec::is_idempotent),
-            is_send: spec.is_some_and(|spec| matches!(spec.handler, Handler::Send)),
+            is_send: requests::is_send(command.code),
             is_pull: spec.is_some_and(|spec| matches!(spec.handler, Handler::Pull)),
             deadline: now + reply_to.max_wait(),
             is_deadline_extended: false,

@@ -60,7 +60,9 @@ impl LowWatermark {
                 Ok(queue_offset) => {
                     *cached = CachedFirstOffset { physical_offset, queue_offset, exists: queue_offset < end };
                 }
-                Err(error) => tracing::error!(%error, "cannot tell where a consume queue begins"),
+                Err(error) => {
+                    tracing::error!(event = "disk-failure", %error, "cannot tell where a consume queue begins")
+                }
             }
         }
         cached.queue_offset.max(first).min(end)

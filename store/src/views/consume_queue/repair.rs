@@ -150,7 +150,12 @@ impl UnitFiles<'_> {
         );
         let (path, position) = self.files.path_at(begin * UNIT_BYTES);
         let rebuilt = log.find_units(&self.name(), begin..until, within).inspect_err(|error| {
-            tracing::error!(?path, position, "corrupt units of a queue cannot be rebuilt now: {error}");
+            tracing::error!(
+                event = "corrupt-data",
+                ?path,
+                position,
+                "corrupt units of a queue cannot be rebuilt now: {error}"
+            );
         })?;
         let Some(rebuilt) = rebuilt else {
             let error = self.corrupt_unit_error(
@@ -162,6 +167,7 @@ impl UnitFiles<'_> {
         };
         self.overwrite(begin, &rebuilt);
         tracing::error!(
+            event = "corrupt-data",
             ?path,
             position,
             queue_offset = begin,
@@ -195,7 +201,7 @@ impl UnitFiles<'_> {
             let bytes: Vec<u8> =
                 (next..).zip(now).flat_map(|(offset, unit)| unit.encode(self.position_of(offset))).collect();
             if let Err(error) = file.write_at(next * UNIT_BYTES - start, &bytes) {
-                tracing::warn!(path = ?file.path(), %error, "rebuilt units of a queue cannot be written");
+                tracing::warn!(event = "disk-failure", path = ?file.path(), %error, "rebuilt units of a queue cannot be written");
                 return;
             }
             (next, rest) = (next + now.len() as u64, later);
@@ -241,6 +247,9 @@ pub(super) fn replace_lost_file(
     if !is_lost || log.is_none() {
         return Err(error);
     }
-    tracing::error!("a file of a queue is lost, and is rebuilt from the log: {error}");
+    tracing::error!(
+        event = "corrupt-data",
+        "a file of a queue is lost, and is rebuilt from the log: {error}"
+    );
     files.recreate(position)
 }

@@ -170,7 +170,7 @@ impl ScannedSlot {
         files.close_files();
         let corrupt = corrupt.filter(|(at, _)| *at < written);
         if let Some((_, error)) = &corrupt {
-            tracing::error!(%error, "timer entries are corrupt");
+            tracing::error!(event = "corrupt-data", %error, "timer entries are corrupt");
         }
         Ok(RecoveredSlot {
             files,

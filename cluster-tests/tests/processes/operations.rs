@@ -1,0 +1,281 @@
+//! The commands and paths for running nodes: `raftmq dev`, `cluster`, `config` and `doctor`, the metrics and the log.
+
+use std::fs;
+use std::io::Read;
+use std::net::TcpListener;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use raftmq_cluster_tests::harness::{
+    Group, GroupOptions, NODE_IDS, PortBlock, PortKind, ProcessGroupGuard, raftmq_binary,
+};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::{TIMEOUT, share_machine};
+
+/// A folder in which a user runs commands. It is also the user's home.
+struct Folder(TempDir);
+
+impl Folder {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap_or_default()
+    }
+
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::new(raftmq_binary().unwrap());
+        command.args(arguments.split_whitespace()).current_dir(self.0.path()).env("HOME", self.0.path());
+        command.env_remove("RAFTMQ_LOG").env_remove("RAFTMQ_BIN").stdin(Stdio::null());
+        command
+    }
+
+    /// Returns the exit status of a command, and its standard output followed by its standard error.
+    fn run(&self, arguments: &str) -> (i32, String) {
+        let output = self.command(arguments).output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    }
+
+    /// Asserts that a command ends with `status` and prints `expected`, and returns all that it has printed.
+    #[track_caller]
+    fn expect(&self, arguments: &str, status: i32, expected: &str) -> String {
+        let (actual, output) = self.run(arguments);
+        assert!(actual == status && output.contains(expected), "{arguments} ended with {actual}: {output}");
+        output
+    }
+
+    /// Starts a command that writes to the file `output`.
+    fn start(&self, arguments: &str, guard: &ProcessGroupGuard) -> Child {
+        let output = fs::File::create(self.path("output")).unwrap();
+        let mut command = self.command(arguments);
+        command
+            .stdout(output.try_clone().unwrap())
+            .stderr(output)
+            .process_group(guard.process_group())
+            .spawn()
+            .unwrap()
+    }
+}
+
+#[track_caller]
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < TIMEOUT, "waited in vain for {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn stop(mut child: Child) {
+    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
+    assert!(child.wait().unwrap().success());
+}
+
+/// Returns the keys and values of the four addresses of a node.
+fn addresses(ports: &PortBlock) -> [(&'static str, String); 4] {
+    let kinds = [
+        ("listen", PortKind::Client),
+        ("raft", PortKind::Raft),
+        ("admin", PortKind::Admin),
+        ("namesrv-listen", PortKind::NameServer),
+    ];
+    kinds.map(|(key, kind)| (key, ports.addr(kind).to_string()))
+}
+
+#[test]
+fn dev_node_prints_commands_that_work() {
+    let (_shared, folder, ports, guard) =
+        (share_machine(), Folder::new(), PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
+    let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let node = folder.start(&format!("dev {flags}"), &guard);
+    wait_until("the commands", || folder.read("output").contains("raftmq receive"));
+    let output = folder.read("output");
+    assert!(
+        output.contains(&folder.path(".raftmq/dev").display().to_string())
+            && folder.path(".raftmq/dev/identity").exists()
+    );
+    let printed = |command| {
+        output
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("raftmq ").filter(|line| line.starts_with(command)))
+    };
+    let as_words = |command| printed(command).unwrap().replace('\'', "").replace("\"two coffees\"", "coffee");
+    folder.expect(&as_words("send"), 0, "offset 0");
+    folder.expect(&as_words("receive"), 0, "coffee");
+    stop(node);
+}
+
+#[test]
+fn file_gives_settings_to_a_new_group_and_later_edits_are_reported() {
+    let (_shared, folder, ports, guard) =
+        (share_machine(), Folder::new(), PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
+    let (admin, raft) = (ports.addr(PortKind::Admin), ports.addr(PortKind::Raft));
+    let write_settings = |more: &str| {
+        let own = addresses(&ports).map(|(key, address)| format!("{key} = '{address}'\n")).concat();
+        let fixed = format!(
+            "id = 1\ndir = 'data'\npeers = '1={raft}'\nfound = true\nlog_format = 'json'\nsecret_file = 'secret'\n"
+        );
+        fs::write(folder.path("raftmq.toml"), own + &fixed + more).unwrap();
+    };
+    let group_has = |name: &str, value: &str| {
+        let settings: Value = serde_json::from_str(&folder.run(&format!("admin --addr {admin} settings")).1)
+            .unwrap_or_default();
+        settings["items"]
+            .as_array()
+            .is_some_and(|items| items.iter().any(|item| item["name"] == name && item["value"] == value))
+    };
+    fs::write(folder.path("secret"), "the secret of this test").unwrap();
+    write_settings("retention_hours = 168");
+    folder.expect("doctor", 0, "node 1 does not run");
+    let node = folder.start("broker", &guard);
+    wait_until("the file's setting", || group_has("fileReservedTime", "168"));
+    wait_until("a topic", || folder.run(&format!("admin --addr {admin} system-topics")).1.contains("TBW102"));
+    folder.expect("config check", 0, "the same values");
+    stop(node);
+
+    write_settings("retention_hours = 24\nmax_topics = 99");
+    let node = folder.start("broker", &guard);
+    wait_until("the warnings", || {
+        folder.read("output").matches("\"event\":\"setting-differs\"").count() == 2
+    });
+    assert!(group_has("fileReservedTime", "168") && group_has("maxTopicCount", "50000"));
+    for line in folder.read("output").lines().map(|line| serde_json::from_str::<Value>(line).unwrap()) {
+        let is_of_group = line["target"].as_str().unwrap().starts_with("raftmq_raft::role");
+        assert!(line["node"] == 1 && (!is_of_group || line["broker_name"] == "broker-a"), "{line}");
+    }
+    folder.expect(
+        "config check",
+        1,
+        "raftmq.toml:11: retention_hours = 24 does not apply, as broker-a has fileReservedTime=168",
+    );
+    folder.expect(&format!("config set retention_hours 0 --addr {admin}"), 2, "from 1 to");
+    folder.expect(&format!("config set threads 2 --addr {admin}"), 2, "cannot change while a node runs");
+    for assignment in ["retention_hours 24", "max_topics 99"] {
+        folder.expect(&format!("config set {assignment} --addr {admin}"), 0, "broker-a has");
+    }
+    folder.expect("config check", 0, "the same values");
+    folder.expect("config check --segment-size 1MiB", 2, "was created with 1073741824");
+
+    folder.expect("doctor --report", 0, "node 1 is a ready leader of broker-a");
+    let mut report = String::new();
+    let archive = flate2::read::GzDecoder::new(fs::File::open(folder.path("raftmq-report.tar.gz")).unwrap());
+    for entry in tar::Archive::new(archive).entries().unwrap() {
+        entry.unwrap().read_to_string(&mut report).unwrap();
+    }
+    let parts = ["max_topics = 99", "\"commit_index\"", "setting-differs", "raftmq_term{", "disk sync"];
+    assert!(
+        parts.iter().all(|part| report.contains(part)) && !report.contains("the secret of this test"),
+        "{report}"
+    );
+    stop(node);
+    let _taken = TcpListener::bind(raft).unwrap();
+    folder.expect("doctor", 1, &format!("{raft} is in use by"));
+}
+
+/// Stops the trial group in a folder when a test ends, even by a panic.
+struct TrialGroup(Folder);
+
+impl Drop for TrialGroup {
+    fn drop(&mut self) {
+        self.0.run("cluster down");
+    }
+}
+
+#[test]
+fn trial_group_starts_fails_over_and_is_wiped() {
+    let (_shared, trial) = (share_machine(), TrialGroup(Folder::new()));
+    let folder = &trial.0;
+    folder.expect("cluster status", 1, "no group was started");
+    // These ports are below those of the other tests. An offset is skipped if another program has one of its ports.
+    let up = |offset| {
+        (
+            offset,
+            folder.run(&format!(
+                "cluster up --groups 2 --port-offset {offset} -- --drain 0 --segment-size 1MiB"
+            )),
+        )
+    };
+    let (offset, (status, output)) =
+        (4000..8000).step_by(400).map(up).find(|(_, (_, output))| !output.contains("is in use")).unwrap();
+    assert!(status == 0 && output.contains("leads broker-b"), "{output}");
+    let namesrv = format!("--namesrv 127.0.0.1:{}", 9876 + offset);
+    folder.expect("cluster up", 1, "already running");
+    folder.expect(&format!("send Orders coffee {namesrv}"), 0, "offset 0");
+    folder.expect("cluster kill-leader", 0, "sent KILL to node");
+    folder.expect("cluster stop 3", 0, "node 3 stopped");
+    folder.expect("cluster status", 0, "3     not up");
+    folder.expect("cluster restart", 1, "node 3 is not running");
+    folder.expect("cluster start 3", 0, "node 3 started");
+    folder.expect("cluster start 3", 0, "node 3 is already running");
+    folder.expect("cluster restart", 0, "node 2 started");
+    folder.expect("cluster finish-upgrade", 0, "the upgrade of broker-b is finished");
+    folder.expect(&format!("receive Orders {namesrv}"), 0, "coffee");
+    assert!(folder.read(".cluster/n1.log").contains("node 1 broker-b: "));
+    folder.expect("cluster down --wipe", 0, "stopped node 1 2 3");
+    assert!(!folder.path(".cluster").exists());
+}
+
+/// Returns the sum of a metric's samples on all nodes whose labels contain `label`.
+fn sum_of_samples(group: &Group, name: &str, label: &str) -> f64 {
+    let scrape = |id| {
+        Folder::new().expect(
+            &format!("admin --addr {} metrics", group.node(id).addr(PortKind::Admin)),
+            0,
+            "# EOF",
+        )
+    };
+    let text = NODE_IDS.map(scrape).concat();
+    let samples = text.lines().filter(|line| line.starts_with(&format!("{name}{{")) && line.contains(label));
+    samples.map(|line| line.rsplit_once(' ').unwrap().1.parse::<f64>().unwrap()).sum()
+}
+
+#[test]
+fn metrics_count_each_message_once_over_all_nodes() {
+    let (_shared, folder) = (share_machine(), Folder::new());
+    let flags = ["--histogram-topics", "Orders"].map(str::to_owned).to_vec();
+    let mut group = Group::start(&GroupOptions { flags, ..GroupOptions::default() }).unwrap();
+    let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
+    let (namesrv, admin) =
+        (format!("--namesrv {}", group.name_servers()), group.node(leader).addr(PortKind::Admin));
+    let send = |count| {
+        (0..count).for_each(|_| drop(folder.expect(&format!("send Orders coffee {namesrv}"), 0, "offset")))
+    };
+    let expect_sum = |name: &str, label: &str, expected: f64| {
+        wait_until(&format!("{name} to be {expected}"), || sum_of_samples(&group, name, label) == expected);
+    };
+    let orders = "topic=\"Orders\"";
+    send(3);
+    folder.expect(&format!("receive Orders --group billing {namesrv}"), 0, "coffee");
+    expect_sum("rocketmq_messages_out_total", "topic=\"Orders\",consumer_group=\"billing\"", 3.0);
+    expect_sum("rocketmq_messages_in_total", orders, 3.0);
+    group.run_member_command(leader, &format!("transfer {}", leader % 3 + 1)).unwrap();
+    send(2);
+    expect_sum("rocketmq_messages_in_total", orders, 5.0);
+    expect_sum("rocketmq_message_size_sum", orders, 5.0 * "coffee".len() as f64);
+    expect_sum("rocketmq_consumer_lag_messages", orders, 2.0);
+    expect_sum("raftmq_lease_held", "", 1.0);
+    for name in ["rocketmq_consumer_lag_latency_milliseconds", "raftmq_topic_delivery_seconds_count"] {
+        assert!(sum_of_samples(&group, name, orders) > 0.0, "{name}");
+    }
+    for name in [
+        "raftmq_send_seconds_sum",
+        "raftmq_commit_seconds_sum",
+        "raftmq_sync_seconds_sum",
+        "raftmq_lease_losses_total",
+    ] {
+        assert!(sum_of_samples(&group, name, "") > 0.0, "{name}");
+    }
+    folder.expect(&format!("config set max_message_size 2 --addr {admin}"), 0, "broker-a has");
+    folder.expect(&format!("send Orders coffee {namesrv}"), 1, "not stored");
+    expect_sum("raftmq_refused_sends_total", "reason=\"invalid\"", 1.0);
+}

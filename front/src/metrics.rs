@@ -1,0 +1,177 @@
+//! Collects the figures of one group's broker for a scrape of the metrics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use raftmq_broker::dynamic_config::DynamicConfig;
+use raftmq_broker::lag::{TopicLag, consumer_lags};
+use raftmq_broker::retention::UnconsumedLoss;
+use raftmq_broker::traffic::TopicTraffic;
+use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
+use raftmq_world::HistogramCounts;
+
+use crate::group::group_context::GroupContext;
+use crate::group::stats::BrokerStats;
+
+/// The figures of one group's broker on this node. Those that describe the whole group are filled in only by its leader, so that
+/// a sum over all nodes counts them once.
+#[derive(Debug)]
+pub struct BrokerMetrics {
+    pub stats: BrokerStats,
+    pub settings: Arc<DynamicConfig>,
+    pub topic_count: usize,
+    pub group_count: usize,
+    pub offset_count: usize,
+    /// The totals of the existing topics that have had traffic.
+    pub traffic: Vec<TopicMetrics>,
+    /// The number of refused sends, by reason.
+    pub refused_sends: Vec<(&'static str, u64)>,
+    /// The number of other refused requests, by reason.
+    pub refused_requests: Vec<(&'static str, u64)>,
+    pub send_times: HistogramCounts,
+    pub forward_times: HistogramCounts,
+    pub delivery_times: HistogramCounts,
+    /// The delivery times of each topic that has histograms of its own.
+    pub topic_delivery_times: Vec<(String, HistogramCounts)>,
+    /// The body sizes of each topic that has histograms of its own.
+    pub topic_sizes: Vec<(String, HistogramCounts)>,
+    /// The age of the oldest message in the log, in ms.
+    pub oldest_message_age_ms: u64,
+    /// True if expired messages are kept because of delayed messages, transactions or consumers.
+    pub is_retention_held: bool,
+    pub unconsumed_losses: Vec<UnconsumedLoss>,
+    /// Leader only.
+    pub lags: Vec<TopicLag>,
+    /// Leader only.
+    pub producers: Vec<ConnectionCount>,
+    /// Leader only.
+    pub consumers: Vec<ConnectionCount>,
+    /// The number of undecided transactions by producer group; leader only.
+    pub half_messages: Vec<(Arc<str>, u64)>,
+    /// The number of messages that wait in each delay level, from level 1 on; leader only.
+    pub delayed_messages: Vec<u64>,
+    /// The number of messages with a delivery time that the scheduler has not read yet; leader only.
+    pub unscanned_timers: Option<u64>,
+}
+
+/// The totals of one kind of traffic in one topic, with the properties of the topic that RocketMQ's metrics have as labels.
+#[derive(Debug)]
+pub struct TopicMetrics {
+    pub traffic: TopicTraffic,
+    pub is_system: bool,
+    /// The topic's attribute `message.type` in lower case, or `normal`.
+    pub message_type: &'static str,
+}
+
+/// The number of connected clients of one kind.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ConnectionCount {
+    /// The consumer group; empty for producers.
+    pub group: String,
+    /// `push` or `pull`; empty for producers.
+    pub consume_mode: &'static str,
+    pub language: &'static str,
+    /// RocketMQ's number for the version of the client library.
+    pub version: i32,
+    pub count: u64,
+}
+
+impl BrokerMetrics {
+    /// May block on disk reads.
+    pub(crate) fn collect(context: &GroupContext) -> Self {
+        let (broker, state) = (&context.broker, &context.state);
+        let histograms = &broker.traffic.histograms;
+        let by_topic = || histograms.by_topic.iter().map(|(topic, histograms)| (topic.clone(), histograms));
+        let mut metrics = Self {
+            stats: context.stats(),
+            settings: broker.dynamic_config.current(),
+            topic_count: state.topics.count(),
+            group_count: state.groups.count(),
+            offset_count: state.offsets.count(),
+            traffic: topic_metrics(context),
+            refused_sends: context.stats.refusals(true),
+            refused_requests: context.stats.refusals(false),
+            send_times: context.stats.send_times.counts(),
+            forward_times: context.stats.forward_times.counts(),
+            delivery_times: histograms.delivery_times.counts(),
+            topic_delivery_times: by_topic()
+                .map(|(topic, own)| (topic, own.delivery_times.counts()))
+                .collect(),
+            topic_sizes: by_topic().map(|(topic, own)| (topic, own.sizes.counts())).collect(),
+            oldest_message_age_ms: oldest_message_age_ms(context),
+            is_retention_held: broker.retention.hold().is_some(),
+            unconsumed_losses: broker.retention.unconsumed_losses(),
+            lags: Vec::new(),
+            producers: Vec::new(),
+            consumers: Vec::new(),
+            half_messages: Vec::new(),
+            delayed_messages: Vec::new(),
+            unscanned_timers: None,
+        };
+        if context.is_leader() {
+            metrics.add_group_figures(context);
+        }
+        metrics
+    }
+
+    fn add_group_figures(&mut self, context: &GroupContext) {
+        let (broker, delay) = (&context.broker, &context.state.delay);
+        let stored = |topic, queue_id| broker.queues.offset_bounds(topic, queue_id).1;
+        let waiting =
+            |level| stored(SCHEDULE_TOPIC, level - 1).saturating_sub(delay.next_offset_of_level(level));
+        self.lags = consumer_lags(&context.replica);
+        self.half_messages = broker.transactions.pending_by_group();
+        self.delayed_messages = (1..=context.config.delay_levels.count()).map(waiting).collect();
+        self.unscanned_timers = Some(stored(TIMER_TOPIC, 0).saturating_sub(delay.timer_progress().scanned));
+        let producers =
+            broker.clients.producers().into_iter().map(|(_, client, _)| (client.language, client.version));
+        self.producers = count_clients(("", ""), producers).collect();
+        for group in broker.clients.consumer_groups() {
+            let Some(settings) = broker.clients.consume_settings(&group) else { continue };
+            let mode = if settings.kind.rocketmq_name() == "CONSUME_ACTIVELY" { "pull" } else { "push" };
+            let clients = broker.clients.consumer_clients(&group).into_iter();
+            self.consumers.extend(count_clients(
+                (&group, mode),
+                clients.map(|client| (client.language, client.version)),
+            ));
+        }
+    }
+}
+
+/// Counts the clients of one group by language and version.
+fn count_clients<'a>(
+    (group, consume_mode): (&'a str, &'static str),
+    clients: impl Iterator<Item = (&'static str, i32)>,
+) -> impl Iterator<Item = ConnectionCount> + 'a {
+    let mut counts = BTreeMap::new();
+    clients.for_each(|client| *counts.entry(client).or_default() += 1);
+    counts.into_iter().map(move |((language, version), count)| ConnectionCount {
+        group: group.to_owned(),
+        consume_mode,
+        language,
+        version,
+        count,
+    })
+}
+
+fn topic_metrics(context: &GroupContext) -> Vec<TopicMetrics> {
+    const MESSAGE_TYPES: [&str; 3] = ["fifo", "delay", "transaction"];
+    let with_labels = |traffic: TopicTraffic| {
+        let topic = context.state.topics.get(&traffic.topic);
+        let is_system = context.broker.config_manager.is_system_topic(&traffic.topic);
+        let attribute = topic.as_ref().and_then(|topic| topic.attributes.get("message.type"));
+        let message_type =
+            attribute.and_then(|own| MESSAGE_TYPES.into_iter().find(|known| known.eq_ignore_ascii_case(own)));
+        (topic.is_some() || is_system).then(|| TopicMetrics {
+            traffic,
+            is_system,
+            message_type: message_type.unwrap_or("normal"),
+        })
+    };
+    context.broker.traffic.by_topic().into_iter().filter_map(with_labels).collect()
+}
+
+fn oldest_message_age_ms(context: &GroupContext) -> u64 {
+    let stored_ms = context.broker.queues.earliest_store_time();
+    stored_ms.map_or(0, |stored_ms| context.message_time_ms().saturating_sub(stored_ms).max(0).unsigned_abs())
+}

@@ -1,0 +1,146 @@
+//! The values of all settings, in the types that the node uses. `settings.rs` says what each of them means.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use raftmq_broker::delay::DelayLevels;
+use raftmq_broker::dynamic_config::DynamicConfig;
+use raftmq_broker::state::DedupWindow;
+use raftmq_raft::{FlushMode, Member};
+
+use crate::logging::LogFormat;
+
+/// The settings of a broker, which is a member of one or more groups.
+#[derive(Clone, Debug)]
+pub struct BrokerArgs {
+    pub(crate) id: u64,
+    pub(crate) dir: PathBuf,
+    pub(crate) cluster: String,
+    pub(crate) broker_name: String,
+    pub(crate) more_groups: Vec<ServedGroup>,
+    pub(crate) listen: SocketAddr,
+    pub(crate) vip: bool,
+    pub(crate) advertise: Option<String>,
+    pub(crate) raft: SocketAddr,
+    pub(crate) admin: SocketAddr,
+    pub(crate) namesrv_listen: Option<SocketAddr>,
+    pub(crate) namesrv: Option<Vec<String>>,
+    /// The nodes of the group, including this one. Empty if the node gets them through `join`.
+    pub(crate) peers: Vec<Member>,
+    pub(crate) join: Option<String>,
+    pub(crate) found: bool,
+    pub(crate) secret_file: Option<PathBuf>,
+    pub(crate) no_secret: bool,
+    pub(crate) flush: FlushMode,
+    pub(crate) segment_size: u64,
+    pub(crate) disk_reserve: Option<u64>,
+    pub(crate) never_lead: bool,
+    pub(crate) preferred: bool,
+    pub(crate) heartbeat_ms: u64,
+    pub(crate) election_ms: (u64, u64),
+    /// In seconds.
+    pub(crate) drain: u64,
+    pub(crate) auto_finish_upgrade: bool,
+    pub(crate) message_delay_level: DelayLevels,
+    pub(crate) dedup: DedupWindow,
+    pub(crate) threads: Option<u16>,
+    pub(crate) log_filter: String,
+    pub(crate) log_format: LogFormat,
+    pub(crate) histogram_topics: Vec<String>,
+    /// The defaults of the group's settings, changed by flags and environment variables. They apply where the group has no value
+    /// of its own.
+    pub(crate) dynamic_config: DynamicConfig,
+    /// The group's settings that the configuration file has. A new group makes them its own.
+    pub(crate) file_group_values: Vec<GroupValue>,
+}
+
+/// A group that this node serves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ServedGroup {
+    pub(crate) name: String,
+    /// The address to listen on for the group's clients.
+    pub(crate) listen: SocketAddr,
+}
+
+/// The value that an operator has given to one of the group's settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct GroupValue {
+    /// RocketMQ's name for the setting.
+    pub(crate) name: &'static str,
+    /// The value in RocketMQ's notation, as the group reports it.
+    pub(crate) value: String,
+    /// The place and the text of the assignment, such as `raftmq.toml:7: retention_hours = 24`.
+    pub(crate) assignment: String,
+    /// The command that gives this value to a running group.
+    pub(crate) command: String,
+}
+
+impl GroupValue {
+    /// Describes the difference, if the group `broker_name` has another value. `current` holds its values by RocketMQ's names.
+    pub(crate) fn difference(
+        &self,
+        broker_name: &str,
+        current: &[(impl AsRef<str>, String)],
+    ) -> Option<String> {
+        let Self { name, value, assignment, command } = self;
+        let (_, actual) = current.iter().find(|(own, actual)| own.as_ref() == *name && actual != value)?;
+        Some(format!(
+            "{assignment} does not apply, as {broker_name} has {name}={actual}. To apply it, run `{command}`"
+        ))
+    }
+}
+
+impl BrokerArgs {
+    /// Returns placeholders, to which the defaults of all settings are applied first.
+    pub(super) fn unset() -> Self {
+        let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        Self {
+            id: 0,
+            dir: PathBuf::new(),
+            cluster: String::new(),
+            broker_name: String::new(),
+            more_groups: Vec::new(),
+            listen: nowhere,
+            vip: false,
+            advertise: None,
+            raft: nowhere,
+            admin: nowhere,
+            namesrv_listen: None,
+            namesrv: None,
+            peers: Vec::new(),
+            join: None,
+            found: false,
+            secret_file: None,
+            no_secret: false,
+            flush: FlushMode::Sync,
+            segment_size: 0,
+            disk_reserve: None,
+            never_lead: false,
+            preferred: false,
+            heartbeat_ms: 0,
+            election_ms: (0, 0),
+            drain: 0,
+            auto_finish_upgrade: false,
+            message_delay_level: DelayLevels::default(),
+            dedup: DedupWindow::default(),
+            threads: None,
+            log_filter: String::new(),
+            log_format: LogFormat::Text,
+            histogram_topics: Vec::new(),
+            dynamic_config: DynamicConfig::default(),
+            file_group_values: Vec::new(),
+        }
+    }
+
+    /// Returns the groups of this node, starting with the one of `broker_name`.
+    pub(crate) fn groups(&self) -> Vec<ServedGroup> {
+        let first = ServedGroup { name: self.broker_name.clone(), listen: self.listen };
+        [first].into_iter().chain(self.more_groups.iter().cloned()).collect()
+    }
+
+    /// Returns the address at which programs on this machine reach the node's admin API.
+    pub(crate) fn local_admin_address(&self) -> SocketAddr {
+        let is_wildcard = self.admin.ip().is_unspecified();
+        if is_wildcard { SocketAddr::from((Ipv4Addr::LOCALHOST, self.admin.port())) } else { self.admin }
+    }
+}

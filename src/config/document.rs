@@ -1,0 +1,71 @@
+//! Describes the settings for people.
+
+use super::settings::{SETTINGS, Scope, Setting};
+
+fn scope_text(scope: Scope) -> &'static str {
+    match scope {
+        Scope::Node => "this node; a change applies when the node starts again",
+        Scope::Fixed => "the group; it cannot change after the group was created",
+        Scope::Group => "the group; `raftmq config set` changes it while the group runs",
+    }
+}
+
+/// Describes one setting in full.
+pub(crate) fn explain(setting: &Setting) -> String {
+    let facts = [
+        ("value", setting.unit.to_owned()),
+        ("default", setting.default.to_owned()),
+        ("scope", scope_text(setting.scope).to_owned()),
+        ("flag", format!("--{}", setting.flag())),
+        ("variable", setting.variable()),
+        ("RocketMQ", setting.rocketmq.to_owned()),
+    ];
+    let facts = facts.into_iter().filter(|(_, fact)| !fact.is_empty());
+    let facts: String = facts.map(|(name, fact)| format!("\n  {name:<10}{fact}")).collect();
+    format!("{}: {}.\n{facts}", setting.key, setting.meaning)
+}
+
+/// Lists every key with the first sentence of its meaning.
+pub(crate) fn overview() -> String {
+    let line = |setting: &Setting| {
+        format!("{:<31}{}", setting.key, setting.meaning.split(". ").next().unwrap_or_default())
+    };
+    SETTINGS.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Returns the tables of `docs/configuration.md`.
+#[cfg(test)]
+pub(super) fn markdown() -> String {
+    let code =
+        |text: &str| if text.is_empty() { String::new() } else { format!("`{}`", text.replace('|', "\\|")) };
+    let sections = [
+        (Scope::Node, "Settings of a node", "A change applies when the node starts again."),
+        (
+            Scope::Fixed,
+            "Fixed settings of a group",
+            "All nodes need the same values. A node that is started with others refuses to run.",
+        ),
+        (
+            Scope::Group,
+            "Settings of a group",
+            "These [can change while the group runs](#change-a-setting-of-the-group).",
+        ),
+    ];
+    let section = |(scope, title, introduction)| {
+        let row = |s: &Setting| {
+            format!(
+                "| `{}` | {} | {} | {} | {} |\n",
+                s.key,
+                code(s.unit),
+                code(s.default),
+                s.meaning,
+                code(s.rocketmq)
+            )
+        };
+        let rows: String = SETTINGS.iter().filter(|setting| setting.scope == scope).map(row).collect();
+        format!(
+            "## {title}\n\n{introduction}\n\n| key | value | default | meaning | RocketMQ's name |\n|---|---|---|---|---|\n{rows}"
+        )
+    };
+    sections.map(section).join("\n")
+}

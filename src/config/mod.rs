@@ -1,0 +1,29 @@
+//! The settings of a broker, from their definition to their values.
+//!
+//! | module | content |
+//! |---|---|
+//! | `settings` | the one definition of each setting |
+//! | `values` | parsers for the values |
+//! | `broker_args` | all values in their types, as the node uses them |
+//! | `assignment` | one value with its origin, and the errors that name both |
+//! | `flags` | the flags of all settings |
+//! | `file` | reads `raftmq.toml` |
+//! | `resolve` | combines defaults, the file, the environment and flags |
+//! | `document` | describes settings, for `raftmq config explain` and `docs/configuration.md` |
+
+mod assignment;
+mod broker_args;
+pub(crate) mod document;
+mod file;
+mod flags;
+mod resolve;
+pub(crate) mod settings;
+#[cfg(test)]
+mod tests;
+pub(crate) mod values;
+
+pub(crate) use assignment::{Assignment, ConfigError, Origin};
+pub use broker_args::BrokerArgs;
+pub(crate) use broker_args::ServedGroup;
+pub(crate) use flags::SettingFlags;
+pub(crate) use resolve::{Config, Sources, unknown_variables};

@@ -1,0 +1,172 @@
+//! `raftmq config`: checks, shows and explains settings, and changes those of a running group.
+
+use anyhow::{Context, bail};
+use clap::{Args, Subcommand};
+use raftmq_store::Identity;
+use raftmq_world::{World, print_line};
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::admin::members::AdminClient;
+use crate::config::settings::{SETTINGS, Scope, Setting};
+use crate::config::{
+    Assignment, BrokerArgs, Config, ConfigError, Origin, SettingFlags, Sources, document, unknown_variables,
+};
+use crate::member_config::{MemberConfig, read_secret};
+
+/// The actions of `raftmq config`.
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum ConfigAction {
+    /// Check a node's settings and, if it runs, compare them with those of its groups
+    ///
+    /// The exit status is 0 if all is well, 1 if a group has other values, and 2 if the settings are invalid.
+    Check(SettingFlags),
+    /// Print all settings of a node as a file, with the origin of each value
+    Show(SettingFlags),
+    /// Describe one setting, or list all
+    Explain {
+        /// The key or the flag of a setting, or RocketMQ's name for it
+        #[arg(allow_hyphen_values = true)]
+        key: Option<String>,
+    },
+    /// Change a setting of running groups
+    Set(SetArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct SetArgs {
+    /// The key of a group's setting, such as retention_hours
+    key: String,
+    /// The new value
+    value: String,
+    /// A member's admin API
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
+    addr: String,
+    /// The broker name of one of the node's groups. Default: all of them
+    #[arg(long, value_name = "NAME")]
+    broker: Option<String>,
+}
+
+pub(crate) async fn run(action: &ConfigAction, world: &World) -> anyhow::Result<()> {
+    let resolve = |flags: &SettingFlags| Sources::read(flags.clone(), true)?.resolve();
+    match action {
+        ConfigAction::Check(flags) => check(&resolve(flags)?, world).await,
+        ConfigAction::Show(flags) => Ok(print_line(show(&resolve(flags)?))?),
+        ConfigAction::Explain { key: None } => Ok(print_line(document::overview())?),
+        ConfigAction::Explain { key: Some(key) } => {
+            let of_rocketmq = SETTINGS.iter().find(|setting| !key.is_empty() && setting.rocketmq == key);
+            Ok(print_line(document::explain(of_rocketmq.map_or_else(|| find(key), Ok)?))?)
+        }
+        ConfigAction::Set(args) => set(args, world).await,
+    }
+}
+
+fn find(key: &str) -> Result<&'static Setting, ConfigError> {
+    Ok(Setting::find(key).map_err(|problem| format!("{key:?}: {problem}"))?)
+}
+
+/// Returns the settings as a file that gives the same settings. Defaults are in comments.
+pub(crate) fn show(config: &Config) -> String {
+    let line = |given: &Assignment| {
+        let assignment = format!("{} = {}", given.setting.key, given.toml_value());
+        match &given.origin {
+            Origin::Default => format!("# {assignment}"),
+            Origin::File { path, line } => format!("{assignment:<50} # {}:{line}", path.display()),
+            Origin::Environment => format!("{assignment:<50} # {}", given.setting.variable()),
+            Origin::Flag => format!("{assignment:<50} # --{}", given.setting.flag()),
+        }
+    };
+    config.effective.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Makes the checks of a start that need no running node: the groups' addresses, the secret, and the data directory.
+pub(crate) fn check_start(args: &BrokerArgs, world: &World) -> Result<(), ConfigError> {
+    let problem = |error: anyhow::Error| ConfigError::from(format!("{error:#}"));
+    read_secret(args, &*world.disk).map_err(problem)?;
+    // A node that joins gets its peers, name servers and fixed settings from the group.
+    if args.join.is_some() {
+        return Ok(());
+    }
+    MemberConfig::of_all_groups(args).map_err(problem)?;
+    let Ok(stored) = Identity::read(&*world.disk, &args.dir) else { return Ok(()) };
+    let pairs = [
+        ("id", args.id.to_string(), stored.node_id.to_string()),
+        ("cluster", args.cluster.clone(), stored.cluster),
+        ("broker_name", args.broker_name.clone(), stored.broker_name),
+        ("segment_size", args.segment_size.to_string(), stored.segment_bytes.to_string()),
+    ];
+    let differences =
+        pairs.into_iter().filter(|(_, given, stored)| given != stored).map(|(key, given, stored)| {
+            format!(
+                "{key} is {given}, but {} was created with {stored}: set it to that, as it cannot change",
+                args.dir.display()
+            )
+        });
+    let differences: Vec<_> = differences.collect();
+    if differences.is_empty() { Ok(()) } else { Err(ConfigError(differences)) }
+}
+
+async fn check(config: &Config, world: &World) -> anyhow::Result<()> {
+    check_start(&config.args, world)?;
+    let of_file = config.file.as_ref().map(|file| format!(" in {}", file.display()));
+    print_line(format_args!("the settings{} are valid", of_file.unwrap_or_default()))?;
+    for (old, new) in &config.overridden {
+        print_line(format_args!("{old} does not apply, as {new} takes precedence"))?;
+    }
+    unknown_variables().iter().try_for_each(print_line)?;
+    match group_differences(config, world).await {
+        Ok(differences) if differences.is_empty() => {
+            Ok(print_line("the running node's groups have the same values")?)
+        }
+        Ok(differences) => {
+            differences.iter().try_for_each(print_line)?;
+            bail!("the group has other values than these settings")
+        }
+        Err(error) => Ok(print_line(format_args!("they are not compared with a running group: {error:#}"))?),
+    }
+}
+
+/// Asks the node for the settings of its groups, and describes each one that differs from a value that the operator has given.
+///
+/// # Errors
+/// The node does not answer.
+pub(crate) async fn group_differences(config: &Config, world: &World) -> anyhow::Result<Vec<String>> {
+    #[derive(Deserialize)]
+    struct Item {
+        name: String,
+        value: String,
+    }
+    let given = config
+        .effective
+        .iter()
+        .filter(|given| given.setting.scope == Scope::Group && given.origin != Origin::Default);
+    let given: Vec<_> = given.filter_map(|given| given.group_value().ok()).collect();
+    let node = AdminClient {
+        network: &*world.network,
+        addr: config.args.local_admin_address().to_string(),
+        broker: None,
+    };
+    let mut differences = Vec::new();
+    for (name, group) in node.groups().await? {
+        let current: Vec<_> =
+            group.list::<Item>("/settings").await?.into_iter().map(|item| (item.name, item.value)).collect();
+        differences.extend(given.iter().filter_map(|value| value.difference(&name, &current)));
+    }
+    Ok(differences)
+}
+
+async fn set(args: &SetArgs, world: &World) -> anyhow::Result<()> {
+    let given =
+        Assignment { setting: find(&args.key)?, value: args.value.clone().into(), origin: Origin::Flag };
+    let value = given.group_value().map_err(ConfigError::from)?;
+    let node = AdminClient { network: &*world.network, addr: args.addr.clone(), broker: args.broker.clone() };
+    for (name, group) in node.groups().await? {
+        let change = json!({ "name": value.name, "value": value.value });
+        group
+            .send_to_leader("/settings", &change)
+            .await
+            .with_context(|| format!("change the setting of {name}"))?;
+        print_line(format_args!("{name} has {} = {}", given.setting.key, given.toml_value()))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,304 @@
+//! The definition of every metric. A row is the source of its samples, its help and its line in `docs/metrics.md`.
+
+use std::fmt;
+
+use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
+use raftmq_broker::lag::TopicLag;
+use raftmq_broker::state::FEATURE_LEVEL;
+use raftmq_broker::traffic::{TopicTraffic, TopicTrafficKind};
+use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, is_system_group, is_system_topic};
+use raftmq_raft::{DiskStatus, MemberStatus, Role};
+
+use super::samples::{MemberFigures, NodeFigures, Samples};
+
+/// A metric, which has a sample for each combination of its labels' values.
+pub(super) struct Family {
+    /// The name. Samples of a counter add `_total` to it.
+    pub(super) name: &'static str,
+    pub(super) kind: MetricType,
+    /// The labels beside those that tell the group.
+    pub(super) labels: &'static [&'static str],
+    pub(super) help: &'static str,
+    pub(super) source: Source,
+}
+
+/// Writes the samples of a metric, once for the node or once for each of its running members.
+pub(super) enum Source {
+    Node(fn(&NodeFigures, &mut Samples<'_, '_>) -> fmt::Result),
+    Member(fn(&MemberFigures, &mut Samples<'_, '_>) -> fmt::Result),
+}
+
+const fn node(
+    (name, kind, labels): (&'static str, MetricType, &'static [&'static str]),
+    help: &'static str,
+    write: fn(&NodeFigures, &mut Samples<'_, '_>) -> fmt::Result,
+) -> Family {
+    Family { name, kind, labels, help, source: Source::Node(write) }
+}
+
+const fn member(
+    (name, kind, labels): (&'static str, MetricType, &'static [&'static str]),
+    help: &'static str,
+    write: fn(&MemberFigures, &mut Samples<'_, '_>) -> fmt::Result,
+) -> Family {
+    Family { name, kind, labels, help, source: Source::Member(write) }
+}
+
+const IN_LABELS: &[&str] = &["topic", "message_type", "is_system"];
+const CONSUMER_LABELS: &[&str] = &["topic", "consumer_group", "is_system", "is_retry"];
+const PEER_LABELS: &[&str] = &["peer", "voter"];
+const STORAGE_LABELS: &[&str] = &["storage_type", "storage_medium"];
+const STORAGE: &[&str] = &["local", "disk"];
+
+#[rustfmt::skip]
+pub(super) static FAMILIES: &[Family] = &[
+    member(("rocketmq_messages_in", Counter, IN_LABELS), "Messages that were stored while this member led",
+        |m, out| write_stored(m, out, |traffic| traffic.messages)),
+    member(("rocketmq_throughput_in", Counter, IN_LABELS), "Bytes of these messages, as they are in the log",
+        |m, out| write_stored(m, out, |traffic| traffic.bytes)),
+    member(("rocketmq_messages_out", Counter, CONSUMER_LABELS), "Messages that this member has given to consumers",
+        |m, out| write_delivered(m, out, |traffic| traffic.messages)),
+    member(("rocketmq_throughput_out", Counter, CONSUMER_LABELS), "Bytes of these messages",
+        |m, out| write_delivered(m, out, |traffic| traffic.bytes)),
+    member(("rocketmq_message_size", Histogram, &["topic"]), "Body sizes in bytes, for the topics of the setting histogram_topics",
+        |m, out| m.broker.topic_sizes.iter().try_for_each(|(topic, counts)| out.histogram(&[topic], counts))),
+    member(("rocketmq_consumer_lag_messages", Gauge, CONSUMER_LABELS), "Messages after a group's committed offsets. Leader only",
+        |m, out| write_lags(m, out, |lag| Some(lag.messages))),
+    member(("rocketmq_consumer_lag_latency_milliseconds", Gauge, CONSUMER_LABELS), "Age of the oldest of these messages. Leader only",
+        |m, out| write_lags(m, out, |lag| lag.age_ms)),
+    member(("rocketmq_send_to_dlq_messages", Counter, &["consumer_group", "is_system"]), "Dead letters that were stored while this member led",
+        write_dead_letters),
+    member(("rocketmq_half_messages", Gauge, &["producer_group"]), "Transactions that are not decided. Leader only",
+        |m, out| m.broker.half_messages.iter().try_for_each(|(group, count)| out.number(&[group], *count))),
+    member(("rocketmq_timer_enqueue_lag", Gauge, &[]), "Messages with a delivery time that the scheduler has not read. Leader only",
+        |m, out| m.broker.unscanned_timers.map_or(Ok(()), |count| out.number(&[], count))),
+    member(("rocketmq_producer_connections", Gauge, &["language", "version", "protocol_type"]), "Producers of all members. Leader only",
+        |m, out| m.broker.producers.iter().try_for_each(|c| {
+            out.number(&[&c.language.to_lowercase(), &c.version.to_string(), "remoting"], c.count)
+        })),
+    member(("rocketmq_consumer_connections", Gauge, &["consumer_group", "language", "version", "consume_mode", "protocol_type", "is_system"]),
+        "Consumers of all members. Leader only",
+        |m, out| m.broker.consumers.iter().try_for_each(|c| {
+            let (language, version) = (c.language.to_lowercase(), c.version.to_string());
+            out.number(&[&c.group, &language, &version, c.consume_mode, "remoting", flag(is_system_group(&c.group))], c.count)
+        })),
+    member(("rocketmq_topic_number", Gauge, &[]), "Topics",
+        |m, out| out.number(&[], m.broker.topic_count as u64)),
+    member(("rocketmq_consumer_group_number", Gauge, &[]), "Consumer groups",
+        |m, out| out.number(&[], m.broker.group_count as u64)),
+    member(("rocketmq_broker_permission", Gauge, &[]), "The setting permission: 4 to read, 2 to write, 6 for both",
+        |m, out| out.number(&[], m.broker.settings.permission.into())),
+    member(("rocketmq_storage_size_bytes", Gauge, STORAGE_LABELS), "Length of the log",
+        |m, out| out.number(STORAGE, m.status.max_physical_offset.saturating_sub(m.status.min_physical_offset))),
+    member(("rocketmq_storage_flush_behind_bytes", Gauge, STORAGE_LABELS), "Part of the log that is not synced",
+        |m, out| out.number(STORAGE, m.status.max_physical_offset.saturating_sub(m.status.flushed_physical_offset))),
+    member(("rocketmq_storage_dispatch_behind_bytes", Gauge, STORAGE_LABELS), "Part of the log that consumers cannot read yet",
+        |m, out| out.number(STORAGE, m.status.max_physical_offset.saturating_sub(m.status.dispatched_physical_offset))),
+    member(("rocketmq_storage_message_reserve_time_milliseconds", Gauge, STORAGE_LABELS), "Age of the oldest message in the log",
+        |m, out| out.number(STORAGE, m.broker.oldest_message_age_ms)),
+
+    node(("raftmq_build_info", Gauge, &["version", "node"]), "Always 1",
+        |n, out| out.number(&[env!("CARGO_PKG_VERSION"), &n.node_id.to_string()], 1)),
+    node(("raftmq_member_running", Gauge, &["cluster", "broker_name"]), "1 if this node's member of the group runs",
+        |n, out| n.members.iter().try_for_each(|([cluster, name], figures)| out.number(&[cluster, name], figures.is_some().into()))),
+    member(("raftmq_member_ready", Gauge, &[]), "1 if the group can count on this member, as /health/ready says",
+        |m, out| out.number(&[], m.status.is_ready_to_store().into())),
+    member(("raftmq_leader", Gauge, &[]), "1 if this member is the leader",
+        |m, out| out.number(&[], (m.status.role == Role::Leader).into())),
+    member(("raftmq_lease_held", Gauge, &[]), "1 if this member serves as the leader, with leases from a majority",
+        |m, out| out.number(&[], m.holds_lease.into())),
+    member(("raftmq_lease_losses", Counter, &[]), "Times that this member has lost these leases or given them up",
+        |m, out| out.number(&[], m.raft.lease_losses)),
+    member(("raftmq_term", Gauge, &[]), "The Raft term, which rises with each election",
+        |m, out| out.number(&[], m.status.term)),
+    member(("raftmq_last_index", Gauge, &[]), "Index of the last entry in this member's log",
+        |m, out| out.number(&[], m.status.last_index.unwrap_or(0))),
+    member(("raftmq_commit_index", Gauge, &[]), "Index of the last entry that this member knows to be committed",
+        |m, out| out.number(&[], m.status.commit_index.unwrap_or(0))),
+    member(("raftmq_applied_index", Gauge, &[]), "Index of the last entry that this member has applied",
+        |m, out| out.number(&[], m.status.applied_index.unwrap_or(0))),
+    member(("raftmq_voters", Gauge, &[]), "Members that vote",
+        |m, out| out.number(&[], m.status.members.iter().filter(|peer| peer.voter).count() as u64)),
+    member(("raftmq_peer_online", Gauge, PEER_LABELS), "1 if the member on that node answers and stores entries. Leader only",
+        |m, out| write_peers(m, out, |peer| Some(u8::from(peer.online == Some(true)).into()))),
+    member(("raftmq_peer_lag_entries", Gauge, PEER_LABELS), "Entries that the member on that node lacks. Leader only",
+        |m, out| write_peers(m, out, |peer| Some(peer.lag? as f64))),
+    member(("raftmq_peer_clock_ahead_seconds", Gauge, PEER_LABELS), "Least time by which that node's clock is ahead. Leader only",
+        |m, out| write_peers(m, out, |peer| Some(peer.clock_ahead_ms? as f64 / 1000.0))),
+    member(("raftmq_feature_level", Gauge, &[]), "The feature level that the group uses",
+        |m, out| out.number(&[], m.status.feature_level.into())),
+    member(("raftmq_highest_feature_level", Gauge, &[]), "The feature level of this release. It is higher until an upgrade is finished",
+        |_, out| out.number(&[], FEATURE_LEVEL.into())),
+
+    member(("raftmq_send_seconds", Histogram, &[]), "Time from the check of a send until its acknowledgement, on the leader",
+        |m, out| out.histogram(&[], &m.broker.send_times)),
+    member(("raftmq_commit_seconds", Histogram, &[]), "Time from the proposal of an entry with messages until its commit",
+        |m, out| out.histogram(&[], &m.raft.commit_times)),
+    member(("raftmq_sync_seconds", Histogram, &[]), "Duration of the log's syncs",
+        |m, out| out.histogram(&[], &m.raft.sync_times)),
+    member(("raftmq_forward_seconds", Histogram, &[]), "Time until the leader answers a forwarded request other than a pull",
+        |m, out| out.histogram(&[], &m.broker.forward_times)),
+    member(("raftmq_delivery_seconds", Histogram, &[]), "Age of the first message in each answer to a pull, in whole ms",
+        |m, out| out.histogram(&[], &m.broker.delivery_times)),
+    member(("raftmq_topic_delivery_seconds", Histogram, &["topic"]), "The same for each topic of the setting histogram_topics",
+        |m, out| m.broker.topic_delivery_times.iter().try_for_each(|(topic, counts)| out.histogram(&[topic], counts))),
+    member(("raftmq_refused_sends", Counter, &["reason"]), "Sends that this member has refused",
+        |m, out| m.broker.refused_sends.iter().try_for_each(|(reason, count)| out.number(&[reason], *count))),
+    member(("raftmq_refused_requests", Counter, &["reason"]), "Other requests that this member has answered with an error",
+        |m, out| m.broker.refused_requests.iter().try_for_each(|(reason, count)| out.number(&[reason], *count))),
+    member(("raftmq_duplicate_sends", Counter, &[]), "Retried sends that were not stored a second time",
+        |m, out| out.number(&[], m.broker.stats.totals.duplicates_skipped)),
+    member(("raftmq_sent_back_messages", Counter, &["topic", "consumer_group"]), "Messages that consumers could not process",
+        |m, out| m.broker.traffic.iter().try_for_each(|topic| match &topic.traffic.kind {
+            TopicTrafficKind::SentBack(group) => out.number(&[&topic.traffic.topic, group], topic.traffic.messages),
+            _ => Ok(()),
+        })),
+    member(("raftmq_delayed_messages", Gauge, &["level"]), "Messages that wait in a delay level, including retries. Leader only",
+        |m, out| (1..).zip(&m.broker.delayed_messages).try_for_each(|(level, count): (u32, _)| out.number(&[&level.to_string()], *count))),
+    member(("raftmq_connections", Gauge, &[]), "Connections of clients to this member",
+        |m, out| out.number(&[], m.broker.stats.connections as u64)),
+    member(("raftmq_held_pulls", Gauge, &[]), "Pulls that wait for a message",
+        |m, out| out.number(&[], m.broker.stats.held_pulls as u64)),
+    member(("raftmq_table_entries", Gauge, &["table"]), "Entries in the tables of topics, groups and offsets",
+        |m, out| write_tables(out, [m.broker.topic_count, m.broker.group_count, m.broker.offset_count])),
+    member(("raftmq_table_entries_limit", Gauge, &["table"]), "The settings max_topics, max_groups and max_offsets",
+        |m, out| write_tables(out, [m.broker.settings.tables.topics, m.broker.settings.tables.groups, m.broker.settings.tables.offsets])),
+
+    member(("raftmq_log_appended_bytes", Counter, &[]), "Bytes that were appended to the log since the group was created",
+        |m, out| out.number(&[], m.status.flushed_physical_offset)),
+    member(("raftmq_log_deleted_bytes", Counter, &[]), "Bytes that were deleted from its start",
+        |m, out| out.number(&[], m.status.min_physical_offset)),
+    member(("raftmq_log_corrupt_frames", Gauge, &[]), "Corrupt entries of the log that wait for repair",
+        |m, out| out.number(&[], m.status.corrupt_frames.len() as u64)),
+    member(("raftmq_log_repaired_frames", Counter, &[]), "Corrupt entries that were repaired from other members",
+        |m, out| out.number(&[], m.status.repaired_frames)),
+    member(("raftmq_retention_held", Gauge, &[]), "1 if delayed messages, transactions or consumers keep expired messages",
+        |m, out| out.number(&[], m.broker.is_retention_held.into())),
+    member(("raftmq_expired_unconsumed_messages", Counter, &["topic", "consumer_group"]), "Messages that expired before a group consumed them",
+        |m, out| m.broker.unconsumed_losses.iter().try_for_each(|loss| out.number(&[&loss.topic, &loss.group], loss.messages))),
+    member(("raftmq_disk_size_bytes", Gauge, &[]), "Size of the data directory's disk",
+        |m, out| write_disk(m, out, |disk| disk.total_bytes)),
+    member(("raftmq_disk_free_bytes", Gauge, &[]), "Free space on that disk",
+        |m, out| write_disk(m, out, |disk| disk.free_bytes)),
+    member(("raftmq_disk_reserve_bytes", Gauge, &[]), "Free space below which this member stores nothing",
+        |m, out| write_disk(m, out, |disk| disk.reserve_bytes)),
+    member(("raftmq_disk_full", Gauge, &[]), "1 if this member stores nothing because its disk is full, or those of too many members",
+        |m, out| write_disk(m, out, |disk| disk.full.is_some().into())),
+
+    node(("raftmq_log_events", Counter, &["event"]), "Events in the process's log that need an operator",
+        |n, out| n.log_events.iter().try_for_each(|(event, count)| out.number(&[event], *count))),
+    node(("raftmq_memory_bytes", Gauge, &[]), "Memory of the process, without the files that it has mapped",
+        |n, out| n.usage.memory_bytes.map_or(Ok(()), |bytes| out.number(&[], bytes))),
+    node(("process_cpu_seconds", Counter, &[]), "CPU time of the process",
+        |n, out| out.fraction(&[], n.usage.cpu_time.as_secs_f64())),
+];
+
+fn flag(is_set: bool) -> &'static str {
+    if is_set { "true" } else { "false" }
+}
+
+fn write_stored(
+    member: &MemberFigures,
+    out: &mut Samples<'_, '_>,
+    value: fn(&TopicTraffic) -> u64,
+) -> fmt::Result {
+    let mut stored = member.broker.traffic.iter().filter(|topic| topic.traffic.kind == TopicTrafficKind::Put);
+    stored.try_for_each(|topic| {
+        out.number(&[&topic.traffic.topic, topic.message_type, flag(topic.is_system)], value(&topic.traffic))
+    })
+}
+
+fn write_delivered(
+    member: &MemberFigures,
+    out: &mut Samples<'_, '_>,
+    value: fn(&TopicTraffic) -> u64,
+) -> fmt::Result {
+    member.broker.traffic.iter().try_for_each(|topic| match &topic.traffic.kind {
+        TopicTrafficKind::Got(group) => {
+            out.number(&consumer_labels(&topic.traffic.topic, group), value(&topic.traffic))
+        }
+        _ => Ok(()),
+    })
+}
+
+fn write_lags(
+    member: &MemberFigures,
+    out: &mut Samples<'_, '_>,
+    value: fn(&TopicLag) -> Option<u64>,
+) -> fmt::Result {
+    let mut known = member.broker.lags.iter().filter_map(|lag| Some((lag, value(lag)?)));
+    known.try_for_each(|(lag, value)| out.number(&consumer_labels(&lag.topic, &lag.group), value))
+}
+
+/// Returns the values of [`CONSUMER_LABELS`].
+fn consumer_labels<'a>(topic: &'a str, group: &'a str) -> [&'a str; 4] {
+    [
+        topic,
+        group,
+        flag(is_system_topic(topic) || is_system_group(group)),
+        flag(topic.starts_with(RETRY_PREFIX)),
+    ]
+}
+
+fn write_dead_letters(member: &MemberFigures, out: &mut Samples<'_, '_>) -> fmt::Result {
+    let stored = member
+        .broker
+        .traffic
+        .iter()
+        .map(|topic| &topic.traffic)
+        .filter(|topic| topic.kind == TopicTrafficKind::Put);
+    let mut by_group =
+        stored.filter_map(|topic| Some((topic.topic.strip_prefix(DLQ_PREFIX)?, topic.messages)));
+    by_group.try_for_each(|(group, messages)| out.number(&[group, flag(is_system_group(group))], messages))
+}
+
+fn write_peers(
+    member: &MemberFigures,
+    out: &mut Samples<'_, '_>,
+    value: fn(&MemberStatus) -> Option<f64>,
+) -> fmt::Result {
+    if member.status.role != Role::Leader {
+        return Ok(());
+    }
+    // While a node's directory is being replaced, the node has two members. The voter counts, as a label may occur only once.
+    let mut peers: Vec<_> = member.status.members.iter().collect();
+    peers.sort_by_key(|peer| (peer.id, !peer.voter));
+    peers.dedup_by_key(|peer| peer.id);
+    let mut known = peers.into_iter().filter_map(|peer| Some((peer, value(peer)?)));
+    known.try_for_each(|(peer, value)| out.fraction(&[&peer.id.to_string(), flag(peer.voter)], value))
+}
+
+fn write_tables(out: &mut Samples<'_, '_>, counts: [usize; 3]) -> fmt::Result {
+    ["topics", "groups", "offsets"]
+        .into_iter()
+        .zip(counts)
+        .try_for_each(|(table, count)| out.number(&[table], count as u64))
+}
+
+fn write_disk(
+    member: &MemberFigures,
+    out: &mut Samples<'_, '_>,
+    value: fn(&DiskStatus) -> u64,
+) -> fmt::Result {
+    member.status.disk.as_ref().map_or(Ok(()), |disk| out.number(&[], value(disk)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::generated_pages::check_page;
+
+    #[test]
+    fn document_lists_every_metric() {
+        let row = |family: &Family| {
+            let suffix = if matches!(family.kind, Counter) { "_total" } else { "" };
+            let Family { name, kind, labels, help, .. } = family;
+            format!("| `{name}{suffix}` | {} | {} | {help} |\n", kind.as_str(), labels.join(", "))
+        };
+        let rows: String = FAMILIES.iter().map(row).collect();
+        check_page(
+            "docs/metrics.md",
+            &format!("| metric | type | labels | meaning |\n|---|---|---|---|\n{rows}"),
+        );
+    }
+}
