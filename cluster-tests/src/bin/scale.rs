@@ -1,5 +1,5 @@
-//! Measures what a large number of topics costs a group: the time to create them, the memory and files of a node, and the time
-//! until a new leader accepts messages and a restarted node serves.
+//! Measures what a large number of topics costs a group: the time to create them, the memory and files of a node, a scrape of
+//! its metrics, and the time until a new leader accepts messages and a restarted node serves.
 //!
 //! `scale --topics 10000 --queues 8` creates the topics, sends a message to each queue, kills the leader and restarts it. Then it
 //! kills and restarts all nodes at once. `--descriptors 1024` limits the open files of each node.
@@ -21,10 +21,10 @@ use clap::Parser;
 use raftmq_checks::sequential_producer::send_header;
 use raftmq_client::{Connection, World};
 use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, NodeState, PortKind};
-use raftmq_remoting::Command;
 use raftmq_remoting::body::TopicFilterType;
 use raftmq_remoting::codes::{request, response};
-use raftmq_remoting::header::CreateTopicHeader;
+use raftmq_remoting::header::{CreateTopicHeader, pull_flag};
+use raftmq_remoting::{Command, Ext};
 use rustix::process::{Resource, Rlimit};
 use tokio::task::JoinSet;
 
@@ -40,6 +40,8 @@ const CHECKPOINT_TIME_PER_QUEUE: Duration = Duration::from_micros(200);
 /// The number of connections over which requests are sent at the same time.
 const CONNECTIONS: u32 = 4;
 const IN_FLIGHT_PER_CONNECTION: u32 = 16;
+/// The cost of a scrape is the mean of this many.
+const SCRAPES: u32 = 20;
 
 /// Measure the cost of many topics
 #[derive(Debug, Clone, Parser)]
@@ -108,6 +110,7 @@ async fn measure_topic_costs(args: &Args, group: &mut Group) -> Result<()> {
     tokio::time::sleep(CHECKPOINT_INTERVAL_MAX + CHECKPOINT_TIME_PER_QUEUE * (args.topics * queues)).await;
     let before = group.wait_all_caught_up(TIMEOUT)?;
     print_resources(group, "full")?;
+    measure_scrape(args, group, before.node_id).await?;
 
     let old = before.node_id;
     group.kill_node(old)?;
@@ -131,6 +134,46 @@ async fn measure_topic_costs(args: &Args, group: &mut Group) -> Result<()> {
     }
     print_resources(group, "after all were killed")?;
     Ok(())
+}
+
+/// Gives a consumer group traffic and a backlog in every topic, and prints the CPU time that the leader needs for a scrape.
+async fn measure_scrape(args: &Args, group: &Group, leader: u64) -> Result<()> {
+    let addr = group.node(leader).addr(PortKind::Client).to_string();
+    call_all(&addr, (0..args.topics).map(build_pull_request)).await?;
+    // Offsets that come with pulls are stored a little later.
+    tokio::time::sleep(CHECKPOINT_INTERVAL_MAX).await;
+    let cpu_seconds = |text: &str| -> Result<f64> {
+        let value = text.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
+        Ok(value.context("the metrics have no CPU time")?.parse()?)
+    };
+    let mut text = group.metrics(leader)?;
+    let before = cpu_seconds(&text)?;
+    for _ in 0..SCRAPES {
+        text = group.metrics(leader)?;
+    }
+    let cpu_ms = (cpu_seconds(&text)? - before) * 1000.0 / f64::from(SCRAPES);
+    println!("scrape: {} lines, {} KiB, {cpu_ms:.0} ms of CPU time", text.lines().count(), text.len() >> 10);
+    Ok(())
+}
+
+/// Returns a request that reads the first queue of topic number `topic`, and commits the offset before its message.
+fn build_pull_request(topic: u32) -> Command {
+    let (topic, flags) =
+        (topic_name(topic), (pull_flag::COMMIT_OFFSET | pull_flag::SUBSCRIPTION).to_string());
+    let mut fields = Ext::new();
+    let own = [
+        ("consumerGroup", "scale"),
+        ("topic", &topic),
+        ("sysFlag", &flags),
+        ("subscription", "*"),
+        ("maxMsgNums", "1"),
+    ];
+    let zeros = ["queueId", "queueOffset", "commitOffset", "suspendTimeoutMillis", "subVersion"]
+        .map(|name| (name, "0"));
+    for (name, value) in own.into_iter().chain(zeros) {
+        fields.set(name, value);
+    }
+    Command::request(request::PULL_MESSAGE, fields)
 }
 
 /// Returns a request that creates topic number `topic` with `queues` queues.

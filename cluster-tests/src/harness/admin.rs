@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 /// The timeout for connecting, and for each read and write. It can be short, as the admin API answers from memory.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The limit on the length of a reply.
-const ANSWER_BYTES_MAX: u64 = 1024 * 1024;
+const ANSWER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The status that a member reports in `GET /cluster`, reduced to the fields that tests use.
 #[derive(Debug, Clone, Deserialize)]
@@ -111,6 +111,13 @@ pub(super) fn fetch_brokers(admin: SocketAddr) -> Result<Vec<BrokerStatus>> {
 /// Requests `GET /health/ready`, and returns true for status 200.
 pub(super) fn is_ready(admin: SocketAddr) -> bool {
     http_get(admin, "/health/ready").is_ok_and(|(code, _)| code == 200)
+}
+
+/// Requests `GET /metrics`.
+pub(super) fn fetch_metrics(admin: SocketAddr) -> Result<String> {
+    let (code, body) = http_get(admin, "/metrics")?;
+    ensure!(code == 200 && body.ends_with("# EOF\n"), "GET /metrics returned {code}: {body}");
+    Ok(body)
 }
 
 /// Requests a path and parses the JSON reply.

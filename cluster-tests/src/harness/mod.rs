@@ -328,6 +328,11 @@ impl Group {
         admin::fetch_status(node.addr(PortKind::Admin), broker_name).ok()
     }
 
+    /// Returns a node's metrics as text.
+    pub fn metrics(&self, id: u64) -> Result<String> {
+        admin::fetch_metrics(self.node(id).addr(PortKind::Admin))
+    }
+
     /// Returns the broker names of the groups that a node leads and serves, or none while the node is down or hangs.
     pub fn groups_led_by(&self, id: u64) -> Vec<String> {
         let node = self.node(id);

@@ -227,14 +227,7 @@ fn trial_group_starts_fails_over_and_is_wiped() {
 
 /// Returns the sum of a metric's samples on all nodes whose labels contain `label`.
 fn sum_of_samples(group: &Group, name: &str, label: &str) -> f64 {
-    let scrape = |id| {
-        Folder::new().expect(
-            &format!("admin --addr {} metrics", group.node(id).addr(PortKind::Admin)),
-            0,
-            "# EOF",
-        )
-    };
-    let text = NODE_IDS.map(scrape).concat();
+    let text = NODE_IDS.map(|id| group.metrics(id).unwrap()).concat();
     let samples = text.lines().filter(|line| line.starts_with(&format!("{name}{{")) && line.contains(label));
     samples.map(|line| line.rsplit_once(' ').unwrap().1.parse::<f64>().unwrap()).sum()
 }
