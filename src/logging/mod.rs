@@ -168,7 +168,7 @@ impl Log {
 impl<S: Subscriber> Layer<S> for &'static Log {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = Line::of_event(event);
-        // Whoever turns debug lines on wants to see all of them.
+        // Debug lines are never suppressed, as they are turned on to see every event.
         if line.level <= Level::INFO {
             let mut state = self.state.lock();
             if let Some(event) = line.event {

@@ -13,6 +13,8 @@ use serde::de::DeserializeOwned;
 
 /// The timeout for connecting, and for each read and write. It can be short, as the admin API answers from memory.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// The metrics of thousands of topics take longer on a busy machine.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit on the length of a reply.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
@@ -110,28 +112,28 @@ pub(super) fn fetch_brokers(admin: SocketAddr) -> Result<Vec<BrokerStatus>> {
 
 /// Requests `GET /health/ready`, and returns true for status 200.
 pub(super) fn is_ready(admin: SocketAddr) -> bool {
-    http_get(admin, "/health/ready").is_ok_and(|(code, _)| code == 200)
+    http_get(admin, "/health/ready", REQUEST_TIMEOUT).is_ok_and(|(code, _)| code == 200)
 }
 
 /// Requests `GET /metrics`.
 pub(super) fn fetch_metrics(admin: SocketAddr) -> Result<String> {
-    let (code, body) = http_get(admin, "/metrics")?;
+    let (code, body) = http_get(admin, "/metrics", SCRAPE_TIMEOUT)?;
     ensure!(code == 200 && body.ends_with("# EOF\n"), "GET /metrics returned {code}: {body}");
     Ok(body)
 }
 
 /// Requests a path and parses the JSON reply.
 fn get_json<T: DeserializeOwned>(admin: SocketAddr, path: &str) -> Result<T> {
-    let (code, body) = http_get(admin, path)?;
+    let (code, body) = http_get(admin, path, REQUEST_TIMEOUT)?;
     ensure!(code == 200, "GET {path} returned {code}: {body}");
     serde_json::from_str(&body).with_context(|| format!("GET {path} returned {body}"))
 }
 
 /// Sends a GET request over a new connection and returns the status code and the body of the reply.
-fn http_get(admin: SocketAddr, path: &str) -> Result<(u16, String)> {
-    let mut stream = TcpStream::connect_timeout(&admin, REQUEST_TIMEOUT)?;
-    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-    stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+fn http_get(admin: SocketAddr, path: &str, timeout: Duration) -> Result<(u16, String)> {
+    let mut stream = TcpStream::connect_timeout(&admin, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer)?;

@@ -40,7 +40,7 @@ fn messages_expire_on_every_member_and_absent_ones_catch_up() {
                 all_start_after(group, log_end)
             })
             .unwrap();
-        let before = group.leader().unwrap();
+        let before = group.wait_for(TIMEOUT, "a leader", Group::leader).unwrap();
         if is_emptied {
             group.remove_node_dir(follower).unwrap();
         }

@@ -74,7 +74,7 @@ fn topic_order_set_during_upgrade_reaches_all_name_servers() {
     group.restart_with(2, &upgraded, TIMEOUT).unwrap();
     group.restart_with(3, &upgraded, TIMEOUT).unwrap();
     group.finish_upgrade(1).unwrap();
-    let level = group.leader().unwrap().feature_level;
+    let level = group.wait_for(TIMEOUT, "a leader", Group::leader).unwrap().feature_level;
     group
         .wait_for(TIMEOUT, "the new level", |group| (group.status(1)?.feature_level == level).then_some(()))
         .unwrap();
