@@ -329,6 +329,7 @@ impl BrokerTable {
         let Some(member) = known.and_then(|known| group.members.remove(&known)) else { return false };
         if !member.is_cut_off {
             tracing::warn!(
+                event = "no-leader",
                 broker,
                 addr,
                 "a member reaches no leader of its group: clients are sent to other name servers until one registers here"

@@ -329,13 +329,14 @@ impl MemberAction {
 
 fn print_members(cluster: &ClusterResponse) -> anyhow::Result<()> {
     let (node, role, votes, behind, raft) = ("node", "role", "votes", "behind", "members' address");
-    print_line(format_args!("{node:<6}{role:<10}{votes:<8}{behind:<9}{raft:<24}admin"))?;
+    let width = cluster.members.iter().map(|member| member.raft.len()).fold(22, usize::max);
+    print_line(format_args!("{node:<5} {role:<10}{votes:<8}{behind:<8} {raft:<width$}  admin"))?;
     for member @ MemberEntry { id, raft, role, voter, online, lag, .. } in &cluster.members {
         let role = if *online == Some(false) { "away" } else { role };
         let behind = lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string());
         let (votes, admin) =
             (if *voter { "yes" } else { "no" }, member.admin_address().unwrap_or("-".to_owned()));
-        print_line(format_args!("{id:<6}{role:<10}{votes:<8}{behind:<9}{raft:<24}{admin}"))?;
+        print_line(format_args!("{id:<5} {role:<10}{votes:<8}{behind:<8} {raft:<width$}  {admin}"))?;
     }
     Ok(())
 }

@@ -210,6 +210,7 @@ impl Cluster<'_> {
         loop {
             let obstacles = self.dir.obstacles(self.world).await.join("\n");
             if obstacles.is_empty() {
+                self.dir.wait_for_routes(self.world).await;
                 return Ok(());
             }
             if let Some(node) = NODES.into_iter().find(|node| self.dir.has_ended(*node)) {

@@ -38,7 +38,7 @@ impl Ports {
         self.address(10_812 + 100 * node)
     }
 
-    fn name_server(self, node: u16) -> SocketAddr {
+    pub(super) fn name_server(self, node: u16) -> SocketAddr {
         self.address(9875 + node)
     }
 

@@ -3,16 +3,19 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftmq_client::{Client, ClientConfig};
 use raftmq_world::World;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::directory::{NODES, TrialDirectory};
+use super::processes::POLL_INTERVAL;
 use crate::admin::client::send_request;
 use crate::admin::members::ClusterResponse;
 
 /// A node that has not answered after this time hangs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const ROUTES_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl TrialDirectory {
     async fn get(&self, node: u16, path: &str, world: &World) -> Option<(u16, String)> {
@@ -32,6 +35,25 @@ impl TrialDirectory {
         let states = states.into_iter().flatten().filter(|state| state.leader_id.is_some());
         let leader = states.max_by_key(|state| (state.term, state.role == "leader"))?.leader_id?;
         NODES.into_iter().find(|node| u64::from(*node) == leader)
+    }
+
+    /// Waits until each node's name server lists a leader of every group, which happens shortly after the nodes are ready. The wait
+    /// is limited, as the user's flags may make the nodes register elsewhere.
+    pub(super) async fn wait_for_routes(&self, world: &World) {
+        let wait_for = async |node| {
+            let config = ClientConfig::new(&self.ports.name_server(node).to_string());
+            let client = Client::new(ClientConfig { world: world.clone(), ..config });
+            loop {
+                let groups = client.cluster_info().await.unwrap_or_default().broker_addr_table;
+                let is_led =
+                    |name: &String| groups.get(name).is_some_and(|group| group.broker_addrs.contains_key(&0));
+                if self.broker_names().iter().all(is_led) {
+                    return;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(ROUTES_TIMEOUT, join_all(NODES.map(wait_for))).await.ok();
     }
 
     /// Returns a line for each node that is not ready, or for each group without a leader. There are none if all groups serve.

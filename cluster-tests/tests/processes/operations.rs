@@ -8,11 +8,14 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use raftmq_cluster_tests::attack;
 use raftmq_cluster_tests::harness::{
     Group, GroupOptions, NODE_IDS, PortBlock, PortKind, ProcessGroupGuard, raftmq_binary,
 };
+use raftmq_remoting::body::ClusterInfo;
+use raftmq_remoting::codes::request;
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{TIMEOUT, share_machine};
@@ -208,6 +211,13 @@ fn trial_group_starts_fails_over_and_is_wiped() {
     let (offset, (status, output)) =
         (4000..8000).step_by(400).map(up).find(|(_, (_, output))| !output.contains("is in use")).unwrap();
     assert!(status == 0 && output.contains("leads broker-b"), "{output}");
+    // Clients that start right after `up` find both leaders at every name server.
+    let query = attack::encode_request(request::GET_BROKER_CLUSTER_INFO, &json!({}), b"");
+    for port in 9876..=9878 {
+        let answer = attack::call(format!("127.0.0.1:{}", port + offset).parse().unwrap(), &query).unwrap();
+        let groups = raftmq_remoting::fastjson::parse::<ClusterInfo>(&answer.body).unwrap().broker_addr_table;
+        assert_eq!(groups.values().filter(|group| group.broker_addrs.contains_key(&0)).count(), 2);
+    }
     let namesrv = format!("--namesrv 127.0.0.1:{}", 9876 + offset);
     folder.expect("cluster up", 1, "already running");
     folder.expect(&format!("send Orders coffee {namesrv}"), 0, "offset 0");
