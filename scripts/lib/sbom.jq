@@ -1,5 +1,6 @@
-# Writes the bill of materials of one binary in the format CycloneDX, for scripts/release.
+# Writes the bill of materials of one binary in the format CycloneDX, for scripts/sbom.
 # The input is the output of `cargo tree --prefix depth --format '|{p}|{l}'`, and $lock is the text of Cargo.lock.
+# $sha256 is the checksum of the binary, or empty if none was built.
 
 def purl: "pkg:cargo/\(.name)@\(.version | @uri)";
 
@@ -8,7 +9,11 @@ def purl: "pkg:cargo/\(.name)@\(.version | @uri)";
   capture("name = \"(?<name>.*)\"\nversion = \"(?<version>.*)\"\nsource = .*\nchecksum = \"(?<value>.*)\"") | {key: purl, value}
 ) | from_entries) as $checksums
 
-| [inputs | capture("^(?<depth>[0-9]+)\\|(?<name>\\S+) v(?<version>[^ |]+).*\\|(?<license>.*?)( \\(\\*\\))?$") | .depth |= tonumber] as $crates
+| [
+  inputs
+  | capture("^(?<depth>[0-9]+)\\|(?<name>\\S+) v(?<version>[^ |]+).*\\|(?<license>.*?)( \\(\\*\\))?$") // error("unexpected line of cargo tree: \(.)")
+  | .depth |= tonumber
+] as $crates
 
 # A crate is a dependency of the last line before it that is one level higher.
 | (reduce $crates[] as $crate ({path: [], needs: {}};
@@ -40,9 +45,8 @@ def purl: "pkg:cargo/\(.name)@\(.version | @uri)";
     timestamp: $created,
     component: ($program + {
       type: "application",
-      hashes: [{alg: "SHA-256", content: $sha256}],
       properties: [{name: "raftmq:target", value: $target}, {name: "raftmq:commit", value: $commit}]
-    })
+    } + if $sha256 != "" then {hashes: [{alg: "SHA-256", content: $sha256}]} else {} end)
   },
   components: (($components[1:] | unique_by(.purl)) + $runtime),
   dependencies: ($needs | .[$program.purl] += ($runtime | map(.name)) | to_entries | map({ref: .key, dependsOn: (.value | unique)}))
