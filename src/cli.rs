@@ -15,8 +15,11 @@ use crate::config_command::ConfigAction;
 use crate::doctor::DoctorArgs;
 use crate::init::InitArgs;
 use crate::receive::ReceiveArgs;
+use crate::security::SecurityArgs;
+use crate::security::cert_command::CertArgs;
 use crate::send::SendArgs;
 use crate::trial::{ClusterArgs, DevArgs};
+use crate::user_command::UserArgs;
 
 /// A message broker for Apache RocketMQ clients whose commit log is a Raft log
 #[derive(Parser, Debug)]
@@ -50,8 +53,8 @@ pub(crate) enum RoleArgs {
     /// Run a broker and restart it when it ends or hangs. Clients that connect meanwhile wait instead of being refused
     Supervise(SuperviseArgs),
     /// Run only a name server
-    Namesrv(NamesrvArgs),
-    /// Check, show and explain settings, or change those of a running group
+    Namesrv(Box<NamesrvArgs>),
+    /// Check, show and explain settings, change those of a running group, or import users
     #[command(subcommand)]
     Config(ConfigAction),
     /// Check this host and its node, or write a bug report
@@ -60,6 +63,10 @@ pub(crate) enum RoleArgs {
     Admin(AdminArgs),
     /// List a group's members, add or remove nodes, or transfer leadership
     Member(MemberArgs),
+    /// List, add, change or remove users and their permissions
+    User(Box<UserArgs>),
+    /// Create or renew a certificate, and the authority that signs it
+    Cert(CertArgs),
     /// Show the state of a member whose group has lost its majority for good, and let that member continue alone
     Recover(RecoverArgs),
     /// Send a message and print where it is stored
@@ -110,17 +117,18 @@ pub(crate) struct NamesrvArgs {
     /// updateNamesrvConfig. Default: a directory in ~/.raftmq that is named after the address
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) security: SecurityArgs,
 }
 
 impl NamesrvArgs {
-    /// Returns the file that stores the name server's key-value configuration. The default path includes the listen address, so
-    /// that name servers on the same machine do not share a file.
-    pub(crate) fn kv_file(&self) -> PathBuf {
-        let default_dir = || {
+    /// Returns the directory for the name server's files. The default path includes the listen address, so that name servers on the
+    /// same machine do not share files.
+    pub(crate) fn dir(&self) -> PathBuf {
+        self.dir.clone().unwrap_or_else(|| {
             let home = PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
             home.join(".raftmq").join(format!("namesrv-{}", self.listen))
-        };
-        self.dir.clone().unwrap_or_else(default_dir).join("kvConfig.json")
+        })
     }
 }
 

@@ -51,7 +51,8 @@ impl NameServerArgs {
                 self.namesrv
             ),
             ClientError::NameServer { .. } => anyhow!(
-                "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv HOST:PORT"
+                "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv HOST:PORT; \
+                 a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
             ),
             _ => error.into(),
         }

@@ -7,12 +7,14 @@ use raftmq_world::{World, print_line};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::admin::members::AdminClient;
+use crate::admin::group_client::AdminClient;
 use crate::config::settings::{SETTINGS, Scope, Setting};
 use crate::config::{
     Assignment, BrokerArgs, Config, ConfigError, Origin, SettingFlags, Sources, document, unknown_variables,
 };
 use crate::member_config::{MemberConfig, read_secret};
+use crate::security::{Security, command_world, read_initial_users, world_of_node};
+use crate::user_command::{ImportArgs, import};
 
 /// The actions of `raftmq config`.
 #[derive(Subcommand, Clone, Debug)]
@@ -31,6 +33,8 @@ pub(crate) enum ConfigAction {
     },
     /// Change a setting of running groups
     Set(SetArgs),
+    /// Import the accounts of a plain_acl.yml into running groups, and report on each line
+    Import(ImportArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -57,7 +61,8 @@ pub(crate) async fn run(action: &ConfigAction, world: &World) -> anyhow::Result<
             let of_rocketmq = SETTINGS.iter().find(|setting| !key.is_empty() && setting.rocketmq == key);
             Ok(print_line(document::explain(of_rocketmq.map_or_else(|| find(key), Ok)?))?)
         }
-        ConfigAction::Set(args) => set(args, world).await,
+        ConfigAction::Set(args) => set(args, &command_world(world)?).await,
+        ConfigAction::Import(args) => import(args, &command_world(world)?).await,
     }
 }
 
@@ -79,10 +84,12 @@ pub(crate) fn show(config: &Config) -> String {
     config.effective.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Makes the checks of a start that need no running node: the groups' addresses, the secret, and the data directory.
+/// Makes the checks of a start that need no running node: the groups' addresses, secrets, certificates and the data directory.
 pub(crate) fn check_start(args: &BrokerArgs, world: &World) -> Result<(), ConfigError> {
     let problem = |error: anyhow::Error| ConfigError::from(format!("{error:#}"));
     read_secret(args, &*world.disk).map_err(problem)?;
+    Security::load(&args.security, world).map_err(problem)?;
+    read_initial_users(&args.security, &*world.disk).map_err(problem)?;
     // A node that joins gets its peers, name servers and fixed settings from the group.
     if args.join.is_some() {
         return Ok(());
@@ -141,6 +148,7 @@ pub(crate) async fn group_differences(config: &Config, world: &World) -> anyhow:
         .iter()
         .filter(|given| given.setting.scope == Scope::Group && given.origin != Origin::Default);
     let given: Vec<_> = given.filter_map(|given| given.group_value().ok()).collect();
+    let world = world_of_node(&config.args.security, world);
     let node = AdminClient {
         network: &*world.network,
         addr: config.args.local_admin_address().to_string(),

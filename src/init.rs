@@ -11,6 +11,7 @@ use raftmq_world::print_line;
 
 use crate::config::values::{client_address, is_plain_name};
 use crate::secret_file::{new_secret, write_private};
+use crate::security::setup::{NODE_FILES, SecurityFolder, node_settings};
 
 const SERVICE_UNIT: &str = include_str!("../packaging/systemd/raftmq.service");
 const SOCKET_UNIT: &str = include_str!("../packaging/systemd/raftmq.socket");
@@ -31,6 +32,9 @@ pub(crate) struct InitArgs {
     /// The group's name for clients
     #[arg(long, value_name = "NAME", default_value = "broker-a", value_parser = parse_name)]
     broker_name: String,
+    /// Turn on TLS and access control: create certificates, an administrator and a client account
+    #[arg(long)]
+    secure: bool,
 }
 
 /// Returns a host as it is written before a port.
@@ -67,6 +71,13 @@ impl InitArgs {
         let peers: Vec<_> =
             (1..).zip(&self.hosts).map(|(id, host): (usize, _)| format!("{id}={host}:10912")).collect();
         let name_servers = self.name_servers();
+        let (admin_advice, security) = match self.secure {
+            true => ("", format!("max_connections_per_address = 2000\n{}", node_settings())),
+            false => (
+                "# This port changes the group without a password: admit only operators, monitoring and the other nodes.\n",
+                String::new(),
+            ),
+        };
         format!(
             "# The settings of node {id}. `raftmq config explain` lists all settings, and `raftmq config check` checks this file.\n\
              id = {id}\n\
@@ -76,15 +87,14 @@ impl InitArgs {
              listen = \"{any}:10911\"\n\
              namesrv_listen = \"{any}:9876\"\n\
              raft = \"{any}:10912\"\n\
-             # This port changes the group without a password: admit only operators, monitoring and the other nodes.\n\
-             admin = \"{any}:8081\"\n\n\
+             {admin_advice}admin = \"{any}:8081\"\n\n\
              # The rest is the same on all nodes.\n\
              cluster = \"{cluster}\"\n\
              broker_name = \"{broker_name}\"\n\
              peers = {peers:?}\n\
              namesrv = {name_servers:?}\n\
              secret_file = \"secret\"\n\
-             found = true\n\n\
+             found = true\n{security}\n\
              # Settings of the group, such as this one, apply when it is created. Afterwards `raftmq config set` changes them.\n\
              # retention_hours = 72\n"
         )
@@ -104,7 +114,7 @@ impl InitArgs {
     }
 }
 
-pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
+pub(crate) fn run(args: &InitArgs, now_ms: i64) -> anyhow::Result<()> {
     let (hosts, out) = (&args.hosts, args.out.display());
     let repeated = hosts.iter().enumerate().find(|(at, host)| hosts[..*at].contains(host));
     if let Some((_, host)) = repeated {
@@ -118,19 +128,33 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
         "{out} is not empty, and may hold the secret of a running group: choose another directory with --out"
     );
     let secret = new_secret()?;
+    let folder = SecurityFolder::within(&args.out)?;
+    let secrets = args.secure.then(|| folder.create_accounts(now_ms)).transpose()?;
     for (id, host) in (1..).zip(hosts) {
         let dir = args.out.join(format!("node-{id}"));
         args.write_node(&dir, (id, host), &secret)?;
+        if let Some(secrets) = &secrets {
+            folder.write_node(&dir, &format!("node-{id}"), std::slice::from_ref(host), secrets, now_ms)?;
+        }
         print_line(format_args!("{} is for {host}", dir.display()))?;
     }
     if hosts.len() < 3 {
         print_line("\nA group of fewer than three hosts stops when it loses any of them.")?;
     }
+    if let Some(secrets) = &secrets {
+        print_line(format_args!(
+            "{} is for you: it has the key that renews certificates",
+            folder.path.display()
+        ))?;
+        print_line(folder.client_settings(secrets).trim_end())?;
+    }
+    let more_files =
+        NODE_FILES.iter().filter(|_| args.secure).map(|(_, file)| format!(" {file}")).collect::<String>();
     Ok(print_line(format_args!(
         "\nCopy each folder to its host, and run this in it as root. The Debian package has done the first two steps.\n\n  \
          useradd --system --no-create-home --shell /usr/sbin/nologin raftmq\n  \
          install -m 644 raftmq.service raftmq.socket /etc/systemd/system/\n  \
-         install -D -m 640 -g raftmq -t /etc/raftmq raftmq.toml secret\n  \
+         install -D -m 640 -g raftmq -t /etc/raftmq raftmq.toml secret{more_files}\n  \
          raftmq doctor\n  \
          systemctl daemon-reload\n  \
          systemctl enable --now raftmq.socket raftmq.service\n\n\
@@ -151,27 +175,47 @@ mod tests {
 
     fn args(hosts: &[&str], out: &Path) -> InitArgs {
         let hosts = hosts.iter().map(|host| parse_host(host).unwrap()).collect();
-        InitArgs { hosts, out: out.to_owned(), cluster: "C".into(), broker_name: "b".into() }
+        InitArgs { hosts, out: out.to_owned(), cluster: "C".into(), broker_name: "b".into(), secure: false }
     }
 
     #[test]
     fn every_node_gets_valid_settings_and_the_same_private_secret() {
         let out = tempfile::tempdir().unwrap();
         let init = args(&["10.0.0.1", "mq2.example.com", "fd00::3"], out.path());
-        run(&init).unwrap();
+        run(&init, 0).unwrap();
         let secrets = [(1, "10.0.0.1:10911"), (2, "mq2.example.com:10911"), (3, "[fd00::3]:10911")].map(
             |(id, advertise)| {
                 let flags = SettingFlags::of_file(out.path().join(format!("node-{id}/raftmq.toml")));
                 let args = Sources::read(flags, false).unwrap().resolve().unwrap().args;
                 check_start(&args, &World::system()).unwrap();
                 assert_eq!((args.id, args.advertise.as_deref(), args.peers.len()), (id, Some(advertise), 3));
+                assert!(args.exposure().unwrap().contains("gives every caller the rights of an operator"));
                 let secret = args.secret_file.unwrap();
                 assert_eq!(secret.metadata().unwrap().permissions().mode() & 0o777, 0o600);
                 fs::read(secret).unwrap()
             },
         );
         assert!(secrets[0] == secrets[1] && secrets[1] == secrets[2]);
-        assert!(run(&init).unwrap_err().to_string().contains("is not empty"));
+        assert!(run(&init, 0).unwrap_err().to_string().contains("is not empty"));
+    }
+
+    #[test]
+    fn secured_node_has_valid_files_but_not_the_key_of_the_authority() {
+        let (out, world) = (tempfile::tempdir().unwrap(), World::system());
+        run(
+            &InitArgs { secure: true, ..args(&["mq1.example.com", "fd00::2"], out.path()) },
+            world.clock.now_ms(),
+        )
+        .unwrap();
+        for node in ["node-1", "node-2"].map(|name| out.path().join(name)) {
+            let flags = SettingFlags::of_file(node.join("raftmq.toml"));
+            let args = Sources::read(flags, false).unwrap().resolve().unwrap().args;
+            check_start(&args, &world).unwrap();
+            assert!(args.exposure().is_none() && !node.join("ca.key").exists());
+            for private in ["node.key", "acl.key", "plain_acl.yml"] {
+                assert_eq!(node.join(private).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+            }
+        }
     }
 
     #[test]
@@ -180,7 +224,7 @@ mod tests {
             assert!(parse_host(host).is_err(), "{host}");
         }
         assert!(
-            run(&args(&["a", "b", "a"], Path::new("nowhere")))
+            run(&args(&["a", "b", "a"], Path::new("nowhere")), 0)
                 .unwrap_err()
                 .to_string()
                 .contains("a is given twice")

@@ -9,7 +9,8 @@ use raftmq_store::Identity;
 use raftmq_world::{Disk, World};
 use serde::{Deserialize, Serialize};
 
-use crate::admin::members::{AdminClient, set_role};
+use crate::admin::group_client::AdminClient;
+use crate::admin::members::set_role;
 use crate::config::BrokerArgs;
 
 /// The names of the two copies of the settings in the data directory. Earlier releases write only the first.

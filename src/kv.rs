@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::RwLock;
 use raftmq_broker::state::KvConfigTable;
 use raftmq_message::kv::{KvChange, KvConfig, KvLimits};
-use raftmq_namesrv::{KvChangeFuture, KvStore};
+use raftmq_namesrv::{ClusterUsers, KvChangeFuture, KvStore};
 
 use crate::member::{Member, RunningMember};
 
@@ -24,6 +24,12 @@ impl GroupKv {
     /// Sets the member of the group that replicates the configuration.
     pub(crate) fn set_member(&self, member: &Arc<Member>) {
         self.member.get_or_init(|| member.clone());
+    }
+
+    /// Returns the users of the same group, with which the name server checks requests.
+    pub(crate) fn users(&self) -> Option<ClusterUsers> {
+        let member = self.member.get()?;
+        Some((member.config().cluster.as_str().into(), member.users()?))
     }
 
     /// Replicates a change, or applies it only in memory if the group cannot replicate it yet. Before the first replicated

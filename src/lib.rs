@@ -21,6 +21,7 @@
 //! | `trial` | `raftmq dev` and `raftmq cluster`: nodes on this machine |
 //! | `init`, `secret_file` | writes the files for real hosts; creates the members' secret |
 //! | `doctor`, `log_file` | checks a host and writes bug reports; reads the end of a log file |
+//! | `security`, `user_command` | TLS and access control of a process; the commands that manage users |
 //! | `metrics` | the metrics for Prometheus |
 //! | `logging` | the log |
 //! | `causes` | formats errors for people |
@@ -58,10 +59,12 @@ mod receive;
 mod recover;
 mod roles;
 mod secret_file;
+mod security;
 mod send;
 mod signals;
 mod supervise;
 mod trial;
+mod user_command;
 mod watchdog;
 
 pub use admin::members::set_role;

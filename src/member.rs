@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftmq_access::Directory;
 use raftmq_broker::state::{KvConfigTable, State, Views};
 use raftmq_front::{BrokerConfig, BrokerLookup, BrokerServer, ProcessContext, vip_address};
 use raftmq_raft::{Endpoint, Group, Role, RoleState, Secret, StartError, StopReason};
@@ -96,9 +97,8 @@ pub(crate) struct Member {
     /// True if the member restarts itself after failures, instead of ending the process.
     restarts_itself: bool,
     state: Mutex<MemberState>,
-    /// The name server's KV configuration from the member's most recent start. The node's name server uses it while the member
-    /// restarts.
-    kv: Mutex<Option<Arc<KvConfigTable>>>,
+    /// The tables from the member's most recent start. The node's name server and admin API use them while the member restarts.
+    tables: Mutex<Option<State>>,
     role: watch::Sender<RoleState>,
     /// True once the node is stopping. Nothing is started after that.
     is_stopping: AtomicBool,
@@ -116,7 +116,7 @@ impl Member {
             resources,
             restarts_itself,
             state: Mutex::default(),
-            kv: Mutex::default(),
+            tables: Mutex::default(),
             role: watch::Sender::new(role),
             is_stopping: AtomicBool::default(),
             run_task: Mutex::default(),
@@ -148,7 +148,12 @@ impl Member {
 
     /// Returns the KV configuration in the group's replicated state, or `None` before the first start.
     pub(crate) fn kv(&self) -> Option<Arc<KvConfigTable>> {
-        self.kv.lock().clone()
+        self.tables.lock().as_ref().map(|tables| tables.kv.clone())
+    }
+
+    /// Returns the group's users, or `None` before the first start.
+    pub(crate) fn users(&self) -> Option<Arc<Directory>> {
+        self.tables.lock().as_ref().map(|tables| tables.users.directory())
     }
 
     /// Subscribes to the member's Raft role. The subscription stays valid when the member restarts.
@@ -193,7 +198,7 @@ impl Member {
             let error = anyhow::Error::from(error).context(format!("start the member of {}", self.name()));
             StartFailure { error, affects_node: is_of_node }
         })?;
-        *self.kv.lock() = Some(state.kv.clone());
+        *self.tables.lock() = Some(state.clone());
         match raftmq_front::start(
             config.broker.clone(),
             group.clone(),

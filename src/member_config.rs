@@ -79,6 +79,8 @@ impl MemberConfig {
                 .map(|given| (given.name, given.value.clone()))
                 .collect(),
             histogram_topics: args.histogram_topics.clone(),
+            access: None,
+            initial_users: None,
         };
         let dir = if is_first { args.dir.clone() } else { args.dir.join(GROUPS_DIR).join(name) };
         Ok(Self { dir, is_preferred: is_preferred_leader(args, name, groups), broker })

@@ -13,9 +13,12 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::BoxFuture;
 use raftmq_message::kv::{KvChange, KvConfig};
-use raftmq_namesrv::{KvChangeFuture, KvStore, Namesrv, NamesrvConfig};
+use raftmq_namesrv::{KvChangeFuture, KvStore, Namesrv};
+use raftmq_tls::PeerKind;
 use raftmq_world::{Listener, Network, OsNetwork, Stream, World};
 use tokio::time::sleep;
+
+use crate::security::{Security, SecurityArgs};
 
 /// Once a broker has run for this long, its own name server takes over the port. A broker that cannot start has usually exited by
 /// then.
@@ -45,13 +48,16 @@ impl NameServerPort {
     }
 
     /// Starts the supervisor's name server, unless it is running already.
-    pub(crate) fn start_fallback(&mut self, world: &World) {
+    pub(crate) fn start_fallback(&mut self, security: &SecurityArgs, world: &World) {
         if self.fallback.is_some() {
             return;
         }
         let started = self.socket.try_clone().context("duplicate its socket").and_then(|socket| {
             let world = World { network: Arc::new(SocketNetwork(socket)), ..world.clone() };
-            raftmq_namesrv::start(&NamesrvConfig::new(self.address), Arc::new(UnavailableKv), &world)
+            let security = Security::load(security, &world)?;
+            security.keep_current(&world);
+            let world = security.secured(&world, PeerKind::Clients);
+            raftmq_namesrv::start(&security.namesrv_config(self.address), Arc::new(UnavailableKv), &world)
         });
         match started {
             Ok(started) => self.fallback = Some(started),

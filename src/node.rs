@@ -1,6 +1,7 @@
 //! A broker process: a member of each of its groups, the admin API, and a name server if requested.
 
 use std::future::pending;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +9,10 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use raftmq_front::{Limits, ProcessContext};
-use raftmq_namesrv::{Namesrv, NamesrvConfig};
+use raftmq_namesrv::Namesrv;
 use raftmq_raft::{Endpoint, RoleState, StartError, StopReason};
 use raftmq_store::OpenFiles;
+use raftmq_tls::PeerKind;
 use raftmq_world::World;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -22,6 +24,7 @@ use crate::kv::GroupKv;
 use crate::member::{Member, MemberEnd, NodeResources, StartFailure};
 use crate::member_config::{MemberConfig, read_secret};
 use crate::occupied;
+use crate::security::{Security, read_initial_users};
 
 /// During startup, once one of this node's members has started, the node waits at most this long for the rest of them.
 const OTHER_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,27 +46,35 @@ impl Node {
     /// The settings contradict each other, an address is in use, or no member can start.
     pub async fn start(args: &BrokerArgs, world: World) -> anyhow::Result<Self> {
         occupied::wait_for_node(args, &world).await?;
+        let security = Security::load(&args.security, &world)?;
+        let initial_users = read_initial_users(&args.security, &*world.disk)?;
+        security.keep_current(&world);
+        let (members_world, world) =
+            (security.secured(&world, PeerKind::Members), security.secured(&world, PeerKind::Clients));
         let args = &join::joined_settings(args, &world).await?;
         let mut configs = MemberConfig::of_all_groups(args)?;
         let secret = read_secret(args, &*world.disk)?;
         let kv = Arc::new(GroupKv::default());
-        let mut namesrv = match args.namesrv_listen {
-            Some(listen) => Some(raftmq_namesrv::start(&NamesrvConfig::new(listen), kv.clone(), &world)?),
-            None => None,
-        };
+        let mut namesrv =
+            args.namesrv_listen.map(|listen| start_namesrv(listen, &security, &kv, &world)).transpose()?;
         for config in &mut configs {
+            (config.broker.access, config.broker.initial_users) =
+                (security.access.clone(), initial_users.clone());
             if let (None, Some(own)) = (&args.namesrv, &namesrv) {
                 config.broker.namesrv = vec![own.local_addr().to_string()];
             }
             config.resolve(&world).await;
         }
         let bound = admin::bind(args.admin, world.clone())?;
+        let (connections, connections_per_address) =
+            (args.security.max_connections, args.security.max_connections_per_address);
+        let limits = Limits { connections, connections_per_address, ..Limits::default() };
         let (sender, member_ends) = mpsc::unbounded_channel();
         let resources = Arc::new(NodeResources {
             args: args.clone(),
-            endpoint: Endpoint::new(args.raft, world.clone()),
+            endpoint: Endpoint::new(args.raft, members_world),
             files: OpenFiles::for_world(&world),
-            process: Arc::new(ProcessContext::new(Limits::default(), world)),
+            process: Arc::new(ProcessContext::new(limits, world)),
             secret,
             member_ends: sender,
         });
@@ -80,7 +91,10 @@ impl Node {
             return Err(error);
         }
         let admin_addr = bound.local_addr();
-        let admin = bound.serve(&members, args.segment_size);
+        let admin = bound.serve(&members, args);
+        if let Some(exposure) = args.exposure() {
+            tracing::warn!(event = "unsecured", "{exposure}");
+        }
         tracing::info!(
             node_id = args.id,
             clients = %args.listen,
@@ -144,6 +158,21 @@ impl Node {
             namesrv.shutdown().await;
         }
     }
+}
+
+/// Starts the name server of a node, which has the KV configuration and the users of the node's first group.
+fn start_namesrv(
+    listen: SocketAddr,
+    security: &Security,
+    kv: &Arc<GroupKv>,
+    world: &World,
+) -> anyhow::Result<Namesrv> {
+    let mut config = security.namesrv_config(listen);
+    if let Some(access) = &mut config.access {
+        let kv = kv.clone();
+        access.users = Some(Arc::new(move || kv.users()));
+    }
+    raftmq_namesrv::start(&config, kv.clone(), world)
 }
 
 /// Starts the members and returns the results. After the first success it waits for the others only for a limited time: a member

@@ -15,19 +15,18 @@ use crate::cli::RecoverArgs;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints the state of a data directory and, if requested, makes its member the only member of a new group.
-pub(crate) async fn recover(args: &RecoverArgs, world: World) -> anyhow::Result<()> {
+pub(crate) async fn recover(args: &RecoverArgs, world: &World, with_tls: &World) -> anyhow::Result<()> {
     let identity = Identity::read(&*world.disk, &args.dir)?;
     // A corrupt log must not be truncated yet. That happens below, once the checks have passed.
-    let mut store = open_store(args, &identity, CorruptionPolicy::Repair, &world)?;
+    let mut store = open_store(args, &identity, CorruptionPolicy::Repair, world)?;
     let corrupt = store.finish_start().err();
-    let checked = check_recovery(args, &store, &identity, corrupt.as_ref(), &world).await;
+    let checked = check_recovery(args, &store, &identity, corrupt.as_ref(), world, with_tls).await;
     if checked.is_ok() && corrupt.is_some() {
         store.close().context("close the directory")?;
         drop(store);
-        store = open_store(args, &identity, CorruptionPolicy::Truncate, &world)?;
+        store = open_store(args, &identity, CorruptionPolicy::Truncate, world)?;
     }
-    let result =
-        checked.and_then(|address| force_new_group(args, &store, identity.node_id, &address, &world));
+    let result = checked.and_then(|address| force_new_group(args, &store, identity.node_id, &address, world));
     store.close().context("close the directory")?;
     result
 }
@@ -60,6 +59,7 @@ async fn check_recovery(
     identity: &Identity,
     corrupt: Option<&StoreError>,
     world: &World,
+    with_tls: &World,
 ) -> anyhow::Result<String> {
     let Identity { node_id: node, broker_name: broker, .. } = identity;
     let recovery = ForcedRecovery::open(store.clone(), *node, world)?;
@@ -87,6 +87,7 @@ async fn check_recovery(
     let (others, own) = (recovery.other_voters(), usize::from(recovery.is_voter()));
     let (mut reachable, voters) = (own, others.len() + own);
     for (other, address) in &others {
+        // Without TLS, a member counts as alive even if this command has no certificate that it accepts.
         let reached = tokio::time::timeout(ANSWER_TIMEOUT, world.network.connect(address)).await;
         let answers = matches!(reached, Ok(Ok(_)));
         reachable += usize::from(answers);
@@ -95,7 +96,7 @@ async fn check_recovery(
             if answers { "answers" } else { "does not answer" }
         ))?;
         let successor =
-            tokio::time::timeout(ANSWER_TIMEOUT, recovery.find_recovered_group(address, identity, world))
+            tokio::time::timeout(ANSWER_TIMEOUT, recovery.find_recovered_group(address, identity, with_tls))
                 .await;
         if let Ok(Ok(Some(group))) = successor {
             bail!(

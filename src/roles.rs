@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use raftmq_bench::BenchArgs;
-use raftmq_namesrv::{KvFile, Namesrv, NamesrvConfig};
+use raftmq_namesrv::{KvFile, Namesrv};
 use raftmq_raft::StopReason;
+use raftmq_tls::PeerKind;
 use raftmq_world::World;
 use tokio::runtime::{Builder, Runtime};
 
@@ -23,11 +24,12 @@ use crate::node::{Node, requires_restart};
 use crate::occupied::{announce_stop, wait_for_addresses};
 use crate::receive;
 use crate::recover;
+use crate::security::{self, Security, audit_files, cert_command};
 use crate::send;
 use crate::signals::{STOP_TIMEOUT, Signals, stop_time};
 use crate::supervise;
 use crate::watchdog::{NETWORK_THREAD, SupervisorNotifier};
-use crate::{config_command, doctor, init, trial};
+use crate::{config_command, doctor, init, trial, user_command};
 
 /// The exit status for invalid settings. It is that of invalid flags, after which systemd does not restart a node.
 const INVALID_SETTINGS_STATUS: u8 = 2;
@@ -55,26 +57,35 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
     if !matches!(role, RoleArgs::Broker(_) | RoleArgs::Dev(_) | RoleArgs::Supervise(_)) {
         start_command_log(role)?;
     }
+    let logged_in = || security::command_world(&world);
     match role {
-        RoleArgs::Broker(flags) => run_broker_process(&resolve(flags.clone())?.args, false),
-        RoleArgs::Dev(args) => run_broker_process(&args.config()?.args, true),
+        RoleArgs::Broker(flags) => run_broker_process(&resolve(flags.clone())?.args, None),
+        RoleArgs::Dev(args) => {
+            let (config, welcome) = args.prepare(&world)?;
+            run_broker_process(&config.args, Some(welcome))
+        }
         RoleArgs::Supervise(args) => {
             let broker = resolve(args.flags())?.args;
             logging::start(&broker.log_filter, broker.log_format, Some(broker.id))?;
+            audit_files::start(&broker.security, &broker.dir)?;
             raise_file_limit();
             run_command(supervise::run(args, &broker))
         }
         RoleArgs::Cluster(args) => run_command(trial::run_cluster_command(args, &world)),
-        RoleArgs::Init(args) => init::run(args),
+        RoleArgs::Init(args) => init::run(args, world.clock.now_ms()),
         RoleArgs::Config(action) => run_command(config_command::run(action, &world)),
         RoleArgs::Doctor(args) => run_command(doctor::run(args, &world)),
         RoleArgs::Namesrv(args) => run_namesrv(args),
-        RoleArgs::Admin(args) => run_command(admin::client::run(args, &*world.network)),
-        RoleArgs::Member(args) => run_command(admin::members::run(args, &*world.network)),
-        RoleArgs::Recover(args) => create_runtime(Some(1))?.block_on(recover::recover(args, world)),
-        RoleArgs::Send(args) => run_command(send::run(args, world)),
-        RoleArgs::Receive(args) => run_command(receive::run(args, world)),
-        RoleArgs::Bench(args) => run_bench(args),
+        RoleArgs::Admin(args) => run_command(admin::client::run(args, &*logged_in()?.network)),
+        RoleArgs::Member(args) => run_command(admin::members::run(args, &*logged_in()?.network)),
+        RoleArgs::User(args) => run_command(user_command::run(args, &logged_in()?)),
+        RoleArgs::Cert(args) => cert_command::run(args, &world),
+        RoleArgs::Recover(args) => {
+            create_runtime(Some(1))?.block_on(recover::recover(args, &world, &logged_in()?))
+        }
+        RoleArgs::Send(args) => run_command(send::run(args, logged_in()?)),
+        RoleArgs::Receive(args) => run_command(receive::run(args, logged_in()?)),
+        RoleArgs::Bench(args) => run_bench(args, &logged_in()?),
         RoleArgs::NullServer(args) => raftmq_bench::run_null_server(args.listen, &world),
     }
 }
@@ -105,23 +116,25 @@ pub async fn run_in(cli: &Cli, world: World) -> anyhow::Result<()> {
             let _running = start_namesrv(args, &world)?;
             std::future::pending().await
         }
-        RoleArgs::Recover(args) => recover::recover(args, world).await,
+        RoleArgs::Recover(args) => recover::recover(args, &world, &world).await,
         _ => bail!("only name servers and `recover` run in a given world"),
     }
 }
 
-/// Runs a broker until a signal or a failure ends it. With `prints_welcome` it tells a developer how to use it.
-fn run_broker_process(args: &BrokerArgs, prints_welcome: bool) -> anyhow::Result<()> {
+/// Runs a broker until a signal or a failure ends it. With `welcome` it tells a developer how to use it.
+fn run_broker_process(args: &BrokerArgs, welcome: Option<trial::Welcome>) -> anyhow::Result<()> {
     logging::start(&args.log_filter, args.log_format, Some(args.id))?;
+    audit_files::start(&args.security, &args.dir)?;
     raise_file_limit();
     let runtime = create_runtime(args.threads)?;
-    let result = runtime.block_on(Box::pin(run_broker(args, prints_welcome)));
+    let result = runtime.block_on(Box::pin(run_broker(args, welcome)));
     runtime.shutdown_timeout(RUNTIME_STOP_TIMEOUT);
     result
 }
 
 /// Runs a name server until a signal ends it.
 fn run_namesrv(args: &NamesrvArgs) -> anyhow::Result<()> {
+    audit_files::start(&args.security, &args.dir())?;
     raise_file_limit();
     let runtime = create_runtime(Some(1))?;
     runtime.block_on(async {
@@ -143,9 +156,18 @@ fn run_namesrv(args: &NamesrvArgs) -> anyhow::Result<()> {
 }
 
 fn start_namesrv(args: &NamesrvArgs, world: &World) -> anyhow::Result<Namesrv> {
-    let kv = KvFile::open(args.kv_file(), world)
+    let kv = KvFile::open(args.dir().join("kvConfig.json"), world)
         .context("open the KV configuration (--dir selects another directory)")?;
-    raftmq_namesrv::start(&NamesrvConfig::new(args.listen), Arc::new(kv), world)
+    let security = Security::load(&args.security, world)?;
+    security.keep_current(world);
+    if let Some(exposure) = args.security.exposure([args.listen]) {
+        tracing::warn!(event = "unsecured", "{exposure}");
+    }
+    raftmq_namesrv::start(
+        &security.namesrv_config(args.listen),
+        Arc::new(kv),
+        &security.secured(world, PeerKind::Clients),
+    )
 }
 
 /// Runs a command on one thread. On exit, the process does not wait for pending DNS lookups.
@@ -157,12 +179,12 @@ fn run_command(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Res
 }
 
 /// Puts load on a broker and prints the measurements.
-fn run_bench(args: &BenchArgs) -> anyhow::Result<()> {
+fn run_bench(args: &BenchArgs, world: &World) -> anyhow::Result<()> {
     raise_file_limit();
-    raftmq_bench::run(args, &World::system())
+    raftmq_bench::run(args, world)
 }
 
-async fn run_broker(args: &BrokerArgs, mut prints_welcome: bool) -> anyhow::Result<()> {
+async fn run_broker(args: &BrokerArgs, mut welcome: Option<trial::Welcome>) -> anyhow::Result<()> {
     let mut signals = Signals::new()?;
     let supervisor = SupervisorNotifier::from_env(&World::system())?;
     loop {
@@ -177,9 +199,9 @@ async fn run_broker(args: &BrokerArgs, mut prints_welcome: bool) -> anyhow::Resu
             name = signals.next() => bail!("{name} while starting"),
         };
         supervisor.notify_ready();
-        if std::mem::take(&mut prints_welcome) {
+        if let Some(welcome) = welcome.take() {
             let args = args.clone();
-            tokio::spawn(async move { trial::print_welcome(&args, World::system()).await });
+            tokio::spawn(async move { welcome.print(&args, World::system()).await });
         }
         let mut stop_reason = tokio::select! {
             ended = node.wait_for_end() => Some(ended),

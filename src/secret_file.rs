@@ -18,6 +18,11 @@ pub(crate) fn new_secret() -> anyhow::Result<Vec<u8>> {
     Ok((bytes.map(|byte| format!("{byte:02x}")).concat() + "\n").into_bytes())
 }
 
+/// Returns 128 random bits as hexadecimal digits, for a user's secret.
+pub(crate) fn new_password() -> anyhow::Result<String> {
+    Ok(String::from_utf8_lossy(&new_secret()?[..32]).into_owned())
+}
+
 /// Creates a file that only its owner can read. An existing file is an error, and stays as it is.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);

@@ -128,7 +128,7 @@ pub(crate) async fn run(args: &SuperviseArgs, broker: &BrokerArgs) -> anyhow::Re
         if failed_starts >= FAILED_STARTS_MAX
             && let Some(port) = &mut launcher.name_server
         {
-            port.start_fallback(&launcher.world);
+            port.start_fallback(&broker.security, &launcher.world);
         }
         tracing::info!(?pause, "restarting the broker");
         tokio::select! {

@@ -80,6 +80,7 @@ impl<'a> SendLoop<'a> {
     /// flight is counted as an error in `tally`. A failed attempt to connect is counted as one error.
     pub(super) async fn run(&mut self, target: &Target, tally: &mut Tally) -> Result<(), String> {
         let mut stream = target.connect().await.inspect_err(|_| tally.errors += 1)?;
+        self.wire.sign_with(target.credentials());
         self.start();
         let outcome = self.exchange(&mut stream, tally).await;
         if outcome.is_err() {

@@ -202,6 +202,7 @@ fn drain_share(
             let readers = queues.map(|queue| QueueReader::new(target, *queue, args.batch));
             let mut drain = Connection::new(readers.collect::<Result<_, _>>()?, window);
             let stream = target.connect().await?;
+            drain.wire.sign_with(target.credentials());
             drain.run(stream).await.map_err(|error| format!("{}: {error}", target.addr))?;
             Ok::<_, String>(drain.drained)
         });

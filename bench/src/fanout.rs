@@ -335,8 +335,7 @@ async fn connect_all(
             .collect::<Result<Vec<_>, _>>()?;
         let heartbeat = heartbeat(index, target, &pulls)?;
         let stream = target.connect().await?;
-        let mut consumer =
-            Consumer { stream, wire: ConnectionBuffers::new(READ_BUFFER_BYTES), pulls, heartbeat };
+        let mut consumer = Consumer { stream, wire: target.buffers(READ_BUFFER_BYTES), pulls, heartbeat };
         consumer.write_heartbeat_and_pulls();
         Ok::<_, String>(consumer)
     });
@@ -481,7 +480,7 @@ impl<'a> Producer<'a> {
     async fn new(templates: &'a [SendTemplate], target: &Target) -> Result<Self, String> {
         Ok(Self {
             stream: target.connect().await?,
-            wire: ConnectionBuffers::new(READ_BUFFER_BYTES),
+            wire: target.buffers(READ_BUFFER_BYTES),
             templates,
             sent: 0,
             in_flight: vec![None; SENDS_IN_FLIGHT_MAX],

@@ -203,7 +203,7 @@ fn count_found(answer: &Response<'_>, offset: u64) -> Result<u64, String> {
 
 impl ClientConnection {
     async fn connect(target: &Target) -> Result<Self, String> {
-        Ok(Self { stream: target.connect().await?, wire: ConnectionBuffers::new(READ_BUFFER_BYTES) })
+        Ok(Self { stream: target.connect().await?, wire: target.buffers(READ_BUFFER_BYTES) })
     }
 
     /// Writes the pending output and waits for a response. Returns the result of `read` and the response's

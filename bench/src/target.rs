@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::wire::ConnectionBuffers;
 use anyhow::{Context, bail};
 use clap::Args;
 use raftmq_client::{Client, ClientConfig, Connection, Routed};
@@ -10,7 +11,7 @@ use raftmq_message::topic::validate_topic;
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{OffsetResponse, QueueHeader};
-use raftmq_world::{Network, Stream, World};
+use raftmq_world::{Credentials, Network, Stream, World};
 
 /// Time limit for connecting and for each request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,6 +75,17 @@ impl Target {
 
     pub(super) async fn connect(&self) -> Result<Stream, String> {
         self.network.connect(&self.addr).await.map_err(|e| format!("connect to {}: {e}", self.addr))
+    }
+
+    pub(super) fn credentials(&self) -> Option<&Credentials> {
+        self.network.credentials()
+    }
+
+    /// Returns the buffers for a connection, which sign its requests if needed.
+    pub(super) fn buffers(&self, input_bytes: usize) -> ConnectionBuffers {
+        let mut buffers = ConnectionBuffers::new(input_bytes);
+        buffers.sign_with(self.credentials());
+        buffers
     }
 
     /// Reads the current offsets of each queue.

@@ -144,6 +144,7 @@ impl<'a> Connection<'a> {
     /// Connects, begins a transaction in each slot and handles responses until no request is in flight.
     async fn run(&mut self, target: &Target, tally: &mut Tally) -> Result<(), String> {
         let mut stream: Stream = target.connect().await?;
+        self.wire.sign_with(target.credentials());
         for slot in 0..self.slots.len() {
             self.send_half_message(slot, Instant::now());
         }

@@ -6,7 +6,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use raftmq_world::Stream;
+use bytes::BytesMut;
+use raftmq_remoting::signature::sign_frames;
+use raftmq_world::{Credentials, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::frames::{Response, ResponseScanner};
@@ -23,6 +25,10 @@ pub(super) struct ConnectionBuffers {
     /// Requests, of which the first `written` bytes have been sent.
     pub(super) output: Vec<u8>,
     written: usize,
+    /// Signs the requests before they are sent, if set.
+    credentials: Option<Credentials>,
+    /// The number of bytes at the start of `output` that are signed.
+    signed: usize,
 }
 
 /// Received bytes; those from `taken` to `filled` are not decoded yet.
@@ -43,12 +49,16 @@ impl ConnectionBuffers {
             filled: 0,
             taken: 0,
         };
-        Self { input, output: Vec::new(), written: 0 }
+        Self { input, output: Vec::new(), written: 0, credentials: None, signed: 0 }
+    }
+
+    pub(super) fn sign_with(&mut self, credentials: Option<&Credentials>) {
+        self.credentials = credentials.cloned();
     }
 
     /// Empties the buffers, for a new connection.
     pub(super) fn clear(&mut self) {
-        (self.input.filled, self.input.taken, self.written) = (0, 0, 0);
+        (self.input.filled, self.input.taken, self.written, self.signed) = (0, 0, 0, 0);
         self.output.clear();
     }
 
@@ -65,6 +75,14 @@ impl ConnectionBuffers {
 
     /// Writes as much output as the stream accepts, then reads into the input buffer. Returns the number of bytes read.
     fn poll(&mut self, stream: &mut Stream, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if let Some(credentials) = &self.credentials {
+            let mut signed = BytesMut::new();
+            sign_frames(self.output[self.signed..].into(), credentials, &mut signed)
+                .map_err(io::Error::other)?;
+            self.output.truncate(self.signed);
+            self.output.extend_from_slice(&signed);
+            self.signed = self.output.len();
+        }
         while self.written < self.output.len() {
             match Pin::new(&mut *stream).poll_write(cx, &self.output[self.written..]) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -75,7 +93,7 @@ impl ConnectionBuffers {
         }
         if self.written == self.output.len() {
             self.output.clear();
-            self.written = 0;
+            (self.written, self.signed) = (0, 0);
         }
         let mut read_buf = ReadBuf::new(self.input.spare_capacity());
         ready!(Pin::new(stream).poll_read(cx, &mut read_buf))?;

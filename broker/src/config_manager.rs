@@ -292,7 +292,7 @@ fn system_topics(cluster: &str, broker_name: &str, delay_levels: u32) -> Vec<Top
     ));
     topics.push(Topic::new(cluster, 16, READ_WRITE | perm::INHERIT));
     topics.push(Topic::new(broker_name, 1, READ_WRITE | perm::INHERIT));
-    topics.push(Topic::new(format!("{cluster}_REPLY_TOPIC"), 1, READ_WRITE));
+    topics.push(Topic::new(raftmq_message::topic::reply_topic(cluster), 1, READ_WRITE));
     topics
 }
 

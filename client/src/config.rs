@@ -1,9 +1,11 @@
 //! Settings of a client, such as its name servers and timeouts.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_world::World;
+use raftmq_tls::{Certificates, PeerKind, SecureNetwork, TlsError, TlsFiles, TlsMode};
+use raftmq_world::{Credentials, World};
 
 use crate::name_servers::parse_name_servers;
 
@@ -40,6 +42,29 @@ impl ClientConfig {
         let towards = self.name_servers.first();
         let ip = towards.and_then(|server| self.world.network.local_ip(server));
         ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    }
+
+    /// Signs all requests as this user. Call it after replacing [`world`](Self::world), whose network carries the credentials.
+    #[must_use]
+    pub fn with_credentials(mut self, access_key: &str, secret_key: &str) -> Self {
+        let credentials = Some(Credentials::new(access_key, secret_key));
+        self.world.network = Arc::new(SecureNetwork::new(self.world.network).with_credentials(credentials));
+        self
+    }
+
+    /// Encrypts all connections, and verifies the servers' certificates. Call it after replacing [`world`](Self::world).
+    ///
+    /// # Errors
+    /// A file is missing or invalid.
+    pub fn with_tls(mut self, files: &TlsFiles) -> Result<Self, TlsError> {
+        let certificates = Certificates::of_client(files.clone(), &self.world)?;
+        let network = SecureNetwork::new(self.world.network).with_tls(
+            certificates,
+            TlsMode::Enforcing,
+            PeerKind::Clients,
+        );
+        self.world.network = Arc::new(network);
+        Ok(self)
     }
 
     /// Returns the default settings. `name_servers` is a list in the form `host:port;host:port`.

@@ -39,6 +39,7 @@
 //! | `setConsumeThreadMin`, `setConsumeThreadMax` | [`PushConsumerConfig::consume_thread_max`]: parallel listener calls |
 //! | `setConsumeTimestamp` | [`PushConsumerConfig::consume_timestamp_ms`] |
 //! | `setAwaitTerminationMillisWhenShutdown` | [`PushConsumerConfig::await_termination_when_shutdown`] |
+//! | `AclClientRPCHook`, `setUseTLS` | [`ClientConfig::with_credentials`], [`ClientConfig::with_tls`] |
 //! | `setInstanceName` | [`ClientConfig::instance_name`] |
 //! | `subscribe(topic, "A \|\| B")`, `subscribe(topic, MessageSelector.bySql(..))` | [`PushConsumer::subscribe`] with [`MessageSelector::by_tag`] or [`MessageSelector::by_sql`] |
 //! | `registerMessageListener` | [`PushConsumer::register_message_listener`] with [`MessageListener::concurrently`], [`MessageListener::orderly`] or a function: [`MessageListener::concurrently_fn`], [`MessageListener::orderly_fn`] |
@@ -149,6 +150,7 @@ pub use raftmq_remoting::body::{
     ConsumeFromWhere, MessageModel, MessageQueue, SubscriptionGroupConfig, TopicConfig,
 };
 pub use raftmq_remoting::{CallError, Connection, ConnectionPool};
+pub use raftmq_tls::{TlsError, TlsFiles};
 pub use raftmq_world::World;
 pub use request::RequestError;
 pub use route::{BrokerQueues, RouteTable, Routed, TopicRoute};

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use parking_lot::Mutex;
+use raftmq_access::{Edit, EditError, Editor};
 use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::report::{GroupReport, report_group};
 use raftmq_broker::retention::Retention;
@@ -19,6 +20,7 @@ use crate::group::config::BrokerConfig;
 use crate::group::group_context::GroupContext;
 use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
+use crate::group::users::{self, UserChangeError};
 use crate::handlers::transactions::TransactionReport;
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
@@ -109,6 +111,10 @@ pub fn start(
     }));
     tasks.background.push(spawn(&context, leadership_transfer::follow_preferred_leader));
     tasks.background.push(spawn(&context, transactions::run_transaction_checks));
+    if context.config.access.is_some() {
+        tasks.background.push(spawn(&context, users::enforce_revocations));
+        tasks.background.push(spawn(&context, users::store_initial_users));
+    }
     context.stats.sample(context.process.world.clock.local_ms());
     let sample = Duration::from_secs(stats::SAMPLE_SECONDS as u64);
     tasks.background.push(spawn(&context, move |context| {
@@ -202,6 +208,17 @@ impl BrokerServer {
     /// A name or value is invalid, or this member is not the leader. No setting is changed then.
     pub async fn change_settings(&self, changes: &[(&str, &str)]) -> Result<(), raftmq_broker::Error> {
         self.context.change_settings(changes).await
+    }
+
+    /// Replicates the edits that `edit` makes for the group's present users.
+    ///
+    /// # Errors
+    /// An edit is invalid, or this member is not the leader. Nothing is changed then.
+    pub async fn change_users(
+        &self,
+        edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
+    ) -> Result<(), UserChangeError> {
+        self.context.change_users(edit).await
     }
 
     /// Returns true for the broker's internal topics, such as the half-message topic.

@@ -45,6 +45,7 @@ pub use broker_server::{BrokerServer, start, vip_address};
 pub use group::config::BrokerConfig;
 pub use group::process_context::ProcessContext;
 pub use group::stats::BrokerStats;
+pub use group::users::UserChangeError;
 pub use handlers::transactions::TransactionReport;
 pub use limits::Limits;
 pub use metrics::{BrokerMetrics, ConnectionCount, TopicMetrics};

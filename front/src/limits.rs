@@ -10,6 +10,8 @@ pub(crate) use raftmq_broker::limits::*;
 pub struct Limits {
     /// Largest number of client connections. An idle one needs about 2 KiB.
     pub connections: usize,
+    /// Largest number of client connections from one IP address; 0 for any.
+    pub connections_per_address: usize,
     /// Largest request or answer, including its length prefix. The default is the limit of RocketMQ's own clients and
     /// servers.
     pub frame_bytes: usize,
@@ -42,6 +44,7 @@ impl Default for Limits {
         const MIB: usize = 1024 * KIB;
         Self {
             connections: 20_000,
+            connections_per_address: 0,
             frame_bytes: raftmq_remoting::frame::FRAME_LEN_MAX,
             requests_per_connection: 8192,
             bytes_per_connection: 8 * MIB,
@@ -85,6 +88,8 @@ pub(crate) const REBALANCE_NOTIFICATION_INTERVAL_PER_MEMBER: Duration = Duration
 pub(crate) const REBALANCE_NOTIFICATIONS_PER_TURN: u32 = 64;
 /// A connection without a read or a write for this long is closed, as in RocketMQ.
 pub(crate) const CONNECTION_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// A connection is closed if a request takes longer than this to arrive, so that slow senders cannot hold on to memory.
+pub(crate) const REQUEST_ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between scans for idle connections and for clients whose heartbeats have stopped.
 pub(crate) const EXPIRY_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -5,6 +5,7 @@
 //! | `remoting` | frames, headers and JSON bodies of the remoting protocol, and their handling by a name server and a client |
 //! | `message` | records, batches, properties, message ids and filter expressions |
 //! | `raft` | messages between members, commands and checkpoints of the replicated state |
+//! | `security` | `plain_acl.yml`, the values of rules, and signatures |
 //! | `store` | frames of the log, and a whole data directory on a disk in memory |
 //!
 //! A target must return normally for any input. A panic, a hang, or memory use out of proportion to the input is a bug in the
@@ -16,6 +17,7 @@ mod input;
 mod message;
 mod raft;
 mod remoting;
+mod security;
 mod store;
 
 /// A function that accepts any bytes and must return without a panic.
@@ -36,6 +38,9 @@ pub const TARGETS: &[(&str, FuzzTarget)] = &[
     ("properties", message::fuzz_properties),
     ("message_id", message::fuzz_message_id),
     ("expression", message::fuzz_expression),
+    ("acl_file", security::fuzz_acl_file),
+    ("acl_values", security::fuzz_acl_values),
+    ("signature", security::fuzz_signature),
     ("raft_wire", raftmq_raft::fuzzing::fuzz_messages),
     ("raft_command", raft::fuzz_raft_command),
     ("raft_state", raft::fuzz_raft_state),

@@ -14,30 +14,39 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     CrateRule { name: "world", may_use: &[], tests_may_use: &[] },
     CrateRule { name: "message", may_use: &[], tests_may_use: &[] },
     CrateRule { name: "filter", may_use: &[], tests_may_use: &[] },
+    CrateRule { name: "tls", may_use: &["world"], tests_may_use: &[] },
+    CrateRule { name: "access", may_use: &["message", "world"], tests_may_use: &[] },
     CrateRule { name: "store", may_use: &["message", "world"], tests_may_use: &[] },
     CrateRule { name: "raft", may_use: &["store", "message", "world"], tests_may_use: &["testkit"] },
     CrateRule {
         name: "broker",
-        may_use: &["raft", "store", "filter", "message", "world"],
+        may_use: &["access", "raft", "store", "filter", "message", "world"],
         tests_may_use: &["testkit"],
     },
     CrateRule { name: "remoting", may_use: &["world"], tests_may_use: &["message"] },
     CrateRule {
         name: "front",
-        may_use: &["broker", "remoting", "raft", "store", "message", "world"],
+        may_use: &["access", "broker", "remoting", "raft", "store", "message", "world"],
         tests_may_use: &["testkit"],
     },
-    CrateRule { name: "client", may_use: &["remoting", "message", "world"], tests_may_use: &["testkit"] },
-    CrateRule { name: "namesrv", may_use: &["remoting", "message", "world"], tests_may_use: &[] },
+    CrateRule {
+        name: "client",
+        may_use: &["tls", "remoting", "message", "world"],
+        tests_may_use: &["testkit"],
+    },
+    CrateRule { name: "namesrv", may_use: &["access", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "bench", may_use: &["client", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "checks", may_use: &["client", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "testkit", may_use: &["raft", "remoting", "store", "world"], tests_may_use: &[] },
     CrateRule {
         name: "src",
-        may_use: &["bench", "broker", "client", "front", "message", "namesrv", "raft", "store", "world"],
+        may_use: &[
+            "access", "tls", "bench", "broker", "client", "front", "message", "namesrv", "raft", "store",
+            "world",
+        ],
         tests_may_use: &[],
     },
-    CrateRule { name: "sim", may_use: &["src", "checks", "client", "world"], tests_may_use: &[] },
+    CrateRule { name: "sim", may_use: &["src", "checks", "client", "tls", "world"], tests_may_use: &[] },
     CrateRule {
         name: "cluster-tests",
         may_use: &["checks", "client", "remoting", "message"],
@@ -45,14 +54,17 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     },
     CrateRule {
         name: "fuzz-targets",
-        may_use: &["broker", "client", "filter", "message", "namesrv", "raft", "remoting", "store", "world"],
+        may_use: &[
+            "access", "broker", "client", "filter", "message", "namesrv", "raft", "remoting", "store",
+            "world",
+        ],
         tests_may_use: &[],
     },
     CrateRule { name: "compat/differential", may_use: &[], tests_may_use: &["cluster-tests"] },
 ];
 
 /// External crates that only one crate of the workspace may use.
-const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] = &[("openraft", "raft")];
+const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] = &[("openraft", "raft"), ("rustls", "tls")];
 
 /// External names that the crate `broker` must not use, because it has to stay independent of the wire protocol and of sockets.
 const FORBIDDEN_IN_BROKER: &[&str] = &[

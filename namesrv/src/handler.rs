@@ -67,6 +67,12 @@ impl RequestHandler {
         self.table.write().remove_expired_members(now_ms);
     }
 
+    /// Returns the cluster and the leader's address of the registered group whose name sorts first.
+    pub(crate) fn first_leader(&self) -> Option<(String, String)> {
+        let (_, mut group) = self.table.read().cluster_info().broker_addr_table.pop_first()?;
+        Some((group.cluster, group.broker_addrs.remove(&LEADER_BROKER_ID)?))
+    }
+
     /// Answers a request that arrived at `now_ms` on the connection with the id `connection`.
     pub(crate) async fn answer(&self, now_ms: u64, connection: u64, request: &Command) -> Command {
         let handled = match request.code {

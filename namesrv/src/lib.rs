@@ -6,6 +6,8 @@
 //! | `kv` | storage of the KV configuration |
 //! | `settings` | settings that can be changed at run time |
 //! | `handler` | request codes and their responses |
+//! | `permissions` | the permission of each request code |
+//! | `user_copy` | a copy of a group's users, for a name server that runs alone |
 //! | `server` | connections |
 //!
 //! Brokers register again periodically, so only data from operators is persisted: the KV configuration and changed settings. The
@@ -20,9 +22,11 @@
 pub mod fuzzing;
 mod handler;
 mod kv;
+mod permissions;
 mod server;
 mod settings;
 mod table;
+mod user_copy;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,6 +37,7 @@ use raftmq_world::{Acceptor, ConnectionLimit, LimitPolicy, World};
 use tokio::task::JoinHandle;
 
 pub use kv::{KvChangeFuture, KvFile, KvStore};
+pub use permissions::{ClusterUsers, NamesrvAccess};
 
 use handler::RequestHandler;
 use settings::NamesrvSettings;
@@ -50,12 +55,24 @@ pub struct NamesrvConfig {
     /// A broker that has not registered for this long is removed, even if its connection is open. Brokers
     /// register every 30 s.
     pub broker_timeout: Duration,
+    /// The largest number of client connections. Some more are accepted, for the brokers.
+    pub clients_max: usize,
+    /// The largest number of connections from one IP address; 0 for any.
+    pub connections_per_address_max: usize,
+    /// `None` if requests are not checked.
+    pub access: Option<NamesrvAccess>,
 }
 
 impl NamesrvConfig {
-    /// Creates a configuration with the default timeout.
+    /// Creates a configuration with the default timeout and limits, and without access control.
     pub fn new(listen: SocketAddr) -> Self {
-        Self { listen, broker_timeout: Duration::from_secs(90) }
+        Self {
+            listen,
+            broker_timeout: Duration::from_secs(90),
+            clients_max: server::CLIENTS_MAX,
+            connections_per_address_max: 0,
+            access: None,
+        }
     }
 }
 
@@ -76,8 +93,12 @@ pub fn start(config: &NamesrvConfig, kv: Arc<dyn KvStore>, world: &World) -> any
         .listen(config.listen)
         .with_context(|| format!("listen on {} as a name server", config.listen))?;
     let addr = listener.local_addr().context("the name server's address")?;
-    let connection_limit =
-        ConnectionLimit::new("a name server's", server::CONNECTIONS_MAX, LimitPolicy::Refuse);
+    let connection_limit = ConnectionLimit::new(
+        "a name server's",
+        config.clients_max + server::BROKER_CONNECTIONS_MAX,
+        LimitPolicy::Refuse,
+    )
+    .with_address_limit(config.connections_per_address_max);
     let acceptor = Acceptor::new(listener, connection_limit);
     let timeout_ms = u64::try_from(config.broker_timeout.as_millis()).unwrap_or(u64::MAX);
     let handler = RequestHandler::new(
@@ -85,7 +106,7 @@ pub fn start(config: &NamesrvConfig, kv: Arc<dyn KvStore>, world: &World) -> any
         NamesrvSettings::new(timeout_ms, addr.port()),
         kv,
     );
-    let task = tokio::spawn(server::run(acceptor, handler, world.clock.clone()));
+    let task = tokio::spawn(server::run(acceptor, handler, config.access.clone(), world.clone()));
     tracing::info!(%addr, "name server started");
     Ok(Namesrv { addr, task })
 }

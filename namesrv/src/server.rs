@@ -6,19 +6,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raftmq_access::FAILED_AUTHENTICATION_PAUSE;
+use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::encode_command;
-use raftmq_remoting::{Command, OtherProtocol, OtherProtocolLog, frame};
-use raftmq_world::{Accepted, Acceptor, Clock, Stream};
+use raftmq_remoting::{Command, OtherProtocol, OtherProtocolLog, frame, signature};
+use raftmq_world::{Accepted, Acceptor, Clock, Stream, World};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::handler::RequestHandler;
+use super::permissions::{self, NamesrvAccess, Verdict};
+use super::user_copy::UserCopy;
 
-/// Limits the number of connections. A broker accepts 20,000 clients by default, and each also connects to a name server; the
-/// rest is for the brokers themselves. An idle connection takes about 10 KiB.
-pub(super) const CONNECTIONS_MAX: usize = 20_000 + 4096;
+/// The default limit of client connections, which is a broker's. An idle connection takes about 10 KiB.
+pub(super) const CLIENTS_MAX: usize = 20_000;
+/// This many more connections are accepted, for the brokers themselves.
+pub(super) const BROKER_CONNECTIONS_MAX: usize = 4096;
 /// Limits the size of a frame to the protocol's usual maximum. A registration of 32,768 topics takes about 6 MiB.
 const FRAME_BYTES_MAX: usize = frame::FRAME_LEN_MAX;
 /// Frames up to this length do not count towards [`LARGE_FRAMES_KIB_MAX`].
@@ -27,11 +32,11 @@ const SMALL_FRAME_BYTES: usize = 16 * 1024;
 const LARGE_FRAMES_KIB_MAX: u32 = 64 * 1024;
 /// Buffered responses are flushed once they reach this size, or when all requests received so far are answered.
 const OUTPUT_FLUSH_BYTES: usize = 256 * 1024;
-/// A connection without a request for this long is closed, as in RocketMQ.
+/// A connection without a complete request for this long is closed, as in RocketMQ.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A connection is closed if the peer takes longer than this to read its responses.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For this long after startup, requests that need the KV configuration wait for it to load. Clients have a longer timeout.
+/// For this long after startup, requests that need the KV configuration or the users wait for them. Clients have a longer timeout.
 const KV_LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which waiting requests check if the KV configuration is loaded.
 const KV_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -40,6 +45,8 @@ const EXPIRY_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Server {
     handler: RequestHandler,
+    access: Option<NamesrvAccess>,
+    user_copy: UserCopy,
     clock: Arc<dyn Clock>,
     /// When the server started, on the monotonic clock.
     started: Duration,
@@ -50,22 +57,35 @@ struct Server {
 }
 
 /// Accepts connections until the task is aborted, which closes them all.
-pub(super) async fn run(acceptor: Acceptor, handler: RequestHandler, clock: Arc<dyn Clock>) {
+pub(super) async fn run(
+    acceptor: Acceptor,
+    handler: RequestHandler,
+    access: Option<NamesrvAccess>,
+    world: World,
+) {
+    let needs_user_copy = access.as_ref().is_some_and(|access| access.users.is_none());
     let server = Arc::new(Server {
         handler,
-        started: clock.monotonic(),
-        clock,
+        access,
+        user_copy: UserCopy::default(),
+        started: world.clock.monotonic(),
+        clock: world.clock,
         next_connection: AtomicU64::new(0),
         large_frames_kib: Arc::new(Semaphore::new(LARGE_FRAMES_KIB_MAX as usize)),
         other_protocols: OtherProtocolLog::default(),
     });
     let mut connections = JoinSet::new();
+    if needs_user_copy {
+        let (server, network) = (server.clone(), world.network.clone());
+        connections.spawn(async move { server.user_copy.keep_current(&server.handler, network).await });
+    }
     let mut scan = tokio::time::interval(EXPIRY_SCAN_INTERVAL);
     loop {
         tokio::select! {
             Accepted { stream, peer, permit } = acceptor.next() => {
-                let server = server.clone();
+                let (server, network) = (server.clone(), world.network.clone());
                 connections.spawn(async move {
+                    let Ok(stream) = network.secure_accepted(stream, peer).await else { return };
                     if let Err(error) = server.serve(stream, peer).await {
                         tracing::debug!(%peer, error, "connection closed");
                     }
@@ -76,6 +96,13 @@ pub(super) async fn run(acceptor: Acceptor, handler: RequestHandler, clock: Arc<
             _ = scan.tick() => server.handler.remove_expired_members(server.now_ms()),
         }
     }
+}
+
+/// The next step of a connection after an answer.
+enum Then {
+    Continue,
+    Pause,
+    Close,
 }
 
 /// Removes a connection's registrations when its task ends, even by a panic or an abort.
@@ -103,10 +130,11 @@ impl Server {
         let mut input = BytesMut::new();
         let mut output = BytesMut::new();
         let (mut memory, mut should_close, mut is_new) = (None, false, true);
+        let mut deadline = Instant::now() + IDLE_TIMEOUT;
         loop {
             let missing = frame::missing_bytes(&input).unwrap_or(0);
             input.reserve(missing.clamp(1, SMALL_FRAME_BYTES));
-            let read = timeout(IDLE_TIMEOUT, stream.read_buf(&mut input)).await.map_err(|_| "idle")?;
+            let read = timeout_at(deadline, stream.read_buf(&mut input)).await.map_err(|_| "idle")?;
             if read.map_err(|error| error.to_string())? == 0 {
                 return Ok(());
             }
@@ -117,10 +145,16 @@ impl Server {
             while let Some(frame) =
                 frame::decode(&mut input, FRAME_BYTES_MAX).map_err(|error| error.to_string())?
             {
-                is_new = false;
+                (is_new, deadline) = (false, Instant::now() + IDLE_TIMEOUT);
                 let request = Command::decode(frame).map_err(|error| error.to_string())?;
-                self.answer(connection, &request, &mut output).await?;
-                should_close |= self.handler.should_reconnect(self.now_ms(), &request);
+                match self.answer(connection, peer, &request, &mut output).await? {
+                    Then::Continue => {}
+                    Then::Close => should_close = true,
+                    Then::Pause => {
+                        write(&mut stream, &mut output).await?;
+                        sleep(FAILED_AUTHENTICATION_PAUSE).await;
+                    }
+                }
                 if output.len() >= OUTPUT_FLUSH_BYTES {
                     write(&mut stream, &mut output).await?;
                 }
@@ -139,20 +173,68 @@ impl Server {
     }
 
     /// Handles a request from the connection with the id `connection`, and appends the response, if any, to `output`.
-    async fn answer(&self, connection: u64, request: &Command, output: &mut BytesMut) -> Result<(), String> {
+    async fn answer(
+        &self,
+        connection: u64,
+        peer: SocketAddr,
+        request: &Command,
+        output: &mut BytesMut,
+    ) -> Result<Then, String> {
         if request.is_response() {
-            return Ok(());
+            return Ok(Then::Continue);
         }
-        while self.handler.is_waiting_for_kv(request)
+        let mut verdict = self.check(peer, request);
+        while (self.handler.is_waiting_for_kv(request) || matches!(verdict, Verdict::UsersUnknown))
             && self.clock.monotonic() < self.started + KV_LOAD_TIMEOUT
         {
             sleep(KV_POLL_INTERVAL).await;
+            if matches!(verdict, Verdict::UsersUnknown) {
+                verdict = self.check(peer, request);
+            }
         }
-        let answer = self.handler.answer(self.now_ms(), connection, request).await;
-        if request.is_oneway() {
-            return Ok(());
+        let (answer, then) = match verdict {
+            Verdict::Allowed(audited) => {
+                let answer = self.handler.answer(self.now_ms(), connection, request).await;
+                if let Some((access, caller)) = self.access.as_ref().zip(audited) {
+                    let failure = answer.remark.as_deref().filter(|_| answer.code != response::SUCCESS);
+                    access.control.audit.record_change(
+                        caller.name(),
+                        peer,
+                        &signature::describe(request),
+                        failure,
+                    );
+                }
+                (
+                    answer,
+                    if self.handler.should_reconnect(self.now_ms(), request) {
+                        Then::Close
+                    } else {
+                        Then::Continue
+                    },
+                )
+            }
+            Verdict::UsersUnknown => {
+                let remark = "this name server knows no users yet: ask another one";
+                (Command::response_to(request, response::SYSTEM_ERROR).with_remark(remark), Then::Close)
+            }
+            Verdict::Refused { answer, is_authenticated } => {
+                (answer, if is_authenticated { Then::Continue } else { Then::Pause })
+            }
+        };
+        if !request.is_oneway() {
+            encode_command(&answer, output).map_err(|error| error.to_string())?;
         }
-        encode_command(&answer, output).map_err(|error| error.to_string())
+        Ok(then)
+    }
+
+    fn check(&self, peer: SocketAddr, request: &Command) -> Verdict {
+        let Some(NamesrvAccess { control, users }) = &self.access else { return Verdict::Allowed(None) };
+        permissions::check(
+            control,
+            users.as_ref().map_or_else(|| self.user_copy.get(), |users| users()),
+            peer,
+            request,
+        )
     }
 
     /// Reserves memory for the partly received frame in `input`, reusing the permit `reserved` if it is large enough. Returns

@@ -29,7 +29,7 @@ use crate::server::{AuthenticatedPeer, GroupServer};
 
 /// Limits the accepted connections, including those that have not authenticated yet or are being refused.
 const CONNECTIONS_MAX: usize = 4096;
-/// Limits the connections that have not authenticated yet. Each uses less than 8 KiB.
+/// Limits the connections that have not authenticated yet. Each uses less than 8 KiB, or 80 KiB with TLS.
 const PENDING_HANDSHAKES_MAX: usize = 64;
 /// A new connection has to authenticate within this time.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -238,7 +238,7 @@ impl EndpointInner {
             self.pending_handshakes.lock().add_session(|number| {
                 let inner = self.clone();
                 let session = async move {
-                    let ended = inner.serve_connection(stream, number).await;
+                    let ended = inner.serve_connection(stream, peer, number).await;
                     inner.pending_handshakes.lock().remove_session(number);
                     if let Err(e) = ended {
                         inner.log_closed_connection(peer, &e);
@@ -252,8 +252,14 @@ impl EndpointInner {
 
     /// Authenticates the caller, then hands the connection to the server of the caller's group. `number` identifies the
     /// connection in `pending_handshakes`.
-    async fn serve_connection(self: &Arc<Self>, mut stream: Stream, number: u64) -> io::Result<()> {
+    async fn serve_connection(
+        self: &Arc<Self>,
+        stream: Stream,
+        peer: SocketAddr,
+        number: u64,
+    ) -> io::Result<()> {
         stream.keep_alive(KEEP_ALIVE)?;
+        let mut stream = timeout(HELLO_TIMEOUT, self.world.network.secure_accepted(stream, peer)).await??;
         let mut received = BytesMut::with_capacity(wire::HELLO_BYTES_MAX);
         let authenticating = timeout(HELLO_TIMEOUT, self.authenticate(&mut stream, &mut received));
         let late =

@@ -126,7 +126,19 @@ pub mod request {
         REMOVE_COLD_DATA_FLOW_CTR_CONFIG = 2002;
         GET_COLD_DATA_FLOW_CTR_INFO = 2003;
         SET_COMMITLOG_READ_MODE = 2004;
+        AUTH_CREATE_USER = 3001;
+        AUTH_UPDATE_USER = 3002;
+        AUTH_DELETE_USER = 3003;
+        AUTH_GET_USER = 3004;
+        AUTH_LIST_USER = 3005;
+        AUTH_CREATE_ACL = 3006;
+        AUTH_UPDATE_ACL = 3007;
+        AUTH_DELETE_ACL = 3008;
+        AUTH_GET_ACL = 3009;
+        AUTH_LIST_ACL = 3010;
         SWITCH_TIMER_ENGINE = 5001;
+        // A RaftMQ extension, by which a name server fetches the users of a group.
+        GET_USER_DIRECTORY = 100_004;
         POP_MESSAGE = 200_050;
         ACK_MESSAGE = 200_051;
         PEEK_MESSAGE = 200_052;

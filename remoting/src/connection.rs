@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use raftmq_world::hash::HashMap;
-use raftmq_world::{KeepAlive, Network, ReadHalf, Stream, WriteHalf};
+use raftmq_world::{Credentials, KeepAlive, Network, ReadHalf, Stream, WriteHalf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc::Sender;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::command::Command;
 use crate::encode::{EncodeError, encode_command};
 use crate::frame::{self, FRAME_LEN_MAX};
+use crate::signature::sign_frames;
 
 /// Limits the bytes of encoded requests that wait to be written to the socket. Two frames of maximum size fit.
 const UNWRITTEN_BYTES_MAX: usize = 2 * FRAME_LEN_MAX;
@@ -131,6 +132,8 @@ impl PeerRequest {
 #[derive(Debug)]
 struct SharedConnection {
     addr: String,
+    /// Signs every request, if set.
+    credentials: Option<Credentials>,
     /// Channel for the server's requests. Without one they are ignored.
     requests: Option<Sender<PeerRequest>>,
     state: Mutex<ConnectionState>,
@@ -195,6 +198,7 @@ impl Connection {
             .map_err(|error| failed(error.to_string()))?;
         let shared = Arc::new(SharedConnection {
             addr: addr.to_owned(),
+            credentials: network.credentials().cloned(),
             requests,
             state: Mutex::new(ConnectionState {
                 unwritten: BytesMut::new(),
@@ -336,8 +340,15 @@ impl SharedConnection {
         }
         let opaque = state.take_opaque();
         let before = state.unwritten.len();
-        encode(opaque, &mut state.unwritten)
-            .map_err(|source| CallError::Encode { addr: self.addr.clone(), source })?;
+        let encoded = match &self.credentials {
+            None => encode(opaque, &mut state.unwritten),
+            Some(credentials) => {
+                let mut unsigned = BytesMut::new();
+                encode(opaque, &mut unsigned)
+                    .and_then(|()| sign_frames(unsigned, credentials, &mut state.unwritten))
+            }
+        };
+        encoded.map_err(|source| CallError::Encode { addr: self.addr.clone(), source })?;
         state.queued_bytes += (state.unwritten.len() - before) as u64;
         if let Some(answer) = answer {
             let frame_end = state.queued_bytes;

@@ -11,6 +11,7 @@
 //! | [`body`] | JSON bodies |
 //! | [`fastjson`] | JSON as Java reads and writes it, for bodies and unusual headers |
 //! | [`java_properties`] | settings as a text of Java properties |
+//! | [`signature`] | signatures of requests |
 //! | `json` | fast JSON scanner for usual headers |
 //! | `other_protocol` | errors for clients that use gRPC or TLS |
 //! | `connection` | connection to a server, with many requests in flight |
@@ -31,6 +32,7 @@ pub mod java_properties;
 mod json;
 mod other_protocol;
 mod pool;
+pub mod signature;
 
 pub use command::{Command, CommandError};
 pub use connection::{CallError, Connection, PeerRequest, deadline_in};

@@ -1,7 +1,7 @@
 //! Detects and rejects clients that do not use the remoting protocol: RocketMQ's gRPC clients, which start with HTTP/2, and
-//! clients that start with TLS.
+//! clients that start with TLS on a port without it.
 //!
-//! Neither protocol is supported. The client gets an error in its own protocol, so that it fails immediately and can show the
+//! The client gets an error in its own protocol, so that it fails immediately and can show the
 //! reason. The server logs a warning that says how to fix the client.
 
 use std::net::{IpAddr, SocketAddr};
@@ -141,7 +141,7 @@ impl OtherProtocolLog {
             tracing::warn!(
                 event = "client-refused",
                 client = %peer,
-                "a client begins with TLS, which is not supported: switch TLS off in it (Java: -Dtls.enable=false). gRPC \
+                "a client begins with TLS, which is off here: set tls_cert_file, or switch TLS off in the client. gRPC \
                  clients, such as rocketmq-client-java, begin so too: use one of the remoting protocol, such as rocketmq-client"
             );
         }

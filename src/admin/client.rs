@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
 use raftmq_world::{Network, print_line};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -50,6 +52,7 @@ enum AdminQuery {
     Settings,
     Metrics,
     Logs,
+    Audit,
     Ready,
     Health,
 }
@@ -73,6 +76,7 @@ impl AdminQuery {
             Self::Settings => "/settings",
             Self::Metrics => "/metrics",
             Self::Logs => "/logs",
+            Self::Audit => "/audit",
             Self::Ready => "/health/ready",
             Self::Health => "/health",
         };
@@ -90,7 +94,7 @@ impl AdminQuery {
 }
 
 /// Percent-encodes a name for use in a URL path.
-pub(super) fn percent_encoded(name: &str) -> String {
+pub(crate) fn percent_encoded(name: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     let encode = |byte: u8| {
         if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
@@ -123,12 +127,18 @@ pub(crate) async fn send_request(
         .await
         .unwrap_or_else(|late| Err(late.into()))
         .with_context(|| format!("connect to {addr}"))?;
+    let is_encrypted = stream.is_encrypted();
     let content = match json.len() {
         0 => String::new(),
         len => format!("Content-Type: application/json\r\nContent-Length: {len}\r\n"),
     };
-    let request =
-        format!("{method} {path} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n{content}\r\n{json}");
+    let login = network
+        .credentials()
+        .map(|login| format!("Authorization: Basic {}\r\n", STANDARD.encode(login.to_token())));
+    let login = login.unwrap_or_default();
+    let request = format!(
+        "{method} {path} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n{login}{content}\r\n{json}"
+    );
     let exchange = async {
         stream.write_all(request.as_bytes()).await?;
         let mut answer = Vec::new();
@@ -136,8 +146,10 @@ pub(crate) async fn send_request(
         std::io::Result::Ok(answer)
     };
     let answer = timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|late| Err(late.into()));
-    let answer = answer.with_context(|| format!("answer of {addr}"))?;
-    parse_response(&answer).ok_or_else(|| anyhow!("{addr} does not answer like an admin API; check the port"))
+    let tls_advice = if is_encrypted { "" } else { "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE" };
+    let answer = answer.with_context(|| format!("no answer from {addr}{tls_advice}"))?;
+    parse_response(&answer)
+        .ok_or_else(|| anyhow!("{addr} does not answer like an admin API; check the port{tls_advice}"))
 }
 
 /// Returns the status code and body of an HTTP response, or `None` if it is malformed or truncated.

@@ -1,15 +1,22 @@
-//! Limits the number and the lifetime of HTTP connections, so that idle ones cannot block others for long.
+//! Limits the number and the lifetime of HTTP connections, so that idle ones cannot block others for long, and performs their TLS
+//! handshakes.
 
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::serve::Listener;
-use raftmq_world::{Accepted, Acceptor, ConnectionLimit, LimitPolicy, Listener as WorldListener, Stream};
+use axum::extract::connect_info::Connected;
+use axum::serve::{IncomingStream, Listener};
+use futures_util::future::{BoxFuture, MaybeDone};
+use raftmq_world::{
+    Accepted, Acceptor, ConnectionLimit, ConnectionPermit, LimitPolicy, Listener as WorldListener, Network,
+    Stream,
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 
 /// The maximum number of open connections; further ones wait in the accept queue. This bounds memory use, because each connection
@@ -20,11 +27,22 @@ const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
 
 /// A listener that limits the number of open connections.
-pub(super) struct LimitedListener(Acceptor);
+pub(super) struct LimitedListener {
+    acceptor: Acceptor,
+    network: Arc<dyn Network>,
+}
 
 impl LimitedListener {
-    pub(super) fn new(listener: WorldListener) -> Self {
-        Self(Acceptor::new(listener, ConnectionLimit::new("an admin", CONNECTIONS_MAX, LimitPolicy::Wait)))
+    /// With `is_limited_by_address`, one address gets at most half of the connections.
+    pub(super) fn new(
+        listener: WorldListener,
+        network: Arc<dyn Network>,
+        is_limited_by_address: bool,
+    ) -> Self {
+        let per_address = if is_limited_by_address { CONNECTIONS_MAX / 2 } else { 0 };
+        let limit = ConnectionLimit::new("an admin", CONNECTIONS_MAX, LimitPolicy::Wait)
+            .with_address_limit(per_address);
+        Self { acceptor: Acceptor::new(listener, limit), network }
     }
 }
 
@@ -33,54 +51,78 @@ impl Listener for LimitedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (TimeLimitedStream, SocketAddr) {
-        let Accepted { stream, peer, permit } = self.0.next().await;
+        let Accepted { stream, peer, permit } = self.acceptor.next().await;
+        let (network, is_encrypted) = (self.network.clone(), Arc::<AtomicBool>::default());
+        let found_encrypted = is_encrypted.clone();
+        let stream = MaybeDone::Future(Box::pin(async move {
+            let stream = network.secure_accepted(stream, peer).await.ok()?;
+            found_encrypted.store(stream.is_encrypted(), Ordering::Relaxed);
+            Some(stream)
+        }) as BoxFuture<'static, _>);
         let deadline = Box::pin(tokio::time::sleep(CONNECTION_LIFETIME));
-        (TimeLimitedStream { stream, deadline, _permit: permit }, peer)
+        (TimeLimitedStream { stream, is_encrypted, deadline, _permit: permit }, peer)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.listener().local_addr()
+        self.acceptor.listener().local_addr()
+    }
+}
+
+/// The other end of a request's connection.
+#[derive(Clone)]
+pub(super) struct Peer {
+    pub(super) address: SocketAddr,
+    is_encrypted: Arc<AtomicBool>,
+}
+
+impl Peer {
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.is_encrypted.load(Ordering::Relaxed)
+    }
+}
+
+impl Connected<IncomingStream<'_, LimitedListener>> for Peer {
+    fn connect_info(incoming: IncomingStream<'_, LimitedListener>) -> Self {
+        Self { address: *incoming.remote_addr(), is_encrypted: incoming.io().is_encrypted.clone() }
     }
 }
 
 /// A connection that fails once its lifetime is over.
 pub(super) struct TimeLimitedStream {
-    stream: Stream,
+    /// The handshake, which runs at the first use, and then the stream unless the handshake has failed.
+    stream: MaybeDone<BoxFuture<'static, Option<Stream>>>,
+    is_encrypted: Arc<AtomicBool>,
     deadline: Pin<Box<Sleep>>,
-    _permit: OwnedSemaphorePermit,
+    _permit: ConnectionPermit,
 }
 
 impl TimeLimitedStream {
-    fn check_deadline(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        match self.deadline.as_mut().poll(cx) {
-            Poll::Ready(()) => Err(io::ErrorKind::TimedOut.into()),
-            Poll::Pending => Ok(()),
+    fn poll_stream(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
+        if self.deadline.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
+        ready!(Pin::new(&mut self.stream).poll(cx));
+        let stream = Pin::new(&mut self.stream).output_mut().and_then(Option::as_mut);
+        Poll::Ready(stream.map(Pin::new).ok_or_else(|| io::ErrorKind::ConnectionReset.into()))
     }
 }
 
 impl AsyncRead for TimeLimitedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        self.check_deadline(cx)?;
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.get_mut().poll_stream(cx))?.poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for TimeLimitedStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.check_deadline(cx)?;
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.get_mut().poll_stream(cx))?.poll_write(cx, buf)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.get_mut().poll_stream(cx))?.poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.get_mut().poll_stream(cx))?.poll_shutdown(cx)
     }
 }

@@ -4,9 +4,12 @@
 //! |---|---|
 //! | `view` | the JSON bodies, made from a member's state |
 //! | `operations` | the paths for metrics, logs, settings and upgrades |
+//! | `users` | the paths for users |
+//! | `login` | logins, roles, and the path of the audit log |
 //! | `response` | the responses that all paths share |
 //! | `listener` | limits the number and the lifetime of connections |
 //! | `client` | `raftmq admin`, and the HTTP client that it needs |
+//! | `group_client` | finds a group's leader for commands |
 //! | `members` | `raftmq member` |
 //!
 //! | path | answer |
@@ -26,6 +29,8 @@
 //! | `/stats` | counters of the broker |
 //! | `/settings` | the group's settings; `POST` changes one on the leader |
 //! | `POST /upgrade` with `{"finish": true}` | finishes an upgrade; leader only |
+//! | `/users`, `/users/NAME` | the users; `POST` and `DELETE` change them on the leader |
+//! | `POST /login`, `POST /logout`, `/audit` | with access control: sets and removes a cookie; the latest changes and denials |
 //! | `/metrics`, `/logs` | the metrics of the whole node; the latest lines of its log |
 //! | `/health` | 200 while at least one of the node's groups runs here, otherwise 503 with the reason |
 //! | `/health/ready` | 200 while this node's member of every group is ready, otherwise 503 with the reason |
@@ -45,10 +50,13 @@
 //! No `GET` request waits for the group: answers contain the state that this member knows, even during an election.
 
 pub(crate) mod client;
+pub(crate) mod group_client;
 mod listener;
+mod login;
 pub(crate) mod members;
 mod operations;
 mod response;
+pub(crate) mod users;
 mod view;
 
 use std::collections::BTreeMap;
@@ -62,7 +70,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_raft::{DesiredRole, GroupStatus, ProposeError};
 use raftmq_world::{Listener, Threads, World};
@@ -70,9 +78,11 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::task::JoinHandle;
 
+use crate::config::BrokerArgs;
 use crate::member::{Member, RunningMember};
 use client::percent_encoded;
-use listener::LimitedListener;
+use listener::{LimitedListener, Peer};
+use login::Gate;
 use response::{NotServed, bad_request, change_response, error_response, ok_response, refuse_web_page};
 use view::{BrokerView, ClusterView, DelayView, GroupView, LevelView, MemberView, Page, TopicView};
 
@@ -227,6 +237,18 @@ pub(crate) struct BoundListener {
     world: World,
 }
 
+/// How the admin API is protected.
+#[derive(Default)]
+struct Protection {
+    gate: Option<Gate>,
+    exposure: Option<String>,
+    is_limited_by_address: bool,
+}
+
+/// Describes what the node leaves open to strangers, for `/health`.
+#[derive(Clone)]
+struct Exposure(Option<String>);
+
 /// The running server of the admin API. Dropping it stops it.
 pub(crate) struct AdminServer {
     task: JoinHandle<()>,
@@ -245,9 +267,9 @@ impl BoundListener {
         self.addr
     }
 
-    /// Starts the server for a node's members. Paths without a broker name are about the first of them. The groups' logs have
-    /// segments of `segment_bytes`.
-    pub(crate) fn serve(self, members: &[Arc<Member>], segment_bytes: u64) -> AdminServer {
+    /// Starts the server for a node's members. Paths without a broker name are about the first of them.
+    pub(crate) fn serve(self, members: &[Arc<Member>], args: &BrokerArgs) -> AdminServer {
+        let segment_bytes = args.segment_size;
         let shared = |member: &Arc<Member>| {
             let config = member.config();
             let (node_id, member) = (config.node_id, member.clone());
@@ -265,17 +287,36 @@ impl BoundListener {
         };
         let shared = members.iter().map(shared).collect();
         let operations = operations::routes(members, &self.world);
-        self.serve_sources(shared, operations)
+        let first = members[0].clone();
+        let gate = first.config().access.clone().filter(|access| access.is_enforced).map(|access| Gate {
+            access,
+            cluster: args.cluster.clone(),
+            users: Box::new(move || first.users().unwrap_or_default()),
+            trusts_loopback: args.security.admin_trust_loopback,
+            failures: Default::default(),
+        });
+        let protection = Protection {
+            gate,
+            exposure: args.exposure(),
+            is_limited_by_address: args.security.max_connections_per_address > 0,
+        };
+        self.serve_sources(shared, operations, protection)
     }
 
     /// Serves the admin API of `brokers` in a new task. The first broker group is also served without the prefix
     /// `/brokers/<name>`.
-    fn serve_sources(self, brokers: Vec<SharedState>, more_routes: Router) -> AdminServer {
+    fn serve_sources(
+        self,
+        brokers: Vec<SharedState>,
+        more_routes: Router,
+        protection: Protection,
+    ) -> AdminServer {
         let brokers: Arc<[Arc<SharedState>]> = brokers.into_iter().map(Arc::new).collect();
         let node_routes = Router::new()
             .route("/brokers", get(list_brokers))
             .route("/health", get(all_health))
             .route("/health/ready", get(all_ready))
+            .layer(Extension(Exposure(protection.exposure)))
             .with_state(brokers.clone());
         let mut router = node_routes.merge(more_routes).merge(group_routes().with_state(brokers[0].clone()));
         for shared in brokers.iter() {
@@ -284,10 +325,17 @@ impl BoundListener {
             router = router.nest(&format!("/brokers/{}", percent_encoded(&shared.broker_name)), group_router);
         }
         let router = router.fallback(unknown_path).method_not_allowed_fallback(unknown_method);
-        let listener = LimitedListener::new(self.listener);
+        let router = match protection.gate {
+            Some(gate) => gate.guard(router),
+            None => router,
+        };
+        let listener =
+            LimitedListener::new(self.listener, self.world.network, protection.is_limited_by_address);
         let task = tokio::spawn(async move {
             // `serve` does not return, because it continues after failed accepts.
-            if let Err(error) = axum::serve(listener, router).await {
+            if let Err(error) =
+                axum::serve(listener, router.into_make_service_with_connect_info::<Peer>()).await
+            {
                 tracing::error!(event = "internal-error", %error, "the admin API ended");
             }
         });
@@ -399,7 +447,7 @@ enum TransactionEnd {
 }
 
 /// All paths of the admin API with their descriptions, which a request for `/` returns.
-const PATHS: [(&str, &str); 18] = [
+const PATHS: [(&str, &str); 21] = [
     ("/cluster", "this node's role, the leader, the term, positions in the log, disk usage, all members"),
     (
         "/members",
@@ -431,6 +479,9 @@ const PATHS: [(&str, &str); 18] = [
         "the group's settings; POST {\"name\": NAME, \"value\": TEXT} changes one, as `raftmq config set` does",
     ),
     ("/upgrade", "POST {\"finish\": true} finishes an upgrade, as `raftmq cluster finish-upgrade` does"),
+    ("/users", "the users and their rules; POST and DELETE on /users/NAME change one, as `raftmq user` does"),
+    ("/login", "with access control: POST with a password sets a cookie, and POST to /logout removes it"),
+    ("/audit", "with access control: the latest changes and denied requests on this node"),
     ("/metrics", "the metrics of all the node's groups, for Prometheus"),
     ("/logs", "the latest lines of this process's log"),
     ("/health", "200 while the node runs, otherwise 503 with the reason"),
@@ -438,7 +489,7 @@ const PATHS: [(&str, &str); 18] = [
     ("/brokers", "the node's groups by broker name"),
     (
         "/brokers/BROKER/cluster",
-        "one of these groups; the paths above exist below /brokers/BROKER, except /metrics and /logs",
+        "one of these groups; the paths above exist below /brokers/BROKER, except /login, /audit, /metrics and /logs",
     ),
     ("/", "this list"),
 ];
@@ -618,15 +669,22 @@ async fn ready(State(shared): GroupStateArg) -> Response {
 }
 
 /// Reports the node as healthy while at least one of its groups runs here.
-async fn all_health(State(brokers): AllGroupStatesArg) -> Response {
+async fn all_health(
+    State(brokers): AllGroupStatesArg,
+    Extension(Exposure(exposure)): Extension<Exposure>,
+) -> Response {
     let stopped = reasons_by_group(&brokers, |status| status.stopped);
-    if stopped.is_empty() {
-        return health_response(None, "stopped");
+    if stopped.len() == brokers.len() {
+        return health_response(Some(describe_reasons(&brokers, &stopped)), "stopped");
     }
-    if stopped.len() < brokers.len() {
-        return Json(json!({ "status": "ok", "not_served": stopped })).into_response();
+    let mut body = json!({ "status": "ok" });
+    if !stopped.is_empty() {
+        body["not_served"] = json!(stopped);
     }
-    health_response(Some(describe_reasons(&brokers, &stopped)), "stopped")
+    if let Some(exposure) = exposure {
+        body["unsecured"] = json!(exposure);
+    }
+    Json(body).into_response()
 }
 
 /// Answers the node's readiness check, which fails with status 503 unless its members of all broker groups are ready.

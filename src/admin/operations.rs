@@ -19,6 +19,7 @@ use super::client::percent_encoded;
 use super::response::{
     NotServed, bad_request, change_response, error_response, ok_response, refuse_web_page,
 };
+use super::users;
 use super::view::Page;
 use crate::config::settings::{SETTINGS, Scope};
 use crate::member::{Member, RunningMember};
@@ -55,6 +56,7 @@ pub(super) fn routes(members: &[Arc<Member>], world: &World) -> Router {
             .route(&format!("{prefix}/settings"), get(settings).post(change_setting))
             .route(&format!("{prefix}/upgrade"), post(finish_upgrade))
             .with_state(member.clone())
+            .merge(users::routes(&prefix, member))
     };
     let scraper = Arc::new(Scraper { members: members.to_vec(), world: world.clone(), turn: Arc::default() });
     let of_node = Router::new().route("/metrics", get(scrape)).route("/logs", get(logs)).with_state(scraper);

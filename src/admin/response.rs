@@ -11,6 +11,10 @@ pub(super) fn ok_response() -> Response {
     Json(json!({ "status": "ok" })).into_response()
 }
 
+/// A response's description of its request for the audit log, in place of the request's body, which may hold a secret.
+#[derive(Clone)]
+pub(super) struct AuditNote(pub(super) String);
+
 /// The reason why this node does not serve a group.
 pub(super) struct NotServed(String);
 

@@ -160,7 +160,11 @@ impl TestServer {
         };
         let bound = bind("127.0.0.1:0".parse().unwrap(), World::system()).unwrap();
         let addr = bound.local_addr().to_string();
-        let admin = bound.serve_sources(names.iter().copied().map(shared).collect(), Router::new());
+        let admin = bound.serve_sources(
+            names.iter().copied().map(shared).collect(),
+            Router::new(),
+            Protection::default(),
+        );
         Self { addr, status, down_reason: down, _admin: admin }
     }
 
@@ -379,8 +383,10 @@ async fn root_lists_every_path() {
     for item in list["items"].as_array().unwrap() {
         let path = item["path"].as_str().unwrap().replace("NAME", "a%25b%20c");
         let path = path.replace("BROKER", "broker-a");
-        // These paths need real members, so the module `operations` of the cluster tests covers them.
-        if ["/settings", "/upgrade", "/metrics", "/logs"].contains(&path.as_str()) {
+        // These paths need real members, so the modules `operations` and `security` of the cluster tests cover them.
+        if ["/settings", "/upgrade", "/metrics", "/logs", "/users", "/login", "/audit"]
+            .contains(&path.as_str())
+        {
             continue;
         }
         assert_eq!(admin.get(&path).await.0, 200, "{path}");

@@ -9,6 +9,7 @@ use raftmq_broker::state::DedupWindow;
 use raftmq_raft::{FlushMode, Member};
 
 use crate::logging::LogFormat;
+use crate::security::SecurityArgs;
 
 /// The settings of a broker, which is a member of one or more groups.
 #[derive(Clone, Debug)]
@@ -31,6 +32,7 @@ pub struct BrokerArgs {
     pub(crate) found: bool,
     pub(crate) secret_file: Option<PathBuf>,
     pub(crate) no_secret: bool,
+    pub(crate) security: SecurityArgs,
     pub(crate) flush: FlushMode,
     pub(crate) segment_size: u64,
     pub(crate) disk_reserve: Option<u64>,
@@ -112,6 +114,7 @@ impl BrokerArgs {
             found: false,
             secret_file: None,
             no_secret: false,
+            security: SecurityArgs::unset(),
             flush: FlushMode::Sync,
             segment_size: 0,
             disk_reserve: None,
@@ -136,6 +139,12 @@ impl BrokerArgs {
     pub(crate) fn groups(&self) -> Vec<ServedGroup> {
         let first = ServedGroup { name: self.broker_name.clone(), listen: self.listen };
         [first].into_iter().chain(self.more_groups.iter().cloned()).collect()
+    }
+
+    /// Describes what is open to strangers, if the node listens beyond loopback.
+    pub(crate) fn exposure(&self) -> Option<String> {
+        let for_clients = self.groups().into_iter().map(|group| group.listen);
+        self.security.exposure(for_clients.chain(self.namesrv_listen).chain([self.admin]))
     }
 
     /// Returns the address at which programs on this machine reach the node's admin API.

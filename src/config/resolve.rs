@@ -11,6 +11,7 @@ use super::broker_args::BrokerArgs;
 use super::file;
 use super::flags::SettingFlags;
 use super::settings::{CONFLICTS, SETTINGS, Setting};
+use crate::security::CLIENT_VARIABLE_PREFIX;
 
 /// The environment variable that stands for `--config`.
 const FILE_VARIABLE: &str = "RAFTMQ_CONFIG";
@@ -199,8 +200,9 @@ fn share_port(a: SocketAddr, b: SocketAddr) -> bool {
 /// Kubernetes and scripts define variables with the same prefix.
 pub(crate) fn unknown_variables() -> Vec<String> {
     let describe = |name: String| {
-        let key =
-            name.strip_prefix("RAFTMQ_").filter(|_| name != FILE_VARIABLE && !name.contains("_PORT"))?;
+        let key = name.strip_prefix("RAFTMQ_").filter(|_| {
+            name != FILE_VARIABLE && !name.starts_with(CLIENT_VARIABLE_PREFIX) && !name.contains("_PORT")
+        })?;
         let near = Setting::nearest(key)?.variable();
         (near != name)
             .then(|| format!("{name} has no effect, as there is no such setting; did you mean {near}?"))

@@ -10,6 +10,7 @@ use raftmq_raft::FlushMode;
 use super::broker_args::BrokerArgs;
 use super::values::{self, choice, listen_address, number, size, switch};
 use crate::logging::{self, LogFormat};
+use crate::security::{parse_client_auth, parse_tls_mode};
 
 /// The longest time in hours, which is over a thousand years.
 const HOURS_MAX: u64 = 10_000_000;
@@ -124,8 +125,8 @@ impl Setting {
 
 /// Defines a setting of the node. `$value` parses `$text`, and its result is stored in the given field of [`BrokerArgs`].
 macro_rules! node {
-    ($key:literal, switch, $field:ident) => {
-        node!($key, SWITCH, $field, |text| switch(text)?).default("false")
+    ($key:literal, switch, $($field:ident).+) => {
+        node!($key, SWITCH, $($field).+, |text| switch(text)?).default("false")
     };
     ($key:literal, $unit:expr, $($field:ident).+, |$text:ident| $value:expr) => {
         Setting::new($key, $unit, Scope::Node, Target::Text(|args, $text| {
@@ -195,6 +196,34 @@ pub(crate) static SETTINGS: &[Setting] = &[
                 is on loopback or `no_secret` is set"),
     node!("no_secret", switch, no_secret)
         .means("Accept connections to `raft` without authentication. Only for networks without other users"),
+    node!("tls", "disabled|permissive|enforcing", security.tls, |text| Some(parse_tls_mode(text)?)).rocketmq("tls.server.mode")
+        .means("The connections that use TLS, on all ports: none, those of peers that can, or all. Without it, permissive if \
+                there is a certificate"),
+    Setting::new("tls_cert_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_cert_file = Some(path))).rocketmq("tls.server.certPath")
+        .means("This node's certificate in PEM format, followed by any intermediate ones. It is read again when it changes"),
+    Setting::new("tls_key_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_key_file = Some(path))).rocketmq("tls.server.keyPath")
+        .means("The certificate's private key in PEM format, without a password"),
+    Setting::new("tls_ca_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_ca_file = Some(path))).rocketmq("tls.server.trustCertPath")
+        .means("The certificates of the authorities that sign those of nodes and clients"),
+    node!("tls_client_auth", "none|optional|require", security.tls_client_auth, |text| parse_client_auth(text)?).default("none")
+        .rocketmq("tls.server.need.client.auth")
+        .means("Ask clients and operators for certificates. Members always present theirs"),
+    node!("acl", switch, security.acl).rocketmq("aclEnable")
+        .means("Check the signature and the permission of every request, and require a login for HTTP"),
+    Setting::new("acl_key_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.acl_key_file = Some(path)))
+        .means("A file of 16 to 1,024 random bytes, the same on all nodes and name servers. It encrypts the users' secrets, \
+                and whoever has it may do everything"),
+    Setting::new("initial_acl_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.initial_acl_file = Some(path)))
+        .means("A `plain_acl.yml` that a group imports if it has never had users"),
+    node!("admin_trust_loopback", switch, security.admin_trust_loopback)
+        .means("Give HTTP requests from this machine all rights without a login"),
+    Setting::new("audit_dir", "PATH", Scope::Node, Target::Path(|args, path| args.security.audit_dir = Some(path)))
+        .means("The directory for the audit log. Without it, `audit` in `dir`"),
+    node!("max_connections", "NUMBER", security.max_connections, |text| number(text, 1..=10_000_000)? as usize).default("20000")
+        .means("The largest number of client connections, for the broker and for the name server each"),
+    node!("max_connections_per_address", "NUMBER", security.max_connections_per_address, |text| number(text, 0..=10_000_000)? as usize)
+        .default("0")
+        .means("The largest number of those connections from one IP address; 0 for any"),
     node!("flush", "sync|async", flush, |text| choice(text, [("sync", FlushMode::Sync), ("async", FlushMode::Async)])?)
         .default("sync").rocketmq("flushDiskType")
         .means("The place to which a majority of members must have written a message before it is acknowledged: the disk, or \

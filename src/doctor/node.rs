@@ -8,10 +8,11 @@ use raftmq_world::{Occupant, World};
 use tokio::time::timeout;
 
 use super::finding::Finding;
-use crate::admin::members::{AdminClient, ClusterResponse};
+use crate::admin::group_client::{AdminClient, ClusterResponse};
 use crate::config::{BrokerArgs, Config};
 use crate::config_command::group_differences;
 use crate::occupied::client_addresses;
+use crate::security::world_of_node;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Clocks that differ by more than this many ms get a warning.
@@ -19,8 +20,12 @@ const CLOCK_SKEW_MS_ADVISED: u64 = 1000;
 
 pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     let args = &config.args;
-    let node =
-        AdminClient { network: &*world.network, addr: args.local_admin_address().to_string(), broker: None };
+    let as_node = world_of_node(&args.security, world);
+    let node = AdminClient {
+        network: &*as_node.network,
+        addr: args.local_admin_address().to_string(),
+        broker: None,
+    };
     let mut states = Vec::new();
     for (_, group) in node.groups().await.unwrap_or_default() {
         states.extend(group.fetch_cluster(&group.addr).await.ok().filter(|state| state.node_id == args.id));

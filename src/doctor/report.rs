@@ -9,7 +9,7 @@ use flate2::write::GzEncoder;
 use raftmq_world::World;
 
 use crate::admin::client::send_request;
-use crate::admin::members::AdminClient;
+use crate::admin::group_client::AdminClient;
 use crate::config::Config;
 use crate::config_command::show;
 use crate::log_file::read_end;
@@ -52,6 +52,7 @@ pub(super) async fn write(
 
 /// Returns the states, metrics and latest log lines of the node. A failed request leaves its error in the file.
 async fn answers_of_node(config: &Config, world: &World) -> Files {
+    let world = crate::security::world_of_node(&config.args.security, world);
     let node = AdminClient {
         network: &*world.network,
         addr: config.args.local_admin_address().to_string(),

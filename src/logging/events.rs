@@ -42,6 +42,11 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
     event("delayed-message-skipped", "send the message again if it is needed"),
     event("setting-differs", "run the command that this line names, or change the file"),
     event("upgrade-unfinished", "upgrade all members, and run `raftmq cluster finish-upgrade`"),
+    event("unsecured", "turn on acl and enforce tls, as docs/security.md describes"),
+    event("certificate", "renew or correct the certificate that this line names"),
+    event("tls-refused", "give the client TLS and the right certificates, as this line says"),
+    event("acl-key-differs", "give all nodes the same acl_key_file, or set this user's secret again"),
+    event("no-users", "remove the cause that this line names, or add users with RAFTMQ_CLIENT_ACL_KEY_FILE"),
     event("host-setup", "run `raftmq doctor` on this host"),
     event("internal-error", "report a bug, with the file from `raftmq doctor --report`"),
 ];
@@ -84,7 +89,9 @@ mod tests {
     #[test]
     fn every_event_is_logged_and_documented() {
         let (root, mut logged) = (Path::new(env!("CARGO_MANIFEST_DIR")), BTreeSet::new());
-        for folder in ["", "broker", "front", "namesrv", "raft", "remoting", "store", "world"] {
+        for folder in
+            ["", "access", "tls", "broker", "front", "namesrv", "raft", "remoting", "store", "world"]
+        {
             find_logged_events(&root.join(folder).join("src"), &mut logged);
         }
         assert_eq!(logged, EVENTS.iter().map(|event| event.name.to_owned()).collect());

@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions};
 use super::processes::{POLL_INTERVAL, detach, parse_signal, send_signal};
-use crate::admin::members::AdminClient;
+use crate::admin::group_client::AdminClient;
+use crate::security::command_world;
 use crate::signals::Signals;
 
 /// The longest wait for nodes that make no progress.
@@ -105,6 +106,9 @@ struct UpArgs {
     /// The number of groups on the three nodes: broker-a, broker-b and so on
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=9))]
     groups: u16,
+    /// Turn on TLS and access control: create certificates, an administrator and a client account. They stay on until `down --wipe`
+    #[arg(long)]
+    secure: bool,
     /// Flags for every broker; see `raftmq broker --help`
     #[arg(last = true, value_name = "BROKER FLAGS")]
     flags: Vec<OsString>,
@@ -139,6 +143,7 @@ fn listed(nodes: &[u16]) -> String {
 
 struct Cluster<'a> {
     dir: TrialDirectory,
+    /// The world without TLS and logins.
     world: &'a World,
 }
 
@@ -151,6 +156,10 @@ impl Cluster<'_> {
         let program = named_program().map_or_else(program, Ok).context("find the running program")?;
         let (is_supervised, groups, flags) = (!args.unsupervised, args.groups, &args.flags[..]);
         self.dir.prepare(&UpOptions { program: program.as_os_str(), is_supervised, groups, flags })?;
+        let secrets = args
+            .secure
+            .then(|| self.dir.security.prepare_local(&[], self.world.clock.now_ms()))
+            .transpose()?;
         let mut signals = Signals::new()?;
         let started = async {
             NODES.into_iter().try_for_each(|node| self.dir.launch(node, &program))?;
@@ -165,7 +174,15 @@ impl Cluster<'_> {
             return started;
         }
         self.dir.set_founded()?;
-        self.print_addresses().await
+        self.print_addresses().await?;
+        match secrets.flatten() {
+            Some(secrets) => print_line(self.dir.security.client_settings(&secrets).trim_end())?,
+            None if self.dir.security.has_node() => {
+                print_line(format_args!("log in with   {}", self.dir.security.login_command("admin")))?
+            }
+            None => {}
+        }
+        Ok(())
     }
 
     fn check_nothing_runs(&self) -> anyhow::Result<()> {
@@ -195,7 +212,8 @@ impl Cluster<'_> {
         for node in NODES {
             let (clients, admin, log) = (ports.client(node, 0), ports.admin(node), self.dir.log_file(node));
             print_line(format_args!(
-                "node {node}        clients {clients}  admin http://{admin}/cluster  log {}",
+                "node {node}        clients {clients}  admin {}://{admin}/cluster  log {}",
+                self.dir.scheme(),
                 log.display()
             ))?;
         }
@@ -255,7 +273,8 @@ impl Cluster<'_> {
                 let [term, commit, leader] =
                     numbers.unwrap_or_default().map(|n| n.map_or("-".to_owned(), |n| n.to_string()));
                 let pid = pid.map_or("not up".to_owned(), |pid| pid.to_string());
-                let admin = format!("http://{}/brokers/{name}/cluster", self.dir.ports.admin(node));
+                let admin =
+                    format!("{}://{}/brokers/{name}/cluster", self.dir.scheme(), self.dir.ports.admin(node));
                 print_row([&node.to_string(), &pid, role, &name, &term, &commit, &leader, &admin])?;
             }
         }
@@ -376,7 +395,12 @@ impl Cluster<'_> {
     async fn finish_upgrade(&self, addr: Option<String>, broker: Option<String>) -> anyhow::Result<()> {
         let local =
             || self.dir.ports.admin(self.dir.running_nodes().first().copied().unwrap_or(1)).to_string();
-        let node = AdminClient { network: &*self.world.network, addr: addr.unwrap_or_else(local), broker };
+        let world = if addr.is_none() && self.dir.security.has_node() {
+            self.dir.as_node(self.world)
+        } else {
+            command_world(self.world)?
+        };
+        let node = AdminClient { network: &*world.network, addr: addr.unwrap_or_else(local), broker };
         for (name, group) in node.groups().await? {
             // Earlier releases do not have the path, so the leader may not be able to name the members that are behind.
             let behind = group.leader().await?.0.nodes_of_earlier_releases();

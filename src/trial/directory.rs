@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 
 use crate::secret_file::{new_secret, write_private};
+use crate::security::setup::SecurityFolder;
 
 pub(super) const NODES: [u16; 3] = [1, 2, 3];
 /// The largest offset with which the ports of all nodes and groups are below 65,536.
@@ -73,6 +74,7 @@ pub(super) struct TrialDirectory {
     /// An absolute path.
     pub(super) path: PathBuf,
     pub(super) ports: Ports,
+    pub(super) security: SecurityFolder,
 }
 
 impl TrialDirectory {
@@ -84,7 +86,7 @@ impl TrialDirectory {
             fs::read_to_string(path.join("port-offset")).ok().and_then(|text| text.trim().parse().ok());
         let offset =
             port_offset.or(stored.filter(|offset| i64::from(*offset) <= PORT_OFFSET_MAX)).unwrap_or(0);
-        Ok(Self { path, ports: Ports { offset } })
+        Ok(Self { security: SecurityFolder::within(&path)?, path, ports: Ports { offset } })
     }
 
     pub(super) fn data_dir(&self, node: u16) -> PathBuf {
@@ -132,6 +134,11 @@ impl TrialDirectory {
         self.has("supervised")
     }
 
+    /// Returns the scheme of the admin API's URLs.
+    pub(super) fn scheme(&self) -> &'static str {
+        if self.security.has_node() { "https" } else { "http" }
+    }
+
     /// Returns the program with which the group was started.
     pub(super) fn program(&self) -> PathBuf {
         OsString::from_vec(self.read("binary")).into()
@@ -167,7 +174,7 @@ impl TrialDirectory {
         self.write("founded", b"")
     }
 
-    /// Returns the arguments of the program that runs a node. They are flags that every release has.
+    /// Returns the arguments of the program that runs a node. Without security, they are flags that every release has.
     pub(super) fn arguments(&self, node: u16) -> Vec<OsString> {
         let role: &[&str] = if self.is_supervised() { &["supervise", "--"] } else { &["broker"] };
         let mut line: Vec<OsString> = role.iter().map(OsString::from).collect();
@@ -176,6 +183,9 @@ impl TrialDirectory {
         add("id", node.to_string().into());
         add("dir", self.data_dir(node).into());
         add("secret_file", self.path.join("secret").into());
+        if self.security.has_node() {
+            add("config", self.security.settings_file().into());
+        }
         add("namesrv", self.ports.name_servers().into());
         add("peers", NODES.map(|peer| format!("{peer}={}", self.ports.raft(peer))).join(",").into());
         for (key, address) in self.ports.addresses(node) {
@@ -202,7 +212,8 @@ impl TrialDirectory {
         let of_nodes = NODES
             .into_iter()
             .flat_map(|node| [self.data_dir(node), self.log_file(node), self.pid_file(node)]);
-        of_nodes.chain(OPTION_FILES.map(|name| self.path.join(name))).try_for_each(remove)?;
+        let security = self.security.has_node().then(|| self.security.path.clone());
+        of_nodes.chain(OPTION_FILES.map(|name| self.path.join(name))).chain(security).try_for_each(remove)?;
         // This fails if the user has files of their own here, which stay.
         let _ = fs::remove_dir(&self.path);
         Ok(())

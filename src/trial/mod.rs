@@ -21,4 +21,4 @@ mod processes;
 mod status;
 
 pub(crate) use cluster::{ClusterArgs, run as run_cluster_command};
-pub(crate) use dev::{DevArgs, print_welcome};
+pub(crate) use dev::{DevArgs, Welcome};

@@ -11,17 +11,30 @@ use tokio::time::{sleep, timeout};
 use super::directory::{NODES, TrialDirectory};
 use super::processes::POLL_INTERVAL;
 use crate::admin::client::send_request;
-use crate::admin::members::ClusterResponse;
+use crate::admin::group_client::{AdminClient, ClusterResponse};
+use crate::security::world_of_node;
 
 /// A node that has not answered after this time hangs.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl TrialDirectory {
+    /// Returns `world` with the certificate and the key of the nodes, if they are secured.
+    pub(super) fn as_node(&self, world: &World) -> World {
+        if self.security.has_node() {
+            world_of_node(&self.security.node_args(), world)
+        } else {
+            world.clone()
+        }
+    }
+
     async fn get(&self, node: u16, path: &str, world: &World) -> Option<(u16, String)> {
         self.node_pid(node)?;
         let address = self.ports.admin(node).to_string();
-        timeout(ANSWER_TIMEOUT, send_request(&*world.network, "GET", &address, path, "")).await.ok()?.ok()
+        timeout(ANSWER_TIMEOUT, send_request(&*self.as_node(world).network, "GET", &address, path, ""))
+            .await
+            .ok()?
+            .ok()
     }
 
     /// Returns the state of a group according to a node, if that answers.
@@ -37,12 +50,22 @@ impl TrialDirectory {
         NODES.into_iter().find(|node| u64::from(*node) == leader)
     }
 
-    /// Waits until each node's name server lists a leader of every group, which happens shortly after the nodes are ready. The wait
+    /// Waits until each node's name server lists a leader of every group and knows the users, which happens shortly after the nodes are ready. The wait
     /// is limited, as the user's flags may make the nodes register elsewhere.
     pub(super) async fn wait_for_routes(&self, world: &World) {
         let wait_for = async |node| {
+            let world = self.as_node(world);
+            if self.security.has_node() {
+                AdminClient {
+                    network: &*world.network,
+                    addr: self.ports.admin(node).to_string(),
+                    broker: None,
+                }
+                .wait_for_users()
+                .await;
+            }
             let config = ClientConfig::new(&self.ports.name_server(node).to_string());
-            let client = Client::new(ClientConfig { world: world.clone(), ..config });
+            let client = Client::new(ClientConfig { world, ..config });
             loop {
                 let groups = client.cluster_info().await.unwrap_or_default().broker_addr_table;
                 let is_led =

@@ -1,11 +1,13 @@
 //! Accepts connections up to a limit.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::hash::HashMap;
 use crate::network::{Listener, Stream};
 
 /// The pause after a failed `accept`. The usual cause is a lack of file descriptors, and retrying at once would only waste CPU
@@ -28,7 +30,28 @@ pub struct Accepted {
     pub peer: SocketAddr,
     /// The permit that makes the connection count towards the limit. Keep it as long as the connection: dropping the permit lets
     /// the next connection in.
-    pub permit: OwnedSemaphorePermit,
+    pub permit: ConnectionPermit,
+}
+
+/// The number of open connections from each address.
+type AddressCounts = Arc<Mutex<HashMap<IpAddr, usize>>>;
+
+/// Counts a connection towards the limits until it is dropped.
+#[derive(Debug)]
+pub struct ConnectionPermit {
+    _of_total: OwnedSemaphorePermit,
+    of_address: Option<(IpAddr, AddressCounts)>,
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        let Some((address, counts)) = &self.of_address else { return };
+        let mut counts = counts.lock();
+        match counts.get_mut(address) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(counts.remove(address)),
+        }
+    }
 }
 
 /// A limit on open connections. Clones share it, so several listeners can have one limit together.
@@ -39,12 +62,39 @@ pub struct ConnectionLimit {
     permits: Arc<Semaphore>,
     limit: usize,
     policy: LimitPolicy,
+    /// The limit for each peer address; 0 for none.
+    per_address: usize,
+    address_counts: AddressCounts,
 }
 
 impl ConnectionLimit {
     /// Allows `limit` connections at a time. `owner` says in log messages whose connections these are, for example "a client's".
     pub fn new(owner: &'static str, limit: usize, policy: LimitPolicy) -> Self {
-        Self { owner, permits: Arc::new(Semaphore::new(limit)), limit, policy }
+        let permits = Arc::new(Semaphore::new(limit));
+        Self { owner, permits, limit, policy, per_address: 0, address_counts: Arc::default() }
+    }
+
+    /// Also refuses a connection if its address has `per_address` open ones. 0 sets no such limit.
+    #[must_use]
+    pub fn with_address_limit(self, per_address: usize) -> Self {
+        Self { per_address, ..self }
+    }
+
+    /// Counts a connection for its address. Returns `None` if the address has reached its limit.
+    fn admit_address(&self, address: IpAddr, of_total: OwnedSemaphorePermit) -> Option<ConnectionPermit> {
+        if self.per_address == 0 {
+            return Some(ConnectionPermit { _of_total: of_total, of_address: None });
+        }
+        let mut counts = self.address_counts.lock();
+        let count = counts.entry(address).or_default();
+        if *count >= self.per_address {
+            return None;
+        }
+        *count += 1;
+        Some(ConnectionPermit {
+            _of_total: of_total,
+            of_address: Some((address, self.address_counts.clone())),
+        })
     }
 }
 
@@ -84,7 +134,12 @@ impl Acceptor {
                 }
             };
             match permit.or_else(|| self.connection_limit.permits.clone().try_acquire_owned().ok()) {
-                Some(permit) => return Accepted { stream, peer, permit },
+                Some(permit) => match self.connection_limit.admit_address(peer.ip(), permit) {
+                    Some(permit) => return Accepted { stream, peer, permit },
+                    None => {
+                        tracing::warn!(event = "connection-limit", address = %peer.ip(), limit = self.connection_limit.per_address, "too many connections from one address, refusing {} one", self.connection_limit.owner);
+                    }
+                },
                 None => {
                     tracing::warn!(event = "connection-limit", %peer, limit = self.connection_limit.limit, "too many connections, refusing {} one", self.connection_limit.owner);
                 }
@@ -120,6 +175,20 @@ mod tests {
         let mut accepted = third.await.unwrap();
         stream.write_all(b"x").await.unwrap();
         assert_eq!(accepted.stream.read_u8().await.unwrap(), b'x');
+    }
+
+    #[test]
+    fn address_over_its_limit_is_refused_until_a_connection_ends() {
+        let limit = ConnectionLimit::new("a test's", 9, LimitPolicy::Refuse).with_address_limit(2);
+        let admit = |last| {
+            limit.admit_address([10, 0, 0, last].into(), limit.permits.clone().try_acquire_owned().unwrap())
+        };
+        let mut open = vec![admit(1).unwrap(), admit(1).unwrap(), admit(2).unwrap()];
+        assert!(admit(1).is_none());
+        open.remove(0);
+        open.push(admit(1).unwrap());
+        drop(open);
+        assert!(limit.address_counts.lock().is_empty());
     }
 
     #[tokio::test]

@@ -43,6 +43,9 @@ pub trait DiskLayer: Send + Sync + Debug {
     fn usage(&self, dir: &Path) -> io::Result<DiskUsage> {
         self.below().usage(dir)
     }
+    fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
+        self.below().read(path)
+    }
 }
 
 impl<T: DiskLayer> Disk for T {
@@ -83,7 +86,7 @@ impl<T: DiskLayer> Disk for T {
         self.below().lock(path)
     }
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
-        self.below().read(path)
+        DiskLayer::read(self, path)
     }
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.below().replace(path, content)

@@ -6,6 +6,8 @@
 //! | `disk`, `os_disk` | the traits for files, and their implementation for the operating system |
 //! | `disk_layer` | disks and files that change some operations of another one, for tests |
 //! | `network`, `os_network` | connections and listeners; TCP |
+//! | `sockets` | sockets for layers such as TLS to build on |
+//! | `credentials` | the name and secret with which a program signs its requests |
 //! | `inherited` | sockets that the process was started with |
 //! | `preserved_connections`, `tcp_info` | client connections that outlive the process; the bytes that each has transferred |
 //! | `occupant` | the process that holds an address or a file lock |
@@ -26,6 +28,7 @@
 
 mod acceptor;
 mod clock;
+mod credentials;
 mod disk;
 mod disk_layer;
 pub mod hash;
@@ -43,20 +46,22 @@ mod os_threads;
 mod output;
 mod preserved_connections;
 mod random;
+mod sockets;
 mod tcp_info;
 mod work;
 
 use std::sync::Arc;
 
-pub use acceptor::{Accepted, Acceptor, ConnectionLimit, LimitPolicy};
+pub use acceptor::{Accepted, Acceptor, ConnectionLimit, ConnectionPermit, LimitPolicy};
 pub use clock::{Clock, SystemClock};
+pub use credentials::Credentials;
 pub use disk::{Disk, DiskFile, DiskUsage, WriteWatch, data_end};
 pub use disk_layer::{DiskLayer, FileLayer};
 pub use histogram::{Histogram, HistogramCounts};
 pub use inherited::{inherit_sockets, is_inherited, unused_listeners};
 pub use log_scope::{LogScope, in_current_scope, spawn};
 pub use mutation::Mutation;
-pub use network::{KeepAlive, Listen, Listener, Network, ReadHalf, Socket, Stream, WriteHalf};
+pub use network::{Listen, Listener, Network, ReadHalf, Stream, WriteHalf};
 pub use occupant::Occupant;
 pub use os_disk::{OsDisk, memory_file};
 pub use os_host::{ProcessUsage, is_clock_synchronized};
@@ -68,6 +73,7 @@ pub use preserved_connections::{
     CrashPolicy, FdStore, PreservedConnection, close_unclaimed, preserve_connections,
 };
 pub use random::Random;
+pub use sockets::{KeepAlive, Socket};
 pub use tcp_info::TcpByteCounts;
 pub use work::{Job, Next, Step, Threads, Worker};
 

@@ -49,10 +49,12 @@ pub enum Mutation {
     AcceptClonedDirectory,
     /// A removed leader answers reads until the next leader is known.
     LeadAfterRemoval,
+    /// A request is served although its signature is wrong.
+    AcceptAnySignature,
 }
 
 impl Mutation {
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
         Self::VoteInDoubt,
@@ -75,6 +77,7 @@ impl Mutation {
         Self::ForgetReplacement,
         Self::AcceptClonedDirectory,
         Self::LeadAfterRemoval,
+        Self::AcceptAnySignature,
     ];
 
     /// Returns true if the environment variable `RAFTMQ_MUTATION` names this fault.

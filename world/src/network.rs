@@ -1,7 +1,7 @@
 //! Connections and listeners.
 //!
-//! [`Stream`] and [`Listener`] are types and not traits, so that TCP connections need no dynamic dispatch. A simulated network
-//! implements [`Socket`] and [`Listen`] instead, and these types wrap them.
+//! [`Stream`] and [`Listener`] are types and not traits, so that TCP connections need no dynamic dispatch. TLS and the
+//! simulated network implement [`Socket`] and [`Listen`] instead, and these types wrap them.
 
 #![expect(
     clippy::disallowed_types,
@@ -19,13 +19,15 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::credentials::Credentials;
 use crate::occupant::Occupant;
 use crate::preserved_connections::{self, CrashPolicy, PreservedConnection};
+use crate::sockets::{KeepAlive, PeekedSocket, Socket};
 
 /// Listens at addresses, connects to them and resolves them.
 pub trait Network: Debug + Send + Sync {
@@ -49,26 +51,17 @@ pub trait Network: Debug + Send + Sync {
 
     /// Returns the local address from which this machine connects to `address` (`host:port`), or `None` if there is no route.
     fn local_ip(&self, address: &str) -> Option<IpAddr>;
-}
 
-/// One end of a connection in a simulated network.
-///
-/// Dropping it closes both directions. The other end can still read the bytes in transit, and then sees the end of the stream.
-pub trait Socket: Debug + Send + Sync {
-    /// Reads the bytes that have arrived. Zero bytes mean the end of the stream.
-    fn poll_read(&self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>>;
-    /// Completes when a read would return at once.
-    fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
-    /// Writes as many bytes as fit into the send buffer.
-    fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>>;
-    /// Completes when a write would return at once.
-    fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
-    /// Writes as many bytes as fit into the send buffer, or fails with [`io::ErrorKind::WouldBlock`].
-    fn try_write(&self, bytes: &[u8]) -> io::Result<usize>;
-    /// Closes one direction or both.
-    fn shut(&self, how: Shutdown);
-    /// Enables keepalive probes, which detect a dead peer. Does nothing in networks that do not simulate them.
-    fn keep_alive(&self, _how: KeepAlive) {}
+    /// Completes an accepted connection: a network with TLS performs the handshake here. Every server calls this in the
+    /// connection's own task, before it reads from the stream.
+    fn secure_accepted(&self, stream: Stream, _peer: SocketAddr) -> BoxFuture<'_, io::Result<Stream>> {
+        Box::pin(std::future::ready(Ok(stream)))
+    }
+
+    /// Returns the credentials with which requests over this network's outgoing connections are signed.
+    fn credentials(&self) -> Option<&Credentials> {
+        None
+    }
 }
 
 /// A listener in a simulated network.
@@ -76,25 +69,6 @@ pub trait Listen: Debug + Send + Sync {
     /// Accepts a connection and returns it with the address of its peer.
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(Arc<dyn Socket>, SocketAddr)>>;
     fn local_addr(&self) -> SocketAddr;
-}
-
-/// The keepalive settings of a connection, which detect a dead peer.
-#[derive(Clone, Copy, Debug)]
-pub struct KeepAlive {
-    /// Silence before the first probe, in whole seconds.
-    pub after: Duration,
-    /// Time between two probes, in whole seconds.
-    pub interval: Duration,
-    /// The connection is closed after this many unanswered probes. It is also closed if sent data stays unacknowledged for
-    /// [`timeout`](Self::timeout).
-    pub probes: u32,
-}
-
-impl KeepAlive {
-    /// Returns the time without any response from the peer after which the connection ends.
-    pub fn timeout(&self) -> Duration {
-        self.after + self.interval * self.probes
-    }
 }
 
 /// Accepts connections.
@@ -196,7 +170,7 @@ impl Drop for ShutdownOnDrop {
 }
 
 impl Stream {
-    /// Wraps a connection of a simulated network.
+    /// Wraps a connection that is not plain TCP.
     pub fn other(socket: Arc<dyn Socket>) -> Self {
         Self(AnyStream::Other(socket), None)
     }
@@ -213,6 +187,11 @@ impl Stream {
         self.1.take()
     }
 
+    /// Returns true if an earlier process preserved this connection.
+    pub fn is_inherited(&self) -> bool {
+        self.1.is_some()
+    }
+
     /// The former name of [`take_preserved`](Self::take_preserved), kept for programs that use the client crate.
     #[deprecated(note = "use `take_preserved`")]
     pub fn take_kept(&mut self) -> Option<PreservedConnection> {
@@ -222,16 +201,7 @@ impl Stream {
     /// Enables keepalive probes, which detect a dead peer.
     pub fn keep_alive(&self, how: KeepAlive) -> io::Result<()> {
         match &self.0 {
-            AnyStream::Tcp(stream) => {
-                let keepalive = TcpKeepalive::new()
-                    .with_time(how.after)
-                    .with_interval(how.interval)
-                    .with_retries(how.probes);
-                let socket = SockRef::from(stream);
-                socket.set_tcp_keepalive(&keepalive)?;
-                // The kernel sends no keepalive probes while sent data is not acknowledged, so that case needs its own timeout.
-                socket.set_tcp_user_timeout(Some(how.timeout()))
-            }
+            AnyStream::Tcp(stream) => how.apply(stream),
             AnyStream::Other(socket) => {
                 socket.keep_alive(how);
                 Ok(())
@@ -245,6 +215,30 @@ impl Stream {
         match &self.0 {
             AnyStream::Tcp(stream) => SockRef::from(stream).set_linger(Some(Duration::ZERO)),
             AnyStream::Other(_) => Ok(()),
+        }
+    }
+
+    /// Waits for the first byte, and returns it without consuming it. Returns `None` if the stream has ended.
+    pub async fn peek_byte(&mut self) -> io::Result<Option<u8>> {
+        let mut byte = [0];
+        let socket = match &self.0 {
+            AnyStream::Tcp(stream) => return Ok((stream.peek(&mut byte).await? > 0).then_some(byte[0])),
+            AnyStream::Other(socket) => socket.clone(),
+        };
+        let byte = (self.read(&mut byte).await? > 0).then_some(byte[0]);
+        self.0 = AnyStream::Other(Arc::new(PeekedSocket::new(socket, byte)));
+        Ok(byte)
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        matches!(&self.0, AnyStream::Other(socket) if socket.is_encrypted())
+    }
+
+    /// Returns the connection as a socket, on which a layer such as TLS can be built.
+    pub fn into_socket(self) -> Arc<dyn Socket> {
+        match self.0 {
+            AnyStream::Tcp(stream) => Arc::new(stream),
+            AnyStream::Other(socket) => socket,
         }
     }
 
@@ -298,7 +292,7 @@ impl WriteHalf {
     pub fn preserve(&self, crash_policy: CrashPolicy) -> Option<PreservedConnection> {
         match &self.0 {
             AnyWriteHalf::Tcp(writer) => preserved_connections::preserve(writer.as_ref(), crash_policy),
-            AnyWriteHalf::Other(_) => None,
+            AnyWriteHalf::Other(writer) => writer.0.preserve(crash_policy),
         }
     }
 

@@ -1,6 +1,10 @@
 //! Checks the encoding of every command of the replicated tables, and of every table's *image* (its content in a
 //! checkpoint). These bytes are in logs and checkpoints, so they never change; new commands and fields are added at the end.
 
+use raftmq_access::{
+    AclKey, Actions, AddressPattern, Directory, DirectoryChange, Edit, Editor, RateLimits, ResourcePattern,
+    Rule, UserUpdate,
+};
 use raftmq_raft::{Change, Table, TableImage};
 
 use super::*;
@@ -53,6 +57,24 @@ fn add_unused_groups_command() -> UnusedGroupCommand {
     UnusedGroupCommand::Add { since_ms: 70_000, groups: vec!["g".into(), "h".into()] }
 }
 
+fn user_command() -> UserCommand {
+    let (directory, key) = (Directory::default(), AclKey::new(&[1; 32]).unwrap());
+    let editor = Editor { directory: &directory, key: &key, salt: 7 };
+    let mut user =
+        editor.updated_or_new("u", UserUpdate { secret: Some("s"), ..UserUpdate::default() }).unwrap();
+    let addresses = AddressPattern::parse_list("10.0.0.1-9").unwrap();
+    let rule = |resource| {
+        Rule::allowing(ResourcePattern::parse(resource).unwrap(), Actions::parse(["Pub", "List"]).unwrap())
+    };
+    user.rules.put(vec![
+        rule("Topic:t"),
+        Rule { is_default: true, sources: addresses.clone(), ..rule("Group:g*") },
+    ]);
+    user.limits = RateLimits { requests_per_second: 3, bytes_per_second: 70_000 };
+    let edits = vec![Edit::PutUser(user), Edit::DeleteUser("v".into()), Edit::SetTrustedAddresses(addresses)];
+    UserCommand::Change(DirectoryChange { base_version: 0, now_ms: 1000, edits })
+}
+
 const TIMER_PROGRESS: TimerProgress = TimerProgress { scanned: 5, due_ms: 1_800_000_000_000, offset: 4 };
 
 fn change<T: Table>(command: T::Command) -> Change {
@@ -95,6 +117,7 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("KV value deleted", change::<KvConfigTable>(kv_delete())),
         ("groups unused", change::<UnusedGroups>(add_unused_groups_command())),
         ("group used", change::<UnusedGroups>(UnusedGroupCommand::Forget(vec!["h".into()]))),
+        ("users changed", change::<Users>(user_command())),
     ]
 }
 

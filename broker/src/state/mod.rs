@@ -15,6 +15,7 @@
 //! | [`ExpiryOffsets`] | 9 | physical offsets below which messages have expired |
 //! | [`KvConfigTable`] | 10 | KV configuration of the name servers inside the members |
 //! | [`UnusedGroups`] | 11 | consumer groups without members, and when each became unused |
+//! | [`Users`] | 12 | users with their encrypted secrets and their permissions |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -38,6 +39,7 @@ mod producer_keys;
 mod removals;
 mod topics;
 mod unused_groups;
+mod users;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -59,9 +61,10 @@ pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use removals::{Removal, Removals};
 pub use topics::{DEDUP_WINDOW_MS, FilterType, RETENTION_MS, Topic, TopicCommand, Topics};
 pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
+pub use users::{UserCommand, Users};
 
 /// The highest feature level (format version of replicated changes) that this release can read.
-pub const FEATURE_LEVEL: FeatureLevel = 4;
+pub const FEATURE_LEVEL: FeatureLevel = 5;
 
 /// Handles to all tables. Clones share the same tables.
 #[derive(Clone, Debug)]
@@ -86,6 +89,8 @@ pub struct State {
     pub kv: Arc<KvConfigTable>,
     /// Consumer groups without members.
     pub unused_groups: Arc<UnusedGroups>,
+    /// Users and their permissions.
+    pub users: Arc<Users>,
 }
 
 impl Default for State {
@@ -103,6 +108,7 @@ impl Default for State {
             expiry_offsets: Arc::default(),
             kv: Arc::default(),
             unused_groups: Arc::default(),
+            users: Arc::default(),
         }
     }
 }
@@ -130,6 +136,7 @@ impl State {
             .with(self.expiry_offsets.clone())
             .with(self.kv.clone())
             .with(self.unused_groups.clone())
+            .with(self.users.clone())
     }
 }
 

@@ -14,13 +14,17 @@ use raftmq_remoting::frame::RawFrame;
 use raftmq_remoting::{Command, CommandError, FrameError, OtherProtocol, frame};
 use raftmq_world::{Accepted, PreservedConnection, ReadHalf, Stream};
 use tokio::io::AsyncReadExt;
+use tokio::time::{Instant, timeout_at};
 
 use crate::dispatch::forwarding::{RequestForwarder, forward_alone};
 use crate::dispatch::request_dispatcher::RequestDispatcher;
 use crate::dispatch::request_journal::RequestJournal;
 use crate::group::group_context::GroupContext;
 use crate::handlers::send_batch::SendBatch;
-use crate::limits::{LATE_REPLY_THRESHOLD, LEADER_WAIT_MAX, PARTIAL_REQUEST_COPY_BYTES_MAX, READ_BYTES_MAX};
+use crate::limits::{
+    LATE_REPLY_THRESHOLD, LEADER_WAIT_MAX, PARTIAL_REQUEST_COPY_BYTES_MAX, READ_BYTES_MAX,
+    REQUEST_ARRIVAL_TIMEOUT,
+};
 use crate::network::buffers;
 use crate::network::channel::Channel;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
@@ -37,18 +41,30 @@ enum ConnectionError {
     Command(#[from] CommandError),
     #[error("{bytes} bytes of unfinished requests are buffered, the limit is {limit}")]
     BufferedInput { bytes: usize, limit: usize },
+    #[error("a request has not arrived completely within {} s", REQUEST_ARRIVAL_TIMEOUT.as_secs())]
+    SlowSender,
 }
 
 /// Spawns a task that serves a connection until it closes. The connection id is assigned before the task starts, so ids increase
 /// in the order in which connections are accepted.
 pub(crate) fn serve_client(context: &Arc<GroupContext>, accepted: Accepted) {
-    let Accepted { mut stream, peer, permit } = accepted;
+    let Accepted { stream, peer, permit } = accepted;
     if let Err(error) = stream.reset_unless_shut() {
         tracing::debug!(%peer, %error, "a new connection has ended before it could be served");
     }
     let id = context.process.next_connection_id();
-    let inherited = stream.take_preserved();
-    spawn_connection(context, stream, id, peer, permit, inherited);
+    let context = context.clone();
+    raftmq_world::spawn(async move {
+        match context.process.world.network.secure_accepted(stream, peer).await {
+            // A broker that has begun to stop meanwhile may have closed its connections already.
+            Ok(_) if context.replica.is_stopping() => {}
+            Ok(mut stream) => {
+                let inherited = stream.take_preserved();
+                spawn_connection(&context, stream, id, peer, permit, inherited);
+            }
+            Err(error) => tracing::debug!(%peer, %error, "a new connection has ended during its handshake"),
+        }
+    });
 }
 
 /// Like [`serve_client`], for a stream over which another member forwards the requests of one of its clients. These requests are
@@ -145,13 +161,23 @@ impl Connection {
                 RequestJournal::resume(inherited, &self.channel, &mut reader).await?;
             (self.journal, input) = (Some(journal), partial_frame);
         }
+        // The time by which the partly received request in `input` has to be complete.
+        let mut deadline = None;
         loop {
-            self.channel.wait_to_read().await;
+            if self.channel.is_over_limit() {
+                self.channel.wait_to_read().await;
+                deadline = None;
+            }
             if self.channel.is_closed() {
                 return Ok(());
             }
             // The full-size read buffer is taken only once data has arrived, so that idle connections use little memory.
-            reader.readable().await?;
+            if input.is_empty() {
+                reader.readable().await?;
+            } else {
+                let deadline = *deadline.get_or_insert_with(|| Instant::now() + REQUEST_ARRIVAL_TIMEOUT);
+                timeout_at(deadline, reader.readable()).await.map_err(|_| ConnectionError::SlowSender)??;
+            }
             if input.len() < PARTIAL_REQUEST_COPY_BYTES_MAX {
                 let rest = std::mem::replace(&mut input, buffers::take_buffer());
                 input.extend_from_slice(&rest);
@@ -167,7 +193,9 @@ impl Connection {
                 return Ok(());
             }
             self.channel.record_activity(self.context.process.uptime_ms());
+            let unhandled = input.len();
             self.handle_input(&mut input).await?;
+            deadline = deadline.filter(|_| input.len() == unhandled);
             if let Some(journal) = &mut self.journal {
                 journal.finish_read(&mut reader, &input).await?;
             }

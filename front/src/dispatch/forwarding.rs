@@ -24,6 +24,7 @@ use bytes::BytesMut;
 use raftmq_remoting::Command;
 use raftmq_remoting::encode::encode_command;
 use raftmq_remoting::frame::RawFrame;
+use raftmq_remoting::signature::ONE_WAY_FIELD;
 
 use crate::dispatch::forwarding::forward_task::forward_requests;
 use crate::dispatch::forwarding::queue::ForwardQueue;
@@ -31,7 +32,6 @@ use crate::dispatch::forwarding::request::{ReplyTarget, Request};
 use crate::dispatch::requests::{self, ServedBy};
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
-use crate::network::mux_sessions::ONE_WAY_FIELD;
 use crate::reply::Refusal;
 
 /// Forwards the requests of one client. Requests that are already queued are still forwarded after the forwarder is dropped.

@@ -160,7 +160,7 @@ fn forward_to_client(context: &Arc<GroupContext>, mux: &Arc<MuxSession>, mut req
         .and_then(|id| context.connections.get(id as u64));
     request.ext.remove(CLIENT_CONNECTION_FIELD);
     if request.is_oneway() {
-        let channel = channel.filter(|channel| !channel.is_congested());
+        let channel = channel.filter(|channel| !channel.is_congested() && context.may_ask(channel, &request));
         return channel.iter().for_each(|channel| channel.send_oneway(&mut request));
     }
     let (mux, request) = (mux.clone(), request.with_own_memory());

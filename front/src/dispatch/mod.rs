@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `authorization` | checks who sends a request, and whether it may |
 //! | `connection` | task that reads the requests of one client |
 //! | `forwarding` | requests that are forwarded to the leader |
 //! | `member_sync` | connections to the other members, over which they share their client registrations |
@@ -10,6 +11,7 @@
 //! | `requests` | table of all request codes and their handlers |
 //! | `send_dispatcher` | execution of one client's sends |
 
+pub(crate) mod authorization;
 pub(crate) mod connection;
 pub(crate) mod forwarding;
 pub(crate) mod member_sync;

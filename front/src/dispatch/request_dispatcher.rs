@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use raftmq_access::{AccessControl, Denial, FAILED_AUTHENTICATION_PAUSE, Principal};
 use raftmq_broker::clients::accepting_broker;
-use raftmq_remoting::Command;
 use raftmq_remoting::header::SendBackHeader;
+use raftmq_remoting::{Command, signature};
 
+use crate::dispatch::authorization::{Authorization, Rejection};
 use crate::dispatch::requests::{self, Handler, RequestSpec, ServedBy};
 use crate::dispatch::send_dispatcher::SendDispatcher;
 use crate::group::group_context::GroupContext;
@@ -50,9 +52,16 @@ impl RequestDispatcher {
     /// The request needs the leader, and this member is not the leader. The request was neither executed nor answered, so the
     /// caller can forward it.
     pub(crate) async fn handle(&mut self, command: &Command, sends: &mut SendBatch) -> Result<(), Refusal> {
-        let spec = match requests::find_spec(command.code)
-            .and_then(|spec| check_body_size(spec, command).map(|()| spec))
-        {
+        let spec =
+            requests::find_spec(command.code).and_then(|spec| check_body_size(spec, command).map(|()| spec));
+        let mut caller = None;
+        if let Some(access) = self.context.enforced_access() {
+            match self.authorize(access, &spec, command, sends).await {
+                Ok(principal) => caller = Some(principal),
+                Err(refused) => return refused,
+            }
+        }
+        let spec = match spec {
             Ok(spec) => spec,
             Err(refusal) => return self.refuse(command, refusal),
         };
@@ -80,15 +89,47 @@ impl RequestDispatcher {
                 self.finish(sends);
                 let handle =
                     |context, channel, command| std::future::ready(handle(context, channel, command));
-                self.handle_ordered(spec, command, handle).await
+                self.handle_ordered(spec, command, caller, handle).await
             }
             Handler::Ordered(handle) => {
                 // The handler may take a while, so earlier sends are submitted first.
                 self.finish(sends);
-                self.handle_ordered(spec, command, handle).await
+                self.handle_ordered(spec, command, caller, handle).await
             }
             Handler::Unsupported(why) => self.refuse(command, Refusal::unsupported(why)),
         }
+    }
+
+    /// Returns the sender of a request that may be executed. Otherwise it refuses the request, and returns the result of that.
+    async fn authorize(
+        &self,
+        access: &AccessControl,
+        spec: &Result<&RequestSpec, Refusal>,
+        command: &Command,
+        sends: &mut SendBatch,
+    ) -> Result<Principal, Result<(), Refusal>> {
+        let authorization = Authorization { context: &self.context, access, channel: &self.channel, command };
+        let mut checked = authorization.check(spec);
+        if let (Ok(spec), Ok(principal)) = (spec, &checked)
+            && spec.names_stored_message()
+            && principal.restricted_user().is_some()
+        {
+            self.finish(sends);
+            // A follower may not have the message yet, so it leaves the request to the leader.
+            self.check_role(spec).map_err(Err)?;
+            checked = Box::pin(authorization.check_stored_message(spec, principal)).await.and(checked);
+        }
+        let denial = match checked {
+            Ok(principal) => return Ok(principal),
+            Err(Rejection::Refused(refusal)) => return Err(self.refuse(command, refusal)),
+            Err(Rejection::Denied(denial)) => denial,
+        };
+        let refused = self.refuse(command, authorization.deny(&denial));
+        if matches!(denial, Denial::Unauthenticated { .. }) {
+            self.finish(sends);
+            Box::pin(tokio::time::sleep(FAILED_AUTHENTICATION_PAUSE)).await;
+        }
+        Err(refused)
     }
 
     /// Submits the batched sends to the log, and flushes the buffered answers to the client.
@@ -126,6 +167,7 @@ impl RequestDispatcher {
         &'a self,
         spec: &RequestSpec,
         command: &'a Command,
+        caller: Option<Principal>,
         handle: impl FnOnce(&'a Arc<GroupContext>, &'a Arc<Channel>, &'a Command) -> F,
     ) -> Result<(), Refusal> {
         if self.channel.is_congested() {
@@ -141,6 +183,17 @@ impl RequestDispatcher {
             return Err(refusal.clone());
         }
         self.context.stats.count_failed_result(&result);
+        if let Some((access, caller)) =
+            self.context.enforced_access().zip(caller).filter(|_| spec.is_change())
+        {
+            let failure = result.as_ref().err().map(|refusal| &*refusal.remark);
+            access.audit.record_change(
+                caller.name(),
+                self.channel.peer,
+                &signature::describe(command),
+                failure,
+            );
+        }
         if !command.is_oneway() {
             self.channel.write(|out| write_result(out, command, result));
         }

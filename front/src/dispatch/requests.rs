@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use raftmq_access::Action;
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::request::{self as codes, *};
 
@@ -14,8 +15,8 @@ use crate::reply::{HandlerResult, Refusal};
 use crate::{
     handlers::broker_config, handlers::broker_stats, handlers::call_consumer, handlers::cleaning,
     handlers::group_info, handlers::heartbeat, handlers::kv_config, handlers::locks, handlers::offset_admin,
-    handlers::offsets, handlers::queries, handlers::replies, handlers::runtime_info,
-    handlers::topic_and_group_config, handlers::transactions,
+    handlers::offsets, handlers::plain_acl, handlers::queries, handlers::replies, handlers::runtime_info,
+    handlers::topic_and_group_config, handlers::transactions, handlers::users,
 };
 
 /// The members that may serve a request.
@@ -28,32 +29,29 @@ pub(crate) enum ServedBy {
     Any,
 }
 
-/// The resource on which a request needs a permission. It is the same as in the access control of RocketMQ 5.x: see the
-/// headers of its requests and `DefaultAuthorizationContextBuilder`.
+/// The resources on which a request needs a permission. Unlike in RocketMQ, every request has some.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProtectedResource {
-    /// The topic that the request names.
+    /// The topic in the header.
     Topic,
-    /// The consumer group that the request names.
+    /// The topic of a send, whose header has names of its own.
+    SentTopic,
+    /// The consumer groups in the header.
     Group,
-    /// Both the consumer group and the topic.
+    /// The consumer groups in the header, and its topics if it has any.
     GroupAndTopic,
-    /// The whole cluster.
+    /// The topic of the stored message that the header names.
+    MessageTopic,
+    GroupAndMessageTopic,
+    /// All topics and consumer groups in the body.
+    NamedInBody,
+    AllTopics,
+    AllGroups,
     Cluster,
-    /// No permission is needed.
+    /// The users, which only a super user may see or change.
+    Users,
+    /// Every authenticated caller has the permission.
     Nothing,
-}
-
-/// The access to a resource that a request needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AccessAction {
-    Pub,
-    Sub,
-    Create,
-    Update,
-    Delete,
-    Get,
-    List,
 }
 
 type HandlerFuture<'a> = Pin<Box<dyn Future<Output = HandlerResult> + Send + 'a>>;
@@ -83,15 +81,13 @@ pub(crate) enum Handler {
 }
 
 /// A resource and a list of actions. The client needs permission for at least one of the actions on that resource.
-pub(crate) type Permission = (ProtectedResource, &'static [AccessAction]);
+pub(crate) type Permission = (ProtectedResource, &'static [Action]);
 
 /// One entry of the request table: who serves a request code, with which handler, and under which restrictions.
 pub(crate) struct RequestSpec {
     pub(crate) code: i32,
     pub(crate) served_by: ServedBy,
-    /// Permission that a client needs for the request. There is no access control yet, so only `docs/requests.md` shows
-    /// the permission.
-    #[cfg_attr(not(test), expect(dead_code, reason = "there is no access control yet"))]
+    /// The permission that a client needs if access control is on.
     pub(crate) permission: Permission,
     /// The maximum body size in bytes. With `None`, only the maximum frame size applies.
     pub(crate) body_max: Option<usize>,
@@ -121,8 +117,18 @@ impl RequestSpec {
         /// Requests besides sends that could store a message twice if they ran again.
         const STORING_CODES: [i32; 2] = [SEND_REPLY_MESSAGE, SEND_REPLY_MESSAGE_V2];
         !matches!(self.handler, Handler::Send | Handler::SendBack)
+            && !(self.permission.0 == Users && self.is_change())
             && !OVERWRITING_CODES.contains(&self.code)
             && !STORING_CODES.contains(&self.code)
+    }
+
+    /// Returns true if the audit log records the request, because it changes something other than a client's own progress.
+    pub(crate) fn is_change(&self) -> bool {
+        matches!(self.permission.1, [Create | Update | Delete])
+    }
+
+    pub(crate) fn names_stored_message(&self) -> bool {
+        matches!(self.permission.0, MessageTopic | GroupAndMessageTopic)
     }
 
     /// Returns RocketMQ's name of the request code.
@@ -181,27 +187,27 @@ macro_rules! background {
     };
 }
 
-use AccessAction::*;
+use Action::*;
 use ProtectedResource::*;
 use ServedBy::*;
 
 /// All request codes that this broker knows.
 pub(crate) static REQUESTS: &[RequestSpec] = &[
     // Sending messages.
-    RequestSpec::new(SEND_MESSAGE_V2, Leader, (Topic, &[Pub]), Handler::Send),
-    RequestSpec::new(SEND_MESSAGE, Leader, (Topic, &[Pub]), Handler::Send),
-    RequestSpec::new(SEND_BATCH_MESSAGE, Leader, (Topic, &[Pub]), Handler::Send),
-    RequestSpec::new(CONSUMER_SEND_MSG_BACK, Leader, (Group, &[Sub]), Handler::SendBack),
+    RequestSpec::new(SEND_MESSAGE_V2, Leader, (SentTopic, &[Pub]), Handler::Send),
+    RequestSpec::new(SEND_MESSAGE, Leader, (SentTopic, &[Pub]), Handler::Send),
+    RequestSpec::new(SEND_BATCH_MESSAGE, Leader, (SentTopic, &[Pub]), Handler::Send),
+    RequestSpec::new(CONSUMER_SEND_MSG_BACK, Leader, (GroupAndMessageTopic, &[Sub]), Handler::SendBack),
     RequestSpec::new(
         END_TRANSACTION,
         Leader,
-        (Topic, &[Pub]),
+        (MessageTopic, &[Pub]),
         Handler::Background(|context, _, command| {
             Ok(Box::pin(transactions::end_transaction(context, command)?))
         }),
     ),
-    RequestSpec::new(SEND_REPLY_MESSAGE, Leader, (Topic, &[Pub]), REPLY_HANDLER),
-    RequestSpec::new(SEND_REPLY_MESSAGE_V2, Leader, (Topic, &[Pub]), REPLY_HANDLER),
+    RequestSpec::new(SEND_REPLY_MESSAGE, Leader, (SentTopic, &[Pub]), REPLY_HANDLER),
+    RequestSpec::new(SEND_REPLY_MESSAGE_V2, Leader, (SentTopic, &[Pub]), REPLY_HANDLER),
     // Consuming messages.
     RequestSpec::new(PULL_MESSAGE, Reader, (GroupAndTopic, &[Sub]), Handler::Pull),
     RequestSpec::new(LITE_PULL_MESSAGE, Reader, (GroupAndTopic, &[Sub]), Handler::Pull),
@@ -222,19 +228,14 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
             Ok(Box::pin(async move { offsets::query_consumer_offset(&context, &command).await }))
         }),
     ),
-    RequestSpec::new(LOCK_BATCH_MQ, Leader, (GroupAndTopic, &[Sub]), ordered!(locks::lock_queues)),
-    RequestSpec::new(
-        UNLOCK_BATCH_MQ,
-        Leader,
-        (GroupAndTopic, &[Sub]),
-        ordered!(locks::unlock_queues, channel),
-    ),
-    RequestSpec::new(HEART_BEAT, Any, (GroupAndTopic, &[Sub]), ordered!(heartbeat::heartbeat, channel))
+    RequestSpec::new(LOCK_BATCH_MQ, Leader, (NamedInBody, &[Sub]), ordered!(locks::lock_queues)),
+    RequestSpec::new(UNLOCK_BATCH_MQ, Leader, (NamedInBody, &[Sub]), ordered!(locks::unlock_queues, channel)),
+    RequestSpec::new(HEART_BEAT, Any, (NamedInBody, &[Sub]), ordered!(heartbeat::heartbeat, channel))
         .with_body_max(HEARTBEAT_BYTES_MAX),
     RequestSpec::new(
         UNREGISTER_CLIENT,
         Any,
-        (Group, &[Pub, Sub]),
+        (Nothing, &[]),
         immediate!(heartbeat::unregister_client, channel),
     ),
     RequestSpec::new(
@@ -243,25 +244,25 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         (Group, &[Sub, Get]),
         immediate!(heartbeat::consumer_ids),
     ),
-    RequestSpec::new(
-        CHECK_CLIENT_CONFIG,
-        Any,
-        (GroupAndTopic, &[Sub]),
-        immediate!(heartbeat::check_subscription),
-    ),
+    RequestSpec::new(CHECK_CLIENT_CONFIG, Any, (Nothing, &[]), immediate!(heartbeat::check_subscription)),
     // Queue offsets.
-    RequestSpec::new(GET_MAX_OFFSET, Leader, (Topic, &[Get]), ordered!(offsets::max_offset)),
-    RequestSpec::new(GET_MIN_OFFSET, Leader, (Topic, &[Get]), immediate!(offsets::min_offset)),
-    RequestSpec::new(SEARCH_OFFSET_BY_TIMESTAMP, Leader, (Topic, &[Get]), ordered!(offsets::search_offset)),
+    RequestSpec::new(GET_MAX_OFFSET, Leader, (Topic, &[Pub, Sub, Get]), ordered!(offsets::max_offset)),
+    RequestSpec::new(GET_MIN_OFFSET, Leader, (Topic, &[Pub, Sub, Get]), immediate!(offsets::min_offset)),
+    RequestSpec::new(
+        SEARCH_OFFSET_BY_TIMESTAMP,
+        Leader,
+        (Topic, &[Pub, Sub, Get]),
+        ordered!(offsets::search_offset),
+    ),
     RequestSpec::new(
         GET_EARLIEST_MSG_STORETIME,
         Leader,
-        (Topic, &[Get]),
+        (Topic, &[Pub, Sub, Get]),
         ordered!(offsets::earliest_store_time),
     ),
     // Queries for messages.
-    RequestSpec::new(VIEW_MESSAGE_BY_ID, Any, (Topic, &[Get]), ordered!(queries::view_message)),
-    RequestSpec::new(QUERY_MESSAGE, Any, (Topic, &[Get]), background!(queries::query_message, channel)),
+    RequestSpec::new(VIEW_MESSAGE_BY_ID, Any, (MessageTopic, &[Sub, Get]), ordered!(queries::view_message)),
+    RequestSpec::new(QUERY_MESSAGE, Any, (Topic, &[Sub, Get]), background!(queries::query_message, channel)),
     RequestSpec::new(QUERY_CONSUME_QUEUE, Any, (Topic, &[Get]), ordered!(queries::query_consume_queue)),
     // Settings of topics and consumer groups.
     RequestSpec::new(
@@ -273,7 +274,7 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::new(
         UPDATE_AND_CREATE_TOPIC_LIST,
         Leader,
-        (Topic, &[Create]),
+        (NamedInBody, &[Create]),
         ordered!(topic_and_group_config::put_topic_list),
     )
     .with_body_max(SETTINGS_BYTES_MAX),
@@ -286,28 +287,28 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::new(
         GET_ALL_TOPIC_CONFIG,
         Any,
-        (Topic, &[List]),
+        (AllTopics, &[List]),
         immediate!(topic_and_group_config::get_all_topics, context),
     ),
     RequestSpec::new(GET_TOPIC_CONFIG, Any, (Topic, &[Get]), immediate!(topic_and_group_config::get_topic)),
     RequestSpec::new(
         UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
         Leader,
-        (Group, &[Create]),
+        (NamedInBody, &[Create]),
         ordered!(topic_and_group_config::put_group),
     )
     .with_body_max(SETTINGS_BYTES_MAX),
     RequestSpec::new(
         UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST,
         Leader,
-        (Group, &[Create]),
+        (NamedInBody, &[Create]),
         ordered!(topic_and_group_config::put_group_list),
     )
     .with_body_max(SETTINGS_BYTES_MAX),
     RequestSpec::new(
         GET_ALL_SUBSCRIPTIONGROUP_CONFIG,
         Any,
-        (Group, &[List]),
+        (AllGroups, &[List]),
         immediate!(topic_and_group_config::get_all_groups, context),
     ),
     RequestSpec::new(
@@ -325,7 +326,7 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::new(
         SET_MESSAGE_REQUEST_MODE,
         Any,
-        (GroupAndTopic, &[Update]),
+        (Cluster, &[Update]),
         immediate!(topic_and_group_config::set_request_mode),
     ),
     // Administration of consumer groups.
@@ -350,7 +351,7 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::new(
         CONSUME_MESSAGE_DIRECTLY,
         Any,
-        (GroupAndTopic, &[Sub]),
+        (GroupAndMessageTopic, &[Sub]),
         background!(call_consumer::consume_directly),
     ),
     RequestSpec::new(
@@ -451,6 +452,43 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         (Nothing, &[]),
         immediate!(broker_stats::system_topics, context),
     ),
+    // Users and their permissions.
+    RequestSpec::new(
+        UPDATE_AND_CREATE_ACL_CONFIG,
+        Leader,
+        (Users, &[Update]),
+        ordered!(plain_acl::put_account),
+    ),
+    RequestSpec::new(DELETE_ACL_CONFIG, Leader, (Users, &[Update]), ordered!(plain_acl::delete_account)),
+    RequestSpec::new(
+        GET_BROKER_CLUSTER_ACL_INFO,
+        Leader,
+        (Users, &[Get]),
+        immediate!(plain_acl::version, context),
+    ),
+    RequestSpec::new(
+        UPDATE_GLOBAL_WHITE_ADDRS_CONFIG,
+        Leader,
+        (Users, &[Update]),
+        ordered!(plain_acl::put_trusted_addresses),
+    ),
+    RequestSpec::new(
+        GET_BROKER_CLUSTER_ACL_CONFIG,
+        Leader,
+        (Users, &[Get]),
+        immediate!(plain_acl::accounts, context),
+    ),
+    RequestSpec::new(AUTH_CREATE_USER, Leader, (Users, &[Update]), ordered!(users::put_user)),
+    RequestSpec::new(AUTH_UPDATE_USER, Leader, (Users, &[Update]), ordered!(users::put_user)),
+    RequestSpec::new(AUTH_DELETE_USER, Leader, (Users, &[Update]), ordered!(users::delete_user)),
+    RequestSpec::new(AUTH_GET_USER, Leader, (Users, &[Get]), immediate!(users::get_user)),
+    RequestSpec::new(AUTH_LIST_USER, Leader, (Users, &[Get]), immediate!(users::list_users)),
+    RequestSpec::new(AUTH_CREATE_ACL, Leader, (Users, &[Update]), ordered!(users::put_acl)),
+    RequestSpec::new(AUTH_UPDATE_ACL, Leader, (Users, &[Update]), ordered!(users::put_acl)),
+    RequestSpec::new(AUTH_DELETE_ACL, Leader, (Users, &[Update]), ordered!(users::delete_acl)),
+    RequestSpec::new(AUTH_GET_ACL, Leader, (Users, &[Get]), immediate!(users::get_acl)),
+    RequestSpec::new(AUTH_LIST_ACL, Leader, (Users, &[Get]), immediate!(users::list_acls)),
+    RequestSpec::new(GET_USER_DIRECTORY, Leader, (Users, &[Get]), immediate!(users::directory)),
     // Requests for features that this broker does not have.
     RequestSpec::unsupported(
         GET_BROKER_HA_STATUS,
@@ -501,6 +539,20 @@ mod tests {
 
     const DOCUMENT_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/requests.md");
 
+    fn describe(resource: ProtectedResource) -> &'static str {
+        match resource {
+            Topic | SentTopic => "the topic",
+            Group => "the group",
+            GroupAndTopic => "the group and the topic",
+            MessageTopic => "the message's topic",
+            GroupAndMessageTopic => "the group and the message's topic",
+            NamedInBody => "each topic and group",
+            AllTopics => "all topics",
+            AllGroups => "all groups",
+            Cluster | Users | Nothing => "the cluster",
+        }
+    }
+
     /// Generates the contents of `docs/requests.md` from `REQUESTS`.
     fn render_document() -> String {
         let mut out = String::from(
@@ -509,8 +561,8 @@ mod tests {
              table in `front/src/dispatch/requests.rs`. Every other code is refused with code 3 and its \
              name. *Served by*: the group's leader, the member from which a consumer group reads, or any \
              member from its own state. Clients may send a request to any member: one that cannot serve \
-             it forwards it to the leader. *Permission*: the one that access control of RocketMQ 5.x \
-             requires; a send to a consumer group's retry topic requires Sub on the group instead. \
+             it forwards it to the leader. *Permission*: the one that [access control](security.md) \
+             requires; a consumer group's retry topic requires it on the group instead, and Sub for Pub. \
              *Answer*: at once; in turn, before the connection's next request is handled; later, while \
              the connection handles further requests.\n\n\
              | code | name | served by | permission | answer | largest body, bytes |\n\
@@ -533,8 +585,9 @@ mod tests {
             let (resource, actions) = spec.permission;
             let actions: Vec<_> = actions.iter().map(|action| format!("{action:?}")).collect();
             let permission = match resource {
-                Nothing => "none".to_owned(),
-                resource => format!("{resource:?} {}", actions.join(" or ")),
+                Nothing => "any user".to_owned(),
+                Users => "super user".to_owned(),
+                resource => format!("{} on {}", actions.join(" or "), describe(resource)),
             };
             let body = spec.body_max.map(|bytes| bytes.to_string()).unwrap_or_default();
             out += &format!(
@@ -551,6 +604,13 @@ mod tests {
         let codes: BTreeSet<_> = REQUESTS.iter().map(|spec| spec.code).collect();
         assert_eq!(codes.len(), REQUESTS.len());
         assert!(REQUESTS.iter().all(|spec| spec.name() != "unnamed"));
+    }
+
+    #[test]
+    fn every_change_has_a_handler_whose_outcome_is_audited() {
+        for spec in REQUESTS.iter().filter(|spec| spec.is_change()) {
+            assert!(matches!(spec.handler, Handler::Ordered(_) | Handler::Immediate(_)), "{}", spec.name());
+        }
     }
 
     #[test]

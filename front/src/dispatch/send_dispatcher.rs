@@ -9,6 +9,7 @@ use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{SendBackHeader, SendHeader};
+use raftmq_remoting::signature::ONE_WAY_FIELD;
 use raftmq_world::Mutation;
 use raftmq_world::hash::hash_of;
 use tokio::sync::MutexGuard;
@@ -20,7 +21,6 @@ use crate::handlers::send_batch::{SendAnswer, SendBatch};
 use crate::handlers::sending::{SendRejection, convert_send, convert_send_back, create_missing_target};
 use crate::limits::PRODUCER_GROUP_RECORD_INTERVAL;
 use crate::network::channel::Channel;
-use crate::network::mux_sessions::ONE_WAY_FIELD;
 use crate::reply::{Refusal, Reply, write_result};
 
 /// Executes the sends of one client.

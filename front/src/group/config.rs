@@ -1,7 +1,9 @@
 //! The client-facing settings of a broker.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
+use raftmq_access::{AccessControl, PlainAcl};
 use raftmq_broker::delay::DelayLevels;
 use raftmq_broker::dynamic_config::DynamicConfig;
 
@@ -32,4 +34,8 @@ pub struct BrokerConfig {
     pub initial_settings: Vec<(&'static str, String)>,
     /// The topics that get histograms of their own in the metrics.
     pub histogram_topics: Vec<String>,
+    /// `None` if the node has no key for users' secrets.
+    pub access: Option<Arc<AccessControl>>,
+    /// The users that the group stores if it has never had any.
+    pub initial_users: Option<Arc<PlainAcl>>,
 }

@@ -54,6 +54,8 @@ pub(crate) struct GroupContext {
     pub(crate) is_transferring: AtomicBool,
     /// Held during a leadership transfer, so that only one runs at a time.
     pub(crate) transfer_lock: tokio::sync::Mutex<()>,
+    /// Held during a change of the users, as each change is made for the result of the one before.
+    pub(crate) user_change_lock: tokio::sync::Mutex<()>,
     /// Time at which the broker started, in ms since the epoch.
     pub(crate) boot_timestamp_ms: i64,
 }
@@ -101,6 +103,7 @@ impl GroupContext {
             dedup: SendDedup::default(),
             is_transferring: AtomicBool::default(),
             transfer_lock: tokio::sync::Mutex::default(),
+            user_change_lock: tokio::sync::Mutex::default(),
             boot_timestamp_ms: process.epoch_ms(),
             config,
             process,

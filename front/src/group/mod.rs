@@ -12,6 +12,7 @@
 //! | `registration_status` | topics that each name server knows |
 //! | `stats` | counters and rates |
 //! | `subscription_refreshes` | pulls that wait for a newer subscription of their client |
+//! | `users` | changes of the users, and revocation on open connections |
 
 pub(crate) mod config;
 pub(crate) mod dedup;
@@ -24,3 +25,4 @@ pub(crate) mod refusal_log;
 pub(crate) mod registration_status;
 pub(crate) mod stats;
 pub(crate) mod subscription_refreshes;
+pub(crate) mod users;

@@ -49,7 +49,8 @@ pub struct ProcessContext {
 impl ProcessContext {
     pub fn new(limits: Limits, world: World) -> Self {
         Self {
-            connection_limit: ConnectionLimit::new("a client's", limits.connections, LimitPolicy::Refuse),
+            connection_limit: ConnectionLimit::new("a client's", limits.connections, LimitPolicy::Refuse)
+                .with_address_limit(limits.connections_per_address),
             peers: ConnectionPool::new(world.network.clone(), NAME_SERVER_TIMEOUT, PEER_REQUESTS_MAX),
             status_requests: Semaphore::new(CONSUMER_STATUS_REQUESTS_MAX),
             reports: Semaphore::new(CONCURRENT_REPORTS_MAX),

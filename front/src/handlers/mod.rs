@@ -17,6 +17,7 @@
 //! | `replies` | replies in RocketMQ's request-reply messaging |
 //! | `sending`, `send_batch` | sends and messages that consumers send back |
 //! | `transactions` | commits and rollbacks, and transaction checks sent to producers |
+//! | `users`, `plain_acl` | users and their permissions, in ACL 2.0 and in ACL 1.0 |
 
 pub(crate) mod attributes;
 pub(crate) mod broker_config;
@@ -30,6 +31,7 @@ pub(crate) mod kv_config;
 pub(crate) mod locks;
 pub(crate) mod offset_admin;
 pub(crate) mod offsets;
+pub(crate) mod plain_acl;
 pub(crate) mod pull;
 pub(crate) mod queries;
 pub(crate) mod replies;
@@ -39,3 +41,4 @@ pub(crate) mod sending;
 pub(crate) mod subscription_refresh;
 pub(crate) mod topic_and_group_config;
 pub(crate) mod transactions;
+pub(crate) mod users;

@@ -93,7 +93,11 @@ fn check_with_producer(context: &GroupContext, check: &TransactionCheck) {
         offset_msg_id: Some(OffsetMessageId { store_host, physical_offset }.format().to_string()),
     };
     let request = request_to_client(request::CHECK_TRANSACTION_STATE, header.to_ext());
-    producer.connection.send_oneway(request.with_body(record.freeze()).oneway());
+    let request = request.with_body(record.freeze()).oneway();
+    // Another member checks its own clients when it passes the request on.
+    if producer.connection.local_channel().is_none_or(|channel| context.may_ask(channel, &request)) {
+        producer.connection.send_oneway(request);
+    }
 }
 
 /// Maximum number of transactions on one page of a [`TransactionReport`].

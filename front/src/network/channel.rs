@@ -26,6 +26,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
+use raftmq_access::Grants;
 use raftmq_world::{CrashPolicy, PreservedConnection, WriteHalf};
 use tokio::sync::Notify;
 
@@ -62,6 +63,10 @@ pub(crate) struct Channel<S: Sink = WriteHalf> {
     missed_replies: Mutex<Range<i64>>,
     /// Set if the connection is preserved, so that the next broker process can resume it.
     preserved: OnceLock<Arc<PreservedConnection>>,
+    /// The users and rights that the connection has used.
+    pub(crate) grants: Mutex<Grants>,
+    /// The bytes of output that were counted towards a rate limit.
+    charged_output: AtomicU64,
 }
 
 /// A range of physical offsets in which every message from this connection was acknowledged before the client could time out.
@@ -110,6 +115,8 @@ impl<S: Sink> Channel<S> {
             timely_replies: Mutex::default(),
             missed_replies: Mutex::default(),
             preserved: OnceLock::new(),
+            grants: Mutex::default(),
+            charged_output: AtomicU64::new(0),
         }
     }
 
@@ -208,6 +215,15 @@ impl<S: Sink> Channel<S> {
 
     pub(crate) fn unsent_bytes(&self) -> usize {
         self.output.lock().len()
+    }
+
+    /// Returns the bytes of output that were not counted towards a rate limit yet.
+    pub(crate) fn uncharged_output(&self) -> u64 {
+        self.output.lock().appended().saturating_sub(self.charged_output.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn charge_output(&self, bytes: u64) {
+        self.charged_output.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Records that the client has sent something.

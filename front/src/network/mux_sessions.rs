@@ -22,9 +22,6 @@ pub(crate) const CLIENT_DISCONNECTED: i32 = 100_001;
 pub(crate) const REPLIES_MISSED: i32 = 100_002;
 /// Ext field of [`REPLIES_MISSED`]: the time for which the client has waited for answers, in ms.
 pub(crate) const MISSED_MS_FIELD: &str = "missedMs";
-/// Ext field that marks a forwarded request as originally one-way. Such a request is forwarded as one that expects an answer, so
-/// that the forwarding member finds out if it is refused.
-pub(crate) const ONE_WAY_FIELD: &str = "oneWay";
 
 #[derive(Default)]
 pub(crate) struct MuxSessions {

@@ -46,12 +46,21 @@ pub(crate) struct OutputBuffer {
     written: u64,
     /// Value of `written` when the buffer was last empty. That is always a frame boundary.
     complete_frames: u64,
+    /// Bytes that this process has appended.
+    appended: u64,
 }
 
 impl OutputBuffer {
     /// Creates an empty buffer. `process_total` is the count of buffered bytes that all connections share.
     pub(crate) fn new(process_total: Arc<Gauge>) -> Self {
-        Self { bytes: BytesMut::new(), process_total, is_blocked: false, written: 0, complete_frames: 0 }
+        Self {
+            bytes: BytesMut::new(),
+            process_total,
+            is_blocked: false,
+            written: 0,
+            complete_frames: 0,
+            appended: 0,
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -74,7 +83,13 @@ impl OutputBuffer {
         }
         let before = self.bytes.len();
         encode(&mut self.bytes);
-        self.process_total.add(self.bytes.len().saturating_sub(before));
+        let added = self.bytes.len().saturating_sub(before);
+        self.process_total.add(added);
+        self.appended += added as u64;
+    }
+
+    pub(crate) fn appended(&self) -> u64 {
+        self.appended
     }
 
     /// Writes until the buffer is empty or the socket is full.

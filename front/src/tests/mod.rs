@@ -241,6 +241,8 @@ fn broker_config(group: &Group) -> BrokerConfig {
         dynamic_config: DynamicConfig::default(),
         initial_settings: Vec::new(),
         histogram_topics: Vec::new(),
+        access: None,
+        initial_users: None,
     }
 }
 

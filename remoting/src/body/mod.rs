@@ -18,6 +18,7 @@ use std::marker::PhantomData;
 
 use serde::de::{Error, Unexpected, Visitor};
 
+mod access;
 mod client;
 mod config;
 mod queue;
@@ -25,6 +26,7 @@ mod route;
 mod running;
 mod stats;
 
+pub use access::*;
 pub use client::*;
 pub use config::*;
 pub use queue::*;

@@ -75,12 +75,19 @@ const LONG_NAMES: [&str; FIELD_COUNT] = [
 impl<'a> SendHeader<'a> {
     /// Reads the fields from a send request. Codes 10 and 324 use long names, all others use letters.
     pub fn decode(command: &'a Command) -> Result<Self, HeaderError> {
-        let long_names = matches!(command.code, request::SEND_MESSAGE | request::SEND_REPLY_MESSAGE);
-        let values =
-            if long_names { values_by_long_name(&command.ext) } else { values_by_letter(&command.ext) };
+        let values = if has_long_names(command) {
+            values_by_long_name(&command.ext)
+        } else {
+            values_by_letter(&command.ext)
+        };
         SendFields { ext: &command.ext, values }
             .read()
             .map_err(|source| HeaderError { code: command.code, source })
+    }
+
+    /// Reads only the topic of a send request.
+    pub fn topic(command: &'a Command) -> Option<Cow<'a, str>> {
+        command.ext.get(if has_long_names(command) { "topic" } else { "b" })
     }
 
     /// Encodes the fields with the single-letter names that codes 310, 320 and 325 use.
@@ -121,6 +128,10 @@ impl<'a> SendHeader<'a> {
         }
         ext
     }
+}
+
+fn has_long_names(command: &Command) -> bool {
+    matches!(command.code, request::SEND_MESSAGE | request::SEND_REPLY_MESSAGE)
 }
 
 type RawFieldValues = [Option<RawValue>; FIELD_COUNT];

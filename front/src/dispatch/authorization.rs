@@ -1,0 +1,232 @@
+//! Checks each request against the permission in its row of the request table. The member that executes a request checks it, so a
+//! forwarded one is checked by the leader, with the client's own signature and address.
+
+use std::sync::Arc;
+
+use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
+use raftmq_message::id::OffsetMessageId;
+use raftmq_message::record::RecordView;
+use raftmq_message::topic::reply_topic;
+use raftmq_remoting::body::{
+    HeartbeatData, LockBatchRequest, SubscriptionGroupConfig, SubscriptionGroupList, TopicConfigList,
+};
+use raftmq_remoting::codes::{request, response};
+use raftmq_remoting::header::SendHeader;
+use raftmq_remoting::{Command, fastjson, signature};
+use serde::de::DeserializeOwned;
+
+use crate::dispatch::requests::{Handler, ProtectedResource, RequestSpec};
+use crate::group::group_context::GroupContext;
+use crate::group::users::real_topic;
+use crate::network::channel::Channel;
+use crate::reply::{Refusal, RefusalReason};
+
+/// The header fields in which requests name consumer groups. All that a request has are checked.
+const GROUP_FIELDS: [&str; 5] = ["consumerGroup", "group", "groupName", "srcGroup", "destGroup"];
+
+/// The reason why a request is not executed.
+pub(crate) enum Rejection {
+    Denied(Denial),
+    /// The request is invalid, is over a rate limit, or cannot be checked now.
+    Refused(Refusal),
+}
+
+impl From<Denial> for Rejection {
+    fn from(denial: Denial) -> Self {
+        Self::Denied(denial)
+    }
+}
+
+impl From<Refusal> for Rejection {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+/// One request that is being checked.
+pub(crate) struct Authorization<'a> {
+    pub(crate) context: &'a Arc<GroupContext>,
+    pub(crate) access: &'a AccessControl,
+    pub(crate) channel: &'a Channel,
+    pub(crate) command: &'a Command,
+}
+
+impl Authorization<'_> {
+    /// Authenticates the caller, checks the resources that the request names, and counts it towards the caller's rate limits.
+    /// `spec` is an error for a request that cannot be served, which only an authenticated caller is told.
+    pub(crate) fn check(&self, spec: &Result<&RequestSpec, Refusal>) -> Result<Principal, Rejection> {
+        let Self { context, access, channel, command } = *self;
+        let (mut grants, source) = (channel.grants.lock(), channel.peer.ip());
+        let directory = context.state.users.directory();
+        let is_signed_with = |secret: &str| signature::is_signed_with(command, secret.as_bytes());
+        let principal = match access.authenticate(
+            &directory,
+            source,
+            signature::access_key(command).as_deref(),
+            is_signed_with,
+        ) {
+            Err(_) if directory.version() == 0 => {
+                return Err(Refusal::unavailable("this broker knows no users yet").into());
+            }
+            authenticated => authenticated?,
+        };
+        grants.record(&principal, None);
+        let spec = spec.clone()?;
+        self.for_each_need(spec, &mut |need| {
+            principal.require(need, source)?;
+            grants.record(&principal, Some(need));
+            Ok(())
+        })?;
+        grants.has_pulled |= matches!(spec.handler, Handler::Pull);
+        drop(grants);
+        self.check_rate(spec, &principal)?;
+        Ok(principal)
+    }
+
+    /// Calls `require` with each right that the request needs. A name that is missing stands for all topics or groups.
+    fn for_each_need(
+        &self,
+        spec: &RequestSpec,
+        require: &mut dyn FnMut(Need<'_>) -> Result<(), Denial>,
+    ) -> Result<(), Rejection> {
+        let (command, (resource, actions)) = (self.command, spec.permission);
+        let (ext, actions) = (&command.ext, Actions::of(actions));
+        match resource {
+            ProtectedResource::Nothing | ProtectedResource::MessageTopic => {}
+            ProtectedResource::Users => require(Need::SuperUser)?,
+            ProtectedResource::Cluster => require(Need::cluster(&self.context.config.cluster, actions))?,
+            ProtectedResource::AllTopics => require(Need::topic("", actions))?,
+            ProtectedResource::AllGroups => require(Need::group("", actions))?,
+            ProtectedResource::Topic => require(Need::topic(&ext.get("topic").unwrap_or_default(), actions))?,
+            ProtectedResource::SentTopic => {
+                let topic = SendHeader::topic(command).unwrap_or_default();
+                // Any consumer may answer a request message.
+                if matches!(spec.handler, Handler::Send) || topic != reply_topic(&self.context.config.cluster)
+                {
+                    require(Need::topic(&topic, actions))?;
+                }
+            }
+            ProtectedResource::Group
+            | ProtectedResource::GroupAndTopic
+            | ProtectedResource::GroupAndMessageTopic => {
+                let mut groups = GROUP_FIELDS.into_iter().filter_map(|field| ext.get(field));
+                require(Need::group(&groups.next().unwrap_or_default(), actions))?;
+                groups.try_for_each(|group| require(Need::group(&group, actions)))?;
+                if resource == ProtectedResource::GroupAndTopic {
+                    let lists = ["topic", "topicList"].map(|field| ext.get(field).unwrap_or_default());
+                    let topics = [&*lists[0]].into_iter().chain(lists[1].split(';'));
+                    topics
+                        .filter(|topic| !topic.is_empty())
+                        .try_for_each(|topic| require(Need::topic(topic, actions)))?;
+                }
+            }
+            ProtectedResource::NamedInBody => for_each_need_of_body(command, actions, require)?,
+        }
+        Ok(())
+    }
+
+    /// Only requests that carry messages are limited. A consumer that could not commit or send a heartbeat would get messages twice.
+    fn check_rate(&self, spec: &RequestSpec, principal: &Principal) -> Result<(), Refusal> {
+        let code = match spec.handler {
+            // Consumers pause after this code, and producers try again after the other.
+            Handler::Pull => response::FLOW_CONTROL,
+            Handler::Send => response::SERVICE_NOT_AVAILABLE,
+            _ if matches!(spec.code, request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID) => {
+                response::SERVICE_NOT_AVAILABLE
+            }
+            _ => return Ok(()),
+        };
+        let mut output = 0;
+        let bytes = || {
+            output = self.channel.uncharged_output();
+            self.command.body.len() as u64 + output
+        };
+        let admitted = self.access.admit(principal, bytes);
+        admitted.map_err(|limit| {
+            Refusal::new(code, format!("[RATE_LIMIT]{limit}")).because(RefusalReason::Busy)
+        })?;
+        self.channel.charge_output(output);
+        Ok(())
+    }
+
+    /// Checks the topic of the stored message that the request names by its offset. Offsets are easy to guess, and the topic in the
+    /// header proves nothing.
+    pub(crate) async fn check_stored_message(
+        &self,
+        spec: &RequestSpec,
+        principal: &Principal,
+    ) -> Result<(), Rejection> {
+        let Self { context, command, .. } = *self;
+        let offset = match command.code {
+            request::CONSUME_MESSAGE_DIRECTLY => command
+                .ext
+                .get("msgId")
+                .and_then(|id| OffsetMessageId::parse(&id).ok()?.physical_offset.try_into().ok()),
+            request::END_TRANSACTION => command.ext.get_i64("commitLogOffset").map_err(Refusal::from)?,
+            _ => command.ext.get_i64("offset").map_err(Refusal::from)?,
+        };
+        let offset = offset.ok_or_else(|| Refusal::error("the request names no message"))?;
+        if context.broker.send_encoder.is_undispatched(offset) {
+            context.replica.wait_until_visible().await;
+        }
+        let lookup = context.run_lookup(move |context| {
+            Some(real_topic(&RecordView::parse(&context.broker.queues.record_at(offset)?).ok()?).to_owned())
+        });
+        let topic = lookup
+            .await?
+            .ok_or_else(|| Refusal::error(format!("can not find message by the offset, {offset}")))?;
+        Ok(principal.require(Need::topic(&topic, Actions::of(spec.permission.1)), self.channel.peer.ip())?)
+    }
+
+    /// Records a denial in the audit log, and returns the answer for the client.
+    pub(crate) fn deny(&self, denial: &Denial) -> Refusal {
+        let user = signature::access_key(self.command).unwrap_or_default();
+        self.access.audit.record_denial(
+            &user,
+            self.channel.peer,
+            &signature::request_name(self.command.code),
+            denial,
+        );
+        Refusal::new(response::NO_PERMISSION, denial.to_string())
+    }
+}
+
+/// Calls `require` for each topic and group in a request's body, which is parsed as its handler parses it.
+fn for_each_need_of_body(
+    command: &Command,
+    actions: Actions,
+    require: &mut dyn FnMut(Need<'_>) -> Result<(), Denial>,
+) -> Result<(), Rejection> {
+    fn parse<T: DeserializeOwned>(command: &Command) -> Result<T, Refusal> {
+        fastjson::parse(&command.body).map_err(|error| Refusal::error(error.to_string()))
+    }
+    match command.code {
+        request::HEART_BEAT => {
+            for consumer in parse::<HeartbeatData>(command)?.consumer_data_set {
+                require(Need::group(&consumer.group_name, actions))?;
+                consumer
+                    .subscription_data_set
+                    .iter()
+                    .try_for_each(|data| require(Need::topic(&data.topic, actions)))?;
+            }
+        }
+        request::LOCK_BATCH_MQ | request::UNLOCK_BATCH_MQ => {
+            let batch: LockBatchRequest = parse(command)?;
+            require(Need::group(&batch.consumer_group, actions))?;
+            batch.mq_set.iter().try_for_each(|queue| require(Need::topic(&queue.topic, actions)))?;
+        }
+        request::UPDATE_AND_CREATE_TOPIC_LIST => {
+            let topics = parse::<TopicConfigList>(command)?.topic_config_list;
+            topics.iter().try_for_each(|topic| require(Need::topic(&topic.topic_name, actions)))?;
+        }
+        request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => {
+            require(Need::group(&parse::<SubscriptionGroupConfig>(command)?.group_name, actions))?;
+        }
+        request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => {
+            let groups = parse::<SubscriptionGroupList>(command)?.group_config_list;
+            groups.iter().try_for_each(|group| require(Need::group(&group.group_name, actions)))?;
+        }
+        _ => require(Need::SuperUser)?,
+    }
+    Ok(())
+}

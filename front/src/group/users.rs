@@ -1,0 +1,153 @@
+//! Changes a group's users, and takes lost rights away from open connections.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_access::{AccessControl, Action, Actions, DirectoryChange, Edit, EditError, Editor, Need};
+use raftmq_broker::Error;
+use raftmq_broker::state::{UserCommand, Users};
+use raftmq_message::properties::names;
+use raftmq_message::record::RecordView;
+use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
+use raftmq_raft::Change;
+use raftmq_remoting::Command;
+use raftmq_remoting::codes::{request, response};
+
+use crate::group::group_context::GroupContext;
+use crate::network::channel::Channel;
+use crate::reply::Refusal;
+
+/// A member of a group without users checks at this interval whether it can store the first ones.
+const INITIAL_USERS_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause after the first users could not be stored.
+const INITIAL_USERS_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A connection that has lost a right, but has no pulls, stays open this long for its answers. An operator who replaces their own
+/// secret must learn that it has worked. Further requests are checked as always.
+const LAST_ANSWERS_TIME: Duration = Duration::from_secs(1);
+
+/// The reason why users were not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum UserChangeError {
+    #[error("this broker has no key to encrypt secrets with: set acl_key_file on all members")]
+    NoKey,
+    #[error(transparent)]
+    Edit(#[from] EditError),
+    #[error(transparent)]
+    Group(#[from] Error),
+}
+
+impl From<UserChangeError> for Refusal {
+    fn from(error: UserChangeError) -> Self {
+        match error {
+            UserChangeError::NoKey => Self::error(error.to_string()),
+            UserChangeError::Edit(EditError::NoUser(_)) => {
+                Self::new(response::USER_NOT_EXIST, error.to_string())
+            }
+            UserChangeError::Edit(_) => Self::invalid_parameter(error.to_string()),
+            UserChangeError::Group(error) => error.into(),
+        }
+    }
+}
+
+impl GroupContext {
+    /// Returns the access control, if requests have to be checked.
+    pub(crate) fn enforced_access(&self) -> Option<&AccessControl> {
+        self.config.access.as_deref().filter(|access| access.is_enforced)
+    }
+
+    /// Replicates the edits that `edit` makes for the present users. On return, no connection to this member can use a right that the
+    /// edits have taken away.
+    pub(crate) async fn change_users(
+        &self,
+        edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
+    ) -> Result<(), UserChangeError> {
+        let key = &self.config.access.as_ref().ok_or(UserChangeError::NoKey)?.key;
+        let _turn = self.user_change_lock.lock().await;
+        self.replica.group().wait_for_first_feature_level().await;
+        let term = self.replica.leader_term().map_err(Error::from)?;
+        let directory = self.state.users.directory();
+        let mut edits =
+            edit(&Editor { directory: &directory, key, salt: self.process.world.random.number() })?;
+        edits.retain(|edit| directory.is_changed_by(edit));
+        if edits.is_empty() {
+            return Ok(());
+        }
+        let change =
+            DirectoryChange { base_version: directory.version(), now_ms: self.message_time_ms(), edits };
+        let change = Change::new::<Users>(&UserCommand::Change(change)).map_err(Error::from)?;
+        // A full disk must not keep an operator from revoking a right.
+        let outcomes = self.replica.propose_freeing_space(term, change).await?;
+        self.close_revoked_connections();
+        match outcomes.first::<Users>() {
+            Some(true) => Ok(()),
+            _ => Err(Error::ChangeRejected("the users were changed meanwhile: try again".to_owned()).into()),
+        }
+    }
+
+    fn close_revoked_connections(&self) {
+        for channel in self.connections.all() {
+            // The users are read under the lock, so a request either is among the grants or is checked against these users.
+            let grants = channel.grants.lock();
+            if !grants.hold(&self.state.users.directory(), channel.peer.ip()) && !channel.is_closed() {
+                tracing::info!(peer = %channel.peer, "closing a connection whose user has lost a right that it uses");
+                if grants.has_pulled {
+                    channel.close();
+                } else {
+                    let channel = channel.clone();
+                    raftmq_world::spawn(async move {
+                        tokio::time::sleep(LAST_ANSWERS_TIME).await;
+                        channel.close();
+                    });
+                }
+            }
+        }
+    }
+
+    /// Returns false if `request` would show a message to a client that may not send to its topic. Any client can join any producer
+    /// group, and so be asked about that group's transactions.
+    pub(crate) fn may_ask(&self, channel: &Channel, request: &Command) -> bool {
+        if self.enforced_access().is_none() || request.code != request::CHECK_TRANSACTION_STATE {
+            return true;
+        }
+        let Ok(record) = RecordView::parse(&request.body) else { return false };
+        let need = Need::topic(real_topic(&record), Actions::of(&[Action::Pub]));
+        channel.grants.lock().include(&self.state.users.directory(), need, channel.peer.ip())
+    }
+}
+
+/// Returns the topic to which a message was sent, although it may wait in an internal one.
+pub(crate) fn real_topic<'a>(record: &RecordView<'a>) -> &'a str {
+    let is_waiting = [SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC].contains(&record.topic());
+    record.property(names::REAL_TOPIC).filter(|_| is_waiting).unwrap_or(record.topic())
+}
+
+/// Closes the connections that lose a right, after each change of the users. Runs until the task is aborted.
+pub(crate) async fn enforce_revocations(context: Arc<GroupContext>) {
+    let mut changes = context.state.users.subscribe();
+    while changes.changed().await.is_ok() {
+        context.close_revoked_connections();
+    }
+}
+
+/// Stores the users of the setting `initial_acl_file` if this member leads a group that has never had any.
+pub(crate) async fn store_initial_users(context: Arc<GroupContext>) {
+    let Some(initial) = &context.config.initial_users else { return };
+    while context.state.users.directory().version() == 0 {
+        let edits = |editor: &Editor<'_>| {
+            if editor.directory.version() == 0 { initial.edits(editor) } else { Ok(Vec::new()) }
+        };
+        if context.is_leader() {
+            match context.change_users(edits).await {
+                Ok(()) => {
+                    return tracing::info!(users = initial.accounts.len(), "the group has its first users");
+                }
+                Err(error) => {
+                    tracing::warn!(event = "no-users", "cannot store the users of initial_acl_file: {error}")
+                }
+            }
+            tokio::time::sleep(INITIAL_USERS_RETRY_PAUSE).await;
+        }
+        tokio::time::sleep(INITIAL_USERS_INTERVAL).await;
+    }
+}

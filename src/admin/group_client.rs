@@ -1,0 +1,221 @@
+//! Lets commands query and change a group through the admin API of any member.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use raftmq_broker::state::FEATURE_LEVEL;
+use raftmq_raft::FeatureLevel;
+use raftmq_world::Network;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::time::{Instant, sleep};
+
+use super::client::{percent_encoded, send_request};
+
+/// The longest time that a group may have no leader before the command fails.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before a group without a leader is asked again.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The fields of a `/cluster` response that commands use.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(crate) struct ClusterResponse {
+    pub(crate) cluster: String,
+    pub(crate) broker_name: String,
+    pub(crate) segment_bytes: u64,
+    pub(crate) name_servers: Vec<String>,
+    pub(crate) members: Vec<MemberEntry>,
+    pub(crate) node_id: u64,
+    pub(crate) role: String,
+    pub(crate) leader_id: Option<u64>,
+    pub(crate) term: u64,
+    pub(crate) commit_index: Option<u64>,
+    pub(crate) feature_level: FeatureLevel,
+    pub(crate) ready: bool,
+    pub(crate) stopped: Option<String>,
+    /// The reason why the group has no leader or the member is not ready.
+    pub(crate) waits: Option<String>,
+    /// The corrupt parts of the log that wait for repair.
+    #[serde(default)]
+    pub(crate) damaged: Vec<String>,
+    pub(crate) disk: Option<DiskEntry>,
+}
+
+/// The state of the member's disk in a `/cluster` response.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct DiskEntry {
+    /// The reason why nothing can be stored.
+    pub(crate) full: Option<String>,
+}
+
+/// A member of the group in a `/cluster` response.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(crate) struct MemberEntry {
+    pub(crate) id: u64,
+    pub(crate) raft: String,
+    pub(super) admin: Option<String>,
+    pub(super) role: String,
+    pub(super) voter: bool,
+    pub(crate) online: Option<bool>,
+    pub(crate) clock_ahead_ms: Option<i64>,
+    pub(super) highest_feature_level: Option<FeatureLevel>,
+    pub(super) lag: Option<u64>,
+}
+
+impl MemberEntry {
+    /// Returns the address at which the member's admin API can be reached. If it listens on all addresses of its host, that is
+    /// the host at which the other members reach it.
+    pub(super) fn admin_address(&self) -> Option<String> {
+        let admin = self.admin.as_ref()?;
+        match (admin.parse::<SocketAddr>(), self.raft.rsplit_once(':')) {
+            (Ok(listen), Some((host, _))) if listen.ip().is_unspecified() => {
+                Some(format!("{host}:{}", listen.port()))
+            }
+            _ => Some(admin.clone()),
+        }
+    }
+}
+
+impl ClusterResponse {
+    /// Names the members that do not read the feature level of this program's release.
+    pub(crate) fn nodes_of_earlier_releases(&self) -> Vec<String> {
+        let behind = self.members.iter().filter(|member| member.highest_feature_level < Some(FEATURE_LEVEL));
+        behind.map(|member| format!("node {}", member.id)).collect()
+    }
+
+    pub(super) fn member(&self, node: u64) -> Option<&MemberEntry> {
+        self.members.iter().find(|member| member.id == node)
+    }
+
+    pub(super) fn is_voter(&self, node: u64) -> bool {
+        self.member(node).is_some_and(|member| member.voter)
+    }
+}
+
+/// Accesses a group through the admin API of one of its members.
+pub(crate) struct AdminClient<'a> {
+    pub(crate) network: &'a dyn Network,
+    pub(crate) addr: String,
+    /// The group's broker name; `None` selects the node's first group.
+    pub(crate) broker: Option<String>,
+}
+
+impl AdminClient<'_> {
+    /// Sends a request for the selected broker group to the admin API at `addr`. Returns the HTTP status code and the body.
+    async fn send_request(
+        &self,
+        method: &str,
+        addr: &str,
+        path: &str,
+        json: &str,
+    ) -> anyhow::Result<(u16, String)> {
+        send_request(self.network, method, addr, &self.path_of_group(path), json).await
+    }
+
+    /// Returns the form of `path` that is about the selected group.
+    pub(crate) fn path_of_group(&self, path: &str) -> String {
+        self.broker.as_deref().map(|name| format!("/brokers/{}", percent_encoded(name))).unwrap_or_default()
+            + path
+    }
+
+    pub(crate) async fn fetch<T: DeserializeOwned>(&self, addr: &str, path: &str) -> anyhow::Result<T> {
+        match self.send_request("GET", addr, path, "").await? {
+            (200, body) => {
+                serde_json::from_str(&body).with_context(|| format!("parse the answer of {addr} to {path}"))
+            }
+            (status, body) => bail!("{addr} answered {status}: {}", body.trim()),
+        }
+    }
+
+    pub(crate) async fn fetch_cluster(&self, addr: &str) -> anyhow::Result<ClusterResponse> {
+        self.fetch(addr, "/cluster").await
+    }
+
+    /// Returns the items of a list that has a single page.
+    pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Vec<T>> {
+        #[derive(Deserialize)]
+        struct List<T> {
+            items: Vec<T>,
+        }
+        Ok(self.fetch::<List<T>>(&self.addr, path).await?.items)
+    }
+
+    /// Waits until this member knows users in all its groups. A new group stores its first ones a moment after its election.
+    pub(crate) async fn wait_for_users(&self) {
+        for (_, group) in self.groups().await.unwrap_or_default() {
+            while group.list::<IgnoredAny>("/users").await.is_ok_and(|users| users.is_empty()) {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns the broker name of the selected group, or of each of the node's groups if none is selected, with a client for it.
+    pub(crate) async fn groups(&self) -> anyhow::Result<Vec<(String, Self)>> {
+        #[derive(Deserialize)]
+        struct BrokerEntry {
+            broker_name: String,
+        }
+        let names = match &self.broker {
+            Some(name) => vec![name.clone()],
+            None => self
+                .list::<BrokerEntry>("/brokers")
+                .await?
+                .into_iter()
+                .map(|entry| entry.broker_name)
+                .collect(),
+        };
+        let client = |name: String| {
+            (name.clone(), Self { network: self.network, addr: self.addr.clone(), broker: Some(name) })
+        };
+        Ok(names.into_iter().map(client).collect())
+    }
+
+    /// Returns the group's state according to its leader, and the address of the leader's admin API. Waits for a leader if there
+    /// is none.
+    pub(crate) async fn leader(&self) -> anyhow::Result<(ClusterResponse, String)> {
+        let began = Instant::now();
+        loop {
+            let reported = self.fetch_cluster(&self.addr).await?;
+            let leader = reported.leader_id.and_then(|leader| reported.member(leader)?.admin_address());
+            let at_leader = match &leader {
+                Some(admin) => self.fetch_cluster(admin).await.ok(),
+                None => None,
+            };
+            // The reported leader may have lost its leadership meanwhile.
+            if let (Some(cluster), Some(admin)) = (at_leader, leader)
+                && cluster.leader_id == reported.leader_id
+            {
+                return Ok((cluster, admin));
+            }
+            if began.elapsed() > ELECTION_TIMEOUT {
+                let reason = reported.waits.map(|why| format!(": {why}")).unwrap_or_default();
+                bail!("{} has known no leader for {} s{reason}", self.addr, ELECTION_TIMEOUT.as_secs());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Posts `json` to `path` on the leader.
+    pub(crate) async fn send_to_leader(&self, path: &str, json: &serde_json::Value) -> anyhow::Result<()> {
+        self.request_leader("POST", path, json).await
+    }
+
+    /// Sends a request to the leader. A 503 answer, as during a change of leader, is retried until `ELECTION_TIMEOUT`.
+    pub(crate) async fn request_leader(
+        &self,
+        method: &str,
+        path: &str,
+        json: &serde_json::Value,
+    ) -> anyhow::Result<()> {
+        let (began, json) = (Instant::now(), json.to_string());
+        loop {
+            let (_, leader) = self.leader().await?;
+            match self.send_request(method, &leader, path, &json).await? {
+                (200, _) => return Ok(()),
+                (503, _) if began.elapsed() < ELECTION_TIMEOUT => sleep(POLL_INTERVAL).await,
+                (status, body) => bail!("{leader} answered {status}: {}", body.trim()),
+            }
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! The paths of the admin API that list and change a group's users.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::{JsonRejection, PathRejection};
+use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use raftmq_access::{
+    Action, Actions, AddressPattern, Edit, EditError, Editor, RateLimits, ResourcePattern, Rule, User,
+    UserUpdate, read_acl_file,
+};
+use raftmq_broker::Error;
+use raftmq_front::UserChangeError;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::response::{AuditNote, NotServed, bad_request, error_response, ok_response, refuse_web_page};
+use crate::member::Member;
+
+/// Limits the body of an import, which is a file's text in JSON.
+const IMPORT_BYTES_MAX: usize = 16 << 20;
+
+/// A user without its secret.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct UserView {
+    pub(crate) name: String,
+    pub(crate) is_super: bool,
+    pub(crate) is_enabled: bool,
+    pub(crate) trusted_addresses: Vec<String>,
+    pub(crate) rules: Vec<RuleView>,
+    #[serde(flatten)]
+    pub(crate) limits: RateLimits,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct RuleView {
+    pub(crate) resource: String,
+    pub(crate) actions: Vec<String>,
+    pub(crate) sources: Vec<String>,
+    pub(crate) allows: bool,
+    pub(crate) is_default: bool,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct UserList {
+    pub(crate) items: Vec<UserView>,
+    pub(crate) trusted_addresses: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum RequestedRole {
+    /// No access to the admin API
+    None,
+    /// Read states and metrics
+    View,
+    /// Also change settings, transfer leadership and end transactions
+    Operate,
+    /// Everything, on all ports
+    Own,
+}
+
+/// The request body that creates or changes a user. Absent fields keep their values.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct UserRequest {
+    /// True to create the user, and false to change an existing one.
+    pub(crate) create: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) secret: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) role: Option<RequestedRole>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) enabled: Option<bool>,
+    /// Rules such as `Topic:orders=Pub,Sub`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) allow: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) deny: Vec<String>,
+    /// The resources whose rules are removed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) revoke: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) requests_per_second: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) bytes_per_second: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ImportRequest {
+    /// The text of a `plain_acl.yml`.
+    plain_acl: String,
+}
+
+/// Returns the routes of one group, below `prefix`.
+pub(super) fn routes(prefix: &str, member: &Arc<Member>) -> Router {
+    Router::new()
+        .route(
+            &format!("{prefix}/users"),
+            get(list).post(import).layer(DefaultBodyLimit::max(IMPORT_BYTES_MAX)),
+        )
+        .route(&format!("{prefix}/users/{{name}}"), post(put).delete(delete))
+        .with_state(member.clone())
+}
+
+fn texts(addresses: &[AddressPattern]) -> Vec<String> {
+    addresses.iter().map(ToString::to_string).collect()
+}
+
+fn user_view(user: &User) -> UserView {
+    let rule = |rule: &Rule| RuleView {
+        resource: rule.resource.to_string(),
+        actions: rule.actions.names(),
+        sources: texts(&rule.sources),
+        allows: rule.allows,
+        is_default: rule.is_default,
+    };
+    UserView {
+        name: user.name.clone(),
+        is_super: user.is_super,
+        is_enabled: user.is_enabled,
+        trusted_addresses: texts(&user.trusted_addresses),
+        rules: user.rules.as_slice().iter().map(rule).collect(),
+        limits: user.limits,
+    }
+}
+
+async fn list(State(member): State<Arc<Member>>) -> Json<UserList> {
+    let directory = member.users().unwrap_or_default();
+    Json(UserList {
+        items: directory.users().map(user_view).collect(),
+        trusted_addresses: texts(directory.trusted_addresses()),
+    })
+}
+
+fn parse_rule(text: &str, allows: bool) -> Result<Rule, String> {
+    let (resource, actions) =
+        text.split_once('=').ok_or("a rule has the form RESOURCE=ACTIONS, such as Topic:orders=Pub,Sub")?;
+    Ok(Rule {
+        allows,
+        ..Rule::allowing(ResourcePattern::parse(resource)?, Actions::parse(actions.split(','))?)
+    })
+}
+
+impl UserRequest {
+    fn edit(&self, name: &str, editor: &Editor<'_>) -> Result<Edit, EditError> {
+        let is_super = self.role.map(|role| role == RequestedRole::Own);
+        let update = UserUpdate { secret: self.secret.as_deref(), is_super, is_enabled: self.enabled };
+        let old = if self.create {
+            editor.directory.user(name).cloned()
+        } else {
+            Some(Arc::new(editor.existing(name)?))
+        };
+        let mut user = editor.updated_or_new(name, update)?;
+        let mut revoked =
+            self.revoke.iter().map(|text| ResourcePattern::parse(text)).collect::<Result<Vec<_>, _>>()?;
+        let given = [(&self.allow, true), (&self.deny, false)].into_iter();
+        let mut rules = given
+            .flat_map(|(texts, allows)| texts.iter().map(move |text| parse_rule(text, allows)))
+            .collect::<Result<Vec<_>, _>>()?;
+        if let Some(role) = self.role {
+            let cluster = ResourcePattern::parse("Cluster:*")?;
+            let actions: &[Action] = match role {
+                RequestedRole::View => &[Action::Get],
+                RequestedRole::Operate => &[Action::Get, Action::Update],
+                RequestedRole::None | RequestedRole::Own => &[],
+            };
+            rules
+                .extend((!actions.is_empty()).then(|| Rule::allowing(cluster.clone(), Actions::of(actions))));
+            revoked.push(cluster);
+        }
+        user.rules.remove(|rule| revoked.contains(&rule.resource));
+        user.rules.put(rules);
+        user.limits.requests_per_second = self.requests_per_second.unwrap_or(user.limits.requests_per_second);
+        user.limits.bytes_per_second = self.bytes_per_second.unwrap_or(user.limits.bytes_per_second);
+        // A creation may be repeated, as after a lost answer.
+        if self.create && old.is_some_and(|old| *old != user) {
+            return Err(EditError::UserExists(user.name));
+        }
+        editor.put(user)
+    }
+}
+
+async fn change(
+    member: &Member,
+    edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
+) -> Result<(), Response> {
+    let running = member.running().map_err(|reason| NotServed::new(member.name(), &reason))?;
+    running.server.change_users(edit).await.map_err(|error| {
+        let (code, status) = match error {
+            UserChangeError::Edit(EditError::NoUser(_)) => (StatusCode::NOT_FOUND, "not found"),
+            UserChangeError::Edit(EditError::Invalid(_)) => (StatusCode::BAD_REQUEST, "bad request"),
+            UserChangeError::Edit(_)
+            | UserChangeError::NoKey
+            | UserChangeError::Group(Error::ChangeRejected(_)) => (StatusCode::CONFLICT, "refused"),
+            UserChangeError::Group(Error::OutcomeUnknown(_)) => (StatusCode::GATEWAY_TIMEOUT, "unknown"),
+            UserChangeError::Group(_) => (StatusCode::SERVICE_UNAVAILABLE, "not done"),
+        };
+        error_response(code, status, error.to_string())
+    })
+}
+
+fn noted(changed: Result<(), Response>, note: String) -> Response {
+    (Extension(AuditNote(note)), changed.map(|()| ok_response())).into_response()
+}
+
+async fn put(
+    State(member): State<Arc<Member>>,
+    name: Result<Path<String>, PathRejection>,
+    headers: HeaderMap,
+    request: Result<Json<UserRequest>, JsonRejection>,
+) -> Result<Response, Response> {
+    refuse_web_page(&headers).map_or(Ok(()), Err)?;
+    let Path(name) = name.map_err(|error| bad_request(error.body_text()))?;
+    // The parser's error is left out, as it could quote the secret.
+    let expected = "expected JSON with create, secret, role, enabled, allow, deny, revoke, requests_per_second or bytes_per_second";
+    let Json(request) = request.map_err(|_| bad_request(expected.to_owned()))?;
+    let changed = change(&member, |editor| Ok(vec![request.edit(&name, editor)?])).await;
+    let secret = request.secret.as_ref().map(|_| raftmq_access::HIDDEN_SECRET.to_owned());
+    Ok(noted(changed, json!(UserRequest { secret, ..request }).to_string()))
+}
+
+async fn delete(
+    State(member): State<Arc<Member>>,
+    name: Result<Path<String>, PathRejection>,
+    headers: HeaderMap,
+) -> Result<Response, Response> {
+    refuse_web_page(&headers).map_or(Ok(()), Err)?;
+    let Path(name) = name.map_err(|error| bad_request(error.body_text()))?;
+    change(&member, |editor| Ok(vec![editor.delete_user(&name)?])).await.map(|()| ok_response())
+}
+
+async fn import(
+    State(member): State<Arc<Member>>,
+    headers: HeaderMap,
+    request: Result<Json<ImportRequest>, JsonRejection>,
+) -> Result<Response, Response> {
+    refuse_web_page(&headers).map_or(Ok(()), Err)?;
+    let Json(request) =
+        request.map_err(|_| bad_request("expected JSON with the file's text in plain_acl".to_owned()))?;
+    let (acl, reports) = read_acl_file(&request.plain_acl);
+    let errors = reports.iter().filter(|report| report.is_error).map(|report| format!("line {report}"));
+    let acl = acl.ok_or_else(|| bad_request(errors.collect::<Vec<_>>().join("; ")))?;
+    let names: Vec<_> = acl.accounts.iter().map(|account| account.access_key.as_str()).collect();
+    let note = format!(
+        "trusted addresses {:?}, users {}",
+        acl.trusted_addresses.as_deref().map(texts),
+        names.join(" ")
+    );
+    for part in acl.into_parts() {
+        if let Err(failure) = change(&member, |editor| part.edits(editor)).await {
+            return Ok(noted(Err(failure), note));
+        }
+    }
+    Ok(noted(Ok(()), note))
+}

@@ -1,0 +1,169 @@
+//! TLS and access control of a process, from its settings or its environment.
+//!
+//! | module | content |
+//! |---|---|
+//! | `args` | the settings |
+//! | `audit_files` | writes the audit log |
+//! | `cert_command` | `raftmq cert` |
+//! | `setup` | creates the files for `--secure` |
+
+mod args;
+pub(crate) mod audit_files;
+pub(crate) mod cert_command;
+pub(crate) mod setup;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow, bail};
+use raftmq_access::{AccessControl, AclKey, PlainAcl, decode_text, read_acl_file};
+use raftmq_namesrv::{NamesrvAccess, NamesrvConfig};
+use raftmq_tls::{Certificates, PeerKind, SecureNetwork, TlsFiles, TlsMode};
+use raftmq_world::{Credentials, Disk, World};
+
+pub(crate) use args::{SecurityArgs, parse_client_auth, parse_tls_mode};
+
+/// The environment variables by which commands log in begin with this text.
+pub(crate) const CLIENT_VARIABLE_PREFIX: &str = "RAFTMQ_CLIENT_";
+
+/// The certificates and the key of a node or a name server.
+#[derive(Clone)]
+pub(crate) struct Security {
+    args: SecurityArgs,
+    certificates: Option<Arc<Certificates>>,
+    pub(crate) access: Option<Arc<AccessControl>>,
+}
+
+impl Security {
+    /// Reads the files that the settings name.
+    ///
+    /// # Errors
+    /// The settings contradict each other, or a file is missing or invalid.
+    pub(crate) fn load(args: &SecurityArgs, world: &World) -> anyhow::Result<Self> {
+        let certificates = args
+            .tls_files()?
+            .map(|files| Certificates::of_node(files, args.tls_client_auth, world))
+            .transpose()?;
+        let access = match &args.acl_key_file {
+            Some(path) => Some(AccessControl::new(
+                read_key(path, &*world.disk)?,
+                args.acl,
+                world.clock.clone(),
+                audit_files::sink(),
+            )),
+            None if args.acl => bail!(
+                "acl needs acl_key_file (--acl-key-file): a file with a random text, the same on all nodes"
+            ),
+            None => None,
+        };
+        Ok(Self { args: args.clone(), certificates, access: access.map(Arc::new) })
+    }
+
+    /// Reloads the certificates whenever their files change, as long as any part of the process uses them.
+    pub(crate) fn keep_current(&self, world: &World) {
+        if let Some(certificates) = &self.certificates {
+            certificates.keep_current(world);
+        }
+    }
+
+    /// Returns `world` with a network that encrypts the connections with these peers, and signs requests as a node.
+    pub(crate) fn secured(&self, world: &World, peers: PeerKind) -> World {
+        let credentials = self.access.as_ref().map(|access| access.key.node_credentials());
+        if self.certificates.is_none() && credentials.is_none() {
+            return world.clone();
+        }
+        let mut network = SecureNetwork::new(world.network.clone()).with_credentials(credentials);
+        if let Some(certificates) = &self.certificates {
+            network = network.with_tls(certificates.clone(), self.args.tls_mode(), peers);
+        }
+        World { network: Arc::new(network), ..world.clone() }
+    }
+
+    /// Returns the access control, if requests have to be checked.
+    pub(crate) fn enforced_access(&self) -> Option<Arc<AccessControl>> {
+        self.access.clone().filter(|access| access.is_enforced)
+    }
+
+    /// Returns the configuration of a name server that fetches the users from a registered group.
+    pub(crate) fn namesrv_config(&self, listen: std::net::SocketAddr) -> NamesrvConfig {
+        NamesrvConfig {
+            clients_max: self.args.max_connections,
+            connections_per_address_max: self.args.max_connections_per_address,
+            access: self.enforced_access().map(|control| NamesrvAccess { control, users: None }),
+            ..NamesrvConfig::new(listen)
+        }
+    }
+}
+
+fn read_file(path: &Path, setting: &str, disk: &dyn Disk) -> anyhow::Result<Vec<u8>> {
+    let content = disk.read(path).with_context(|| format!("read {}", path.display()))?;
+    content
+        .with_context(|| format!("there is no file {}: copy it there, or correct {setting}", path.display()))
+}
+
+fn read_key(path: &Path, disk: &dyn Disk) -> anyhow::Result<AclKey> {
+    AclKey::new(&read_file(path, "acl_key_file", disk)?)
+        .map_err(|problem| anyhow!("{} cannot be used: {problem}", path.display()))
+}
+
+/// Reads the users with which a new group begins.
+pub(crate) fn read_initial_users(
+    args: &SecurityArgs,
+    disk: &dyn Disk,
+) -> anyhow::Result<Option<Arc<PlainAcl>>> {
+    let Some(path) = &args.initial_acl_file else { return Ok(None) };
+    anyhow::ensure!(
+        args.acl_key_file.is_some(),
+        "initial_acl_file needs acl_key_file, with which the secrets are encrypted"
+    );
+    match read_acl_file(&decode_text(&read_file(path, "initial_acl_file", disk)?)) {
+        (Some(acl), _) => Ok(Some(Arc::new(acl))),
+        (None, reports) => {
+            let errors = reports
+                .iter()
+                .filter(|report| report.is_error)
+                .map(|report| format!("{}:{report}", path.display()));
+            bail!("{}", errors.collect::<Vec<_>>().join("\n"))
+        }
+    }
+}
+
+/// Returns `world` with the login and the certificates that the environment gives to commands.
+///
+/// # Errors
+/// A variable or a file that it names is invalid.
+pub(crate) fn command_world(world: &World) -> anyhow::Result<World> {
+    let variable =
+        |name| std::env::var_os(format!("{CLIENT_VARIABLE_PREFIX}{name}")).filter(|value| !value.is_empty());
+    let path = |name| variable(name).map(PathBuf::from);
+    let credentials = match (path("ACL_KEY_FILE"), variable("TOKEN")) {
+        (Some(path), _) => Some(read_key(&path, &*world.disk)?.node_credentials()),
+        (None, Some(token)) => Some(
+            token
+                .to_str()
+                .map(str::trim)
+                .and_then(Credentials::from_token)
+                .context("RAFTMQ_CLIENT_TOKEN must have the form NAME:SECRET")?,
+        ),
+        (None, None) => None,
+    };
+    let mut network = SecureNetwork::new(world.network.clone()).with_credentials(credentials);
+    match (path("CA_FILE"), path("CERT_FILE"), path("KEY_FILE")) {
+        (Some(ca), certificate, key) => {
+            let certificates = Certificates::of_client(TlsFiles { ca, certificate, key }, world)?;
+            network = network.with_tls(certificates, TlsMode::Enforcing, PeerKind::Clients);
+        }
+        (None, None, None) => {}
+        (None, ..) => bail!("a client certificate needs RAFTMQ_CLIENT_CA_FILE too, which turns TLS on"),
+    }
+    Ok(World { network: Arc::new(network), ..world.clone() })
+}
+
+/// Returns `world` as the node with these settings uses it to reach its own ports. If its files cannot be read, as by another
+/// user, the environment's login is used.
+pub(crate) fn world_of_node(args: &SecurityArgs, world: &World) -> World {
+    match Security::load(args, world) {
+        Ok(security) => security.secured(world, PeerKind::Clients),
+        Err(_) => command_world(world).unwrap_or_else(|_| world.clone()),
+    }
+}

@@ -1,0 +1,212 @@
+//! `raftmq user` and `raftmq config import`: manage the users of a node's groups through its admin API.
+
+use std::io::{BufRead, Read};
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
+use raftmq_access::{check_secret, check_user_name, decode_text, read_acl_file};
+use raftmq_world::{Credentials, World, print_line};
+use serde_json::json;
+
+use crate::admin::group_client::AdminClient;
+use crate::admin::users::{RequestedRole, UserList, UserRequest, UserView};
+use crate::secret_file::new_password;
+
+/// The groups whose users a command manages.
+#[derive(Args, Clone, Debug)]
+struct GroupSelection {
+    /// A member's admin API
+    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
+    addr: String,
+    /// The broker name of one of the node's groups. Default: all of them
+    #[arg(long, global = true, value_name = "NAME")]
+    broker: Option<String>,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(
+    after_help = "Examples:\n  raftmq user add shop --allow Topic:orders=Pub,Sub --allow 'Group:shop-*=Sub'\n  \
+    raftmq user add prometheus --role view\n  raftmq user set shop --new-secret"
+)]
+pub(crate) struct UserArgs {
+    #[command(flatten)]
+    groups: GroupSelection,
+    #[command(subcommand)]
+    action: UserAction,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+enum UserAction {
+    /// Show the users with their rules and limits
+    List,
+    /// Create a user, and print its token, NAME:SECRET
+    Add(UserValues),
+    /// Change a user. Its open connections end if they lose a right that they use
+    Set {
+        #[command(flatten)]
+        values: UserValues,
+        /// Replace the secret by a random one, and print the token
+        #[arg(long, conflicts_with = "secret_from_stdin")]
+        new_secret: bool,
+        /// Let the user log in, or not
+        #[arg(long, value_name = "true|false")]
+        enabled: Option<bool>,
+        /// Remove the rules for a resource
+        #[arg(long, value_name = "RESOURCE")]
+        revoke: Vec<String>,
+    },
+    /// Delete a user, and close its connections
+    Remove { name: String },
+}
+
+#[derive(Args, Clone, Debug)]
+struct UserValues {
+    name: String,
+    /// The user's role in the admin API
+    #[arg(long, value_enum)]
+    role: Option<RequestedRole>,
+    /// Allow actions on a resource, such as Topic:orders=Pub,Sub. This replaces the earlier rules for that resource
+    #[arg(long, value_name = "RULE")]
+    allow: Vec<String>,
+    /// Deny actions on a resource
+    #[arg(long, value_name = "RULE")]
+    deny: Vec<String>,
+    /// Limit the sends and pulls on each node; 0 for any
+    #[arg(long, value_name = "NUMBER")]
+    requests_per_second: Option<u64>,
+    /// Limit the bytes that the user sends to and gets from each node; 0 for any
+    #[arg(long, value_name = "NUMBER")]
+    bytes_per_second: Option<u64>,
+    /// Read the secret from the first line of standard input
+    #[arg(long)]
+    secret_from_stdin: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ImportArgs {
+    /// A plain_acl.yml of RocketMQ
+    file: PathBuf,
+    /// Only report on the file
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    groups: GroupSelection,
+}
+
+impl GroupSelection {
+    async fn clients<'a>(&self, world: &'a World) -> anyhow::Result<Vec<(String, AdminClient<'a>)>> {
+        AdminClient { network: &*world.network, addr: self.addr.clone(), broker: self.broker.clone() }
+            .groups()
+            .await
+    }
+
+    /// Sends a change to the leader of each group. The node's first group comes last, as its users decide about the login.
+    async fn change(
+        &self,
+        world: &World,
+        method: &str,
+        path: &str,
+        body: &serde_json::Value,
+    ) -> anyhow::Result<()> {
+        for (name, group) in self.clients(world).await?.into_iter().rev() {
+            group
+                .request_leader(method, path, body)
+                .await
+                .with_context(|| format!("change the users of {name}"))?;
+        }
+        Ok(())
+    }
+}
+
+fn path_of(name: &str) -> anyhow::Result<String> {
+    check_user_name(name).map_err(anyhow::Error::msg)?;
+    Ok(format!("/users/{}", crate::admin::client::percent_encoded(name)))
+}
+
+pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
+    let (values, needs_secret, request) = match &args.action {
+        UserAction::List => return list(&args.groups, world).await,
+        UserAction::Remove { name } => {
+            args.groups.change(world, "DELETE", &path_of(name)?, &json!({})).await?;
+            return Ok(print_line(format_args!("the user {name} is deleted"))?);
+        }
+        UserAction::Add(values) => (values, true, UserRequest { create: true, ..UserRequest::default() }),
+        UserAction::Set { values, new_secret, enabled, revoke } => (
+            values,
+            *new_secret,
+            UserRequest { enabled: *enabled, revoke: revoke.clone(), ..UserRequest::default() },
+        ),
+    };
+    let UserValues { name, role, allow, deny, requests_per_second, bytes_per_second, secret_from_stdin } =
+        values.clone();
+    let generated = (needs_secret && !secret_from_stdin).then(new_password).transpose()?;
+    let secret = if secret_from_stdin { Some(read_secret()?) } else { generated.clone() };
+    let request = UserRequest { secret, role, allow, deny, requests_per_second, bytes_per_second, ..request };
+    args.groups.change(world, "POST", &path_of(&name)?, &json!(request)).await?;
+    Ok(print_line(match generated {
+        Some(secret) => Credentials::new(name, secret).to_token(),
+        None => format!("the user {name} is stored"),
+    })?)
+}
+
+fn read_secret() -> anyhow::Result<String> {
+    let mut line = String::new();
+    std::io::stdin().lock().take(4096).read_line(&mut line).context("read the secret from standard input")?;
+    let secret = line.trim_end_matches(['\r', '\n']);
+    check_secret(secret).map_err(anyhow::Error::msg)?;
+    Ok(secret.to_owned())
+}
+
+async fn list(groups: &GroupSelection, world: &World) -> anyhow::Result<()> {
+    for (name, group) in groups.clients(world).await? {
+        let UserList { items, trusted_addresses } = group.fetch(&group.addr, "/users").await?;
+        print_line(format_args!("{name} has {} users", items.len()))?;
+        if !trusted_addresses.is_empty() {
+            print_line(format_args!("requests from {} are not checked", trusted_addresses.join(", ")))?;
+        }
+        items.iter().flat_map(describe).try_for_each(print_line)?;
+    }
+    Ok(())
+}
+
+fn describe(user: &UserView) -> Vec<String> {
+    let limit = |rate, unit| (rate > 0).then(|| format!("at most {rate} {unit} per second"));
+    let facts = [
+        Some(user.name.clone()),
+        user.is_super.then(|| "super user".to_owned()),
+        (!user.is_enabled).then(|| "disabled".to_owned()),
+        (!user.trusted_addresses.is_empty())
+            .then(|| format!("needs no signature from {}", user.trusted_addresses.join(" and "))),
+        limit(user.limits.requests_per_second, "requests"),
+        limit(user.limits.bytes_per_second, "bytes"),
+    ];
+    let rules = user.rules.iter().map(|rule| {
+        let sources = if rule.sources.is_empty() {
+            String::new()
+        } else {
+            format!(" from {}", rule.sources.join(", "))
+        };
+        let (decision, tier) =
+            (if rule.allows { "allow" } else { "deny " }, if rule.is_default { " by default" } else { "" });
+        format!("  {decision} {}={}{sources}{tier}", rule.resource, rule.actions.join(","))
+    });
+    [facts.into_iter().flatten().collect::<Vec<_>>().join(", ")].into_iter().chain(rules).collect()
+}
+
+/// Reports on each line of the file, and stores its accounts if no line has an error.
+pub(crate) async fn import(args: &ImportArgs, world: &World) -> anyhow::Result<()> {
+    let file = args.file.display();
+    let content = world.disk.read(&args.file).with_context(|| format!("read {file}"))?;
+    let text = decode_text(&content.with_context(|| format!("there is no file {file}"))?);
+    let (acl, reports) = read_acl_file(&text);
+    reports.iter().try_for_each(|report| print_line(format_args!("{file}:{report}")))?;
+    let errors = reports.iter().filter(|report| report.is_error).count();
+    let acl = acl.with_context(|| format!("nothing is imported, as {file} has errors in {errors} places"))?;
+    ensure!(acl != Default::default(), "{file} has no accounts and no addresses");
+    if args.dry_run {
+        return Ok(print_line(format_args!("{} users would be imported", acl.accounts.len()))?);
+    }
+    args.groups.change(world, "POST", "/users", &json!({ "plain_acl": text })).await?;
+    Ok(print_line(format_args!("{} users are imported", acl.accounts.len()))?)
+}

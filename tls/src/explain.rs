@@ -1,0 +1,85 @@
+//! Describes the failures of TLS for operators: the cause, and the remedy.
+
+use std::io;
+
+use rustls::{AlertDescription, CertificateError, Error};
+
+/// Certificates cannot be used or created. The text names the file, the cause and the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TlsError(pub(crate) String);
+
+/// The failure of a connection's TLS session.
+#[derive(Debug, thiserror::Error)]
+#[error("TLS failed: {}", explain(.0))]
+struct SessionError(Error);
+
+pub(crate) fn session_error(error: Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, SessionError(error))
+}
+
+/// Returns true if a handshake has failed because the peer's certificate was not accepted.
+pub(crate) fn is_about_certificate(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(SessionError(Error::InvalidCertificate(_))))
+}
+
+fn explain(error: &Error) -> String {
+    use AlertDescription as Alert;
+    let text = match error {
+        Error::InvalidCertificate(problem) => {
+            return format!("the peer's certificate {}", explain_certificate(problem));
+        }
+        Error::NoCertificatesPresented => "the peer has presented no certificate, and one is required",
+        Error::AlertReceived(Alert::CertificateRequired) => {
+            "the peer requires a client certificate: configure one"
+        }
+        Error::AlertReceived(Alert::CertificateExpired) => {
+            "the peer says that our certificate has expired or is not valid yet: renew it, or correct the peer's clock"
+        }
+        Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
+            "the peer does not trust our certificate: add our CA to the peer's trusted ones"
+        }
+        Error::AlertReceived(
+            Alert::BadCertificate | Alert::CertificateUnknown | Alert::UnsupportedCertificate,
+        ) => {
+            "the peer has rejected our certificate: check that it trusts our CA and connects to a host that the certificate names"
+        }
+        Error::InvalidMessage(_) | Error::AlertReceived(Alert::HandshakeFailure) => {
+            "the peer does not use TLS on this port, or has no cipher in common with us: enable TLS 1.2 or 1.3 on both sides"
+        }
+        Error::PeerIncompatible(reason) => {
+            return format!(
+                "the peer supports no current TLS ({reason:?}): enable TLS 1.2 with ECDHE, or TLS 1.3"
+            );
+        }
+        other => return other.to_string(),
+    };
+    text.to_owned()
+}
+
+/// Returns what is wrong with a certificate, as the rest of a sentence about it.
+pub(crate) fn explain_certificate(problem: &CertificateError) -> String {
+    match problem {
+        CertificateError::ExpiredContext { time, not_after } => {
+            let hours = time.as_secs().saturating_sub(not_after.as_secs()) / 3600;
+            format!("expired {hours} hours ago: renew it, for example with `raftmq cert`")
+        }
+        CertificateError::Expired => "has expired: renew it, for example with `raftmq cert`".to_owned(),
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "is not valid yet: correct the clock".to_owned()
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "is not signed by a trusted CA: add its CA to the CA file, and any intermediate certificates to its own file".to_owned()
+        }
+        CertificateError::NotValidForNameContext { expected, presented } => format!(
+            "is not for {}, but for {:?}: connect to one of these, or issue a certificate with that host",
+            expected.to_str(),
+            presented
+        ),
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "is not meant for this use: a node's certificate needs the extended key usages serverAuth and clientAuth".to_owned()
+        }
+        other => format!("cannot be used ({other}): issue a new one, for example with `raftmq cert`"),
+    }
+}
