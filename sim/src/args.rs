@@ -17,6 +17,9 @@ pub(crate) struct FaultArgs {
     /// Do not check these promises
     #[arg(long, value_delimiter = ',', value_parser = parse_promise)]
     pub(crate) leave: Vec<Promise>,
+    /// Enforce TLS and access control
+    #[arg(long)]
+    pub(crate) secure: bool,
 }
 
 #[derive(Args, Debug)]
@@ -94,6 +97,7 @@ impl FaultArgs {
         if let Some(seconds) = self.seconds {
             args.extend(["--seconds".to_owned(), seconds.to_string()]);
         }
+        args.extend(self.secure.then(|| "--secure".to_owned()));
         if !self.leave.is_empty() {
             let left: Vec<_> =
                 self.leave.iter().map(|promise| format!("{promise:?}").to_lowercase()).collect();

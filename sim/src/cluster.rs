@@ -19,6 +19,7 @@ use crate::disk::{DiskCopy, Machine, ProcessEnd};
 use crate::lease_check::LeaseCheck;
 use crate::network::{HostId, SimulatedNetwork, host_ip};
 use crate::process::Process;
+use crate::security::{Account, SecurityFiles};
 use crate::time::EPOCH_MS;
 
 /// The number of nodes that every group starts with. They are the hosts 0 to 2.
@@ -69,6 +70,8 @@ pub struct ClusterOptions {
     pub groups: usize,
     /// The addresses of the name servers, separated by semicolons.
     pub name_servers: String,
+    /// True if the nodes enforce TLS and access control, and programs log in.
+    pub is_secure: bool,
 }
 
 impl Default for ClusterOptions {
@@ -80,6 +83,7 @@ impl Default for ClusterOptions {
             spares: 1,
             groups: BROKER_NAMES.len(),
             name_servers: Cluster::name_servers(),
+            is_secure: false,
         }
     }
 }
@@ -208,6 +212,7 @@ type TermLeaders = BTreeMap<(String, u64), HostId>;
 /// A cluster in simulated time.
 pub struct Cluster {
     options: ClusterOptions,
+    security: Option<Arc<SecurityFiles>>,
     /// The source of all random decisions about faults and delays.
     pub random: Random,
     now: Duration,
@@ -270,6 +275,7 @@ impl Cluster {
         };
         let nodes = (0..MEMBER_COUNT + options.spares).map(node).collect();
         Self {
+            security: options.is_secure.then(SecurityFiles::create),
             options,
             random,
             now: Duration::ZERO,
@@ -386,11 +392,39 @@ impl Cluster {
         self.terms_with_two_leaders.lock().clone()
     }
 
+    /// Returns `main` for a process that gets the files of a secured run, and the login of `account`.
+    fn secured<F, M: FnOnce(World) -> F>(
+        &self,
+        account: Option<Account>,
+        main: M,
+    ) -> impl FnOnce(World) -> F + use<F, M> {
+        let security = self.security.clone();
+        move |world| {
+            main(match security {
+                Some(files) => files.add_to(world, account),
+                None => world,
+            })
+        }
+    }
+
     /// Starts a program on a new machine and returns its host.
     pub fn start_program<F>(&mut self, main: impl FnOnce(World) -> F) -> HostId
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        self.start_program_as(Some(Account::Operator), main)
+    }
+
+    /// Starts a program that logs in as `account` in a secured run. A server has none.
+    pub(crate) fn start_program_as<F>(
+        &mut self,
+        account: Option<Account>,
+        main: impl FnOnce(World) -> F,
+    ) -> HostId
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let main = self.secured(account, main);
         let host = self.programs().end;
         let mut new_host = Host::new(Machine::new(self.random.clone()));
         let random = Random::seeded(self.random.number());
@@ -405,7 +439,15 @@ impl Cluster {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let host = self.start_program(&main);
+        let security = self.security.clone();
+        let main = move |world: World| {
+            main(
+                security
+                    .as_ref()
+                    .map_or(world.clone(), |files| files.add_to(world, Some(Account::Application))),
+            )
+        };
+        let host = self.start_program_as(None, &main);
         self.program(host).main = Some(Box::new(move |world| Box::pin(main(world))));
         host
     }
@@ -470,10 +512,11 @@ impl Cluster {
         let outcome = Arc::new(Mutex::new(None));
         let (result, machine) = (outcome.clone(), self.machine(node).clone());
         let random = Random::seeded(self.random.number());
-        let process = Process::start(node, &machine, &self.fabric, self.now, random, |world| async move {
+        let main = self.secured(Some(Account::Operator), |world| async move {
             let done = raftmq::run_in(&cli, world).await;
             *result.lock() = Some(done);
         });
+        let process = Process::start(node, &machine, &self.fabric, self.now, random, main);
         self.trace.add_event(self.now, format_args!("member {node}: {command}"));
         let host = self.programs().end;
         self.programs
@@ -743,6 +786,8 @@ impl Cluster {
                 run_node(&args, world, &stop, on_role_change, &lease_check, &snapshot_restores).await;
             *exit_reason.lock() = Some(outcome);
         };
+        let main = self.secured(None, main);
+        let node = &mut self.nodes[member];
         let process = Process::start(member, &node.host.machine, &self.fabric, self.now, random, main);
         node.host.process = Some(process);
         self.trace.add_event(self.now, format_args!("member {member}: starts"));
@@ -790,6 +835,11 @@ impl Cluster {
         // The broker checks pending transactions after one second, repeats the check every second, and in effect never gives up.
         for (flag, value) in [("timeout-ms", 1000), ("check-interval-ms", 1000), ("check-max", 1_000_000)] {
             line.extend([format!("--transaction-{flag}"), value.to_string()]);
+        }
+        if self.options.is_secure {
+            line.extend(
+                SecurityFiles::FLAGS.into_iter().chain([SecurityFiles::NODE_FLAG]).map(str::to_owned),
+            );
         }
         line.extend(self.options.flags.iter().cloned());
         Cli::try_parse_from(line)?.into_broker()

@@ -104,11 +104,16 @@ pub(crate) async fn request_role(world: World, views: GroupViews, node: HostId, 
 }
 
 /// Sends a request and returns the body of the answer, or `None` unless the status is 200.
-async fn send_request(world: &World, node: HostId, request: &str, json: &str) -> Option<String> {
+pub(crate) async fn send_request(world: &World, node: HostId, request: &str, json: &str) -> Option<String> {
     let exchange = async {
         let mut stream = world.network.connect(&format!("{}:8081", host_ip(node))).await?;
+        let login = world
+            .network
+            .credentials()
+            .map(|login| format!("Authorization: Bearer {}\r\n", login.to_token()));
+        let login = login.unwrap_or_default();
         let head = format!(
-            "{request} HTTP/1.1\r\nHost: node\r\nConnection: close\r\nContent-Type: application/json\r\n\
+            "{request} HTTP/1.1\r\nHost: node\r\nConnection: close\r\nContent-Type: application/json\r\n{login}\
              Content-Length: {}\r\n\r\n{json}",
             json.len()
         );

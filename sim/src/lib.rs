@@ -22,6 +22,7 @@
 //! | `report` | the options of a run, and its report |
 //! | `retention` | checks that no message was deleted too early |
 //! | `scenario` | a normal run: programs, faults, and the checks afterwards |
+//! | `security`, `revocation` | the certificates and accounts of a secured run; a program that tries to send without the right |
 //! | `users` | the programs that use the group while its members change |
 //! | `lease_check` | the check that two leaders never answer at the same time |
 //! | `log_copy` | the members' logs as they are on their disks |
@@ -44,7 +45,9 @@ mod programs;
 mod promise;
 mod report;
 mod retention;
+mod revocation;
 mod scenario;
+mod security;
 mod threads;
 mod time;
 mod users;

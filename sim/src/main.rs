@@ -80,6 +80,7 @@ fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
         }
     }));
     let options = ScenarioOptions {
+        is_secure: args.faults.secure,
         kinds: args.faults.kinds(),
         faults: args.faults.seconds.map(Duration::from_secs),
         skip: args.skip.clone(),

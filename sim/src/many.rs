@@ -199,7 +199,8 @@ pub(crate) fn test_mutations(args: &MutationArgs) -> anyhow::Result<bool> {
         // A mutation that needs no particular kind of fault is tested without membership faults, because runs with such faults do
         // not include all client programs.
         let without = if kinds.is_empty() { FaultKind::membership_kinds().collect() } else { Vec::new() };
-        let faults = FaultArgs { seconds: None, kinds, without, leave: vec![Promise::SlowDisks] };
+        let secure = mutation == raftmq_world::Mutation::AcceptAnySignature;
+        let faults = FaultArgs { seconds: None, kinds, without, leave: vec![Promise::SlowDisks], secure };
         let name = format!("{mutation:?}");
         if args.only.as_ref().is_some_and(|only| !only.eq_ignore_ascii_case(&name)) {
             continue;

@@ -20,6 +20,7 @@ use crate::log_copy::LogCopy;
 use crate::network::{HostId, LinkConditions, host_ip};
 use crate::promise::{Breach, Breaches, Promise};
 use crate::report::{Report, ScenarioOptions};
+use crate::security::SecurityFiles;
 use crate::users::{
     AckedMessage, BROKER_NAME, DELAYED_TOPIC, PLAIN_PRODUCERS, PLAIN_TOPIC, QUEUES_PER_TOPIC, READER_COUNT,
     UserPrograms, texts_in,
@@ -140,13 +141,15 @@ pub(crate) fn run(seed: u64, options: &ScenarioOptions, kinds: Vec<FaultKind>) -
         spares: nodes - MEMBER_COUNT,
         groups: 1,
         name_servers: name_servers.join(";"),
+        is_secure: options.is_secure,
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::new(seed, cluster_options);
     if !nodes_serve_names {
         for address in name_servers.clone() {
-            cluster.start_program(|world| async move {
-                let line = ["raftmq", "namesrv", "--listen", &address];
+            let flags: &[&str] = if options.is_secure { &SecurityFiles::FLAGS } else { &[] };
+            cluster.start_program_as(None, move |world| async move {
+                let line = [&["raftmq", "namesrv", "--listen", &address], flags].concat();
                 let cli = clap::Parser::try_parse_from(line).expect("a good command line");
                 if let Err(error) = raftmq::run_in(&cli, world).await {
                     panic!("the name server at {address} ended: {error:#}");

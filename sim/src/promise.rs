@@ -43,12 +43,14 @@ pub enum Promise {
     Routes,
     /// A message that a consumer sent back is not redelivered before its retry delay has passed.
     Retried,
+    /// No message is stored without the right to send it, and no secret is on a disk in plain text.
+    Authorized,
     /// No code panics.
     NoPanic,
 }
 
 impl Promise {
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Stored,
         Self::Retained,
         Self::Delayed,
@@ -67,6 +69,7 @@ impl Promise {
         Self::Availability,
         Self::Routes,
         Self::Retried,
+        Self::Authorized,
         Self::NoPanic,
     ];
 }

@@ -20,11 +20,19 @@ pub struct ScenarioOptions {
     pub skip: Vec<u64>,
     /// The guarantees that are not checked.
     pub ignored: Vec<Promise>,
+    /// True if the cluster enforces TLS and access control.
+    pub is_secure: bool,
 }
 
 impl Default for ScenarioOptions {
     fn default() -> Self {
-        Self { kinds: FaultKind::ALL.to_vec(), faults: None, skip: Vec::new(), ignored: Vec::new() }
+        Self {
+            kinds: FaultKind::ALL.to_vec(),
+            faults: None,
+            skip: Vec::new(),
+            ignored: Vec::new(),
+            is_secure: false,
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use raftmq_checks::transactions::{BegunTransactions, LoggedTransactions, lost_tr
 use raftmq_client::{Client, ClientConfig, Message, Producer};
 use raftmq_world::Random;
 
-use crate::cluster::{BROKER_NAMES, Cluster, DATA_DIRS, LOG_DIRS, MEMBER_COUNT};
+use crate::cluster::{BROKER_NAMES, Cluster, ClusterOptions, DATA_DIRS, LOG_DIRS, MEMBER_COUNT};
 use crate::conditions::RunConditions;
 use crate::disk::{ProcessEnd, SyncLatency};
 use crate::fault::FaultKind;
@@ -31,6 +31,8 @@ use crate::programs::{
 use crate::promise::{Breaches, Promise};
 use crate::report::{Report, ScenarioOptions};
 use crate::retention::{DELETION_DELAY_MAX, ExpiryAllowance};
+use crate::revocation::revoke_and_send;
+use crate::security::SECRET_PREFIX;
 
 /// At most this many premature deletions of messages are reported.
 const REPORTED_DELETIONS_MAX: usize = 5;
@@ -78,7 +80,8 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     }
     let conditions = RunConditions::of(seed, &random, |kind| nemesis.is_enabled(kind));
     let may_expire = conditions.may_expire();
-    let mut cluster = Cluster::new(seed, conditions.cluster_options());
+    let mut cluster =
+        Cluster::new(seed, ClusterOptions { is_secure: options.is_secure, ..conditions.cluster_options() });
     conditions.set_disk_sizes(&cluster);
     nemesis.inject_initial_faults(&mut cluster);
     let shared = ProgramState::new(conditions.retention);
@@ -114,6 +117,10 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     {
         let (shared, random) = (shared.clone(), random.clone());
         cluster.start_program(move |world| check_committed_offsets(world, random, shared));
+    }
+    if options.is_secure {
+        let shared = shared.clone();
+        cluster.start_program(move |world| revoke_and_send(world, shared));
     }
     // Some runs also change the members' roles. Runs in which a disk loses data do not, because with only two voters there would
     // be no majority left that has all data.
@@ -254,6 +261,9 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     let expired = LOG_DIRS.iter().flat_map(|dir| (0..MEMBER_COUNT).map(move |member| (member, *dir)));
     let expired = expired.map(|(member, dir)| segments_of(member, dir)).sum();
     check_states(&mut cluster, &mut breaches);
+    if options.is_secure {
+        check_secrets(&cluster, &mut breaches);
+    }
     let read = std::mem::take(&mut *shared.breaches.lock()).into_vec();
     let mut breaches: Vec<_> = breaches.into_vec().into_iter().chain(read).collect();
     breaches.retain(|breach| !options.ignored.contains(&breach.promise));
@@ -415,6 +425,20 @@ fn check_slow_disks(cluster: &mut Cluster, breaches: &mut Breaches) {
         breaches.add(Promise::SlowDisks, what);
     }
     (0..MEMBER_COUNT).for_each(|member| cluster.machine(member).set_sync_latency(SyncLatency::default()));
+}
+
+/// Checks that no file of a member has a secret in plain text.
+fn check_secrets(cluster: &Cluster, breaches: &mut Breaches) {
+    for member in 0..MEMBER_COUNT {
+        for (path, content) in cluster.machine(member).copy_files().files() {
+            if String::from_utf8_lossy(&content.bytes).contains(SECRET_PREFIX) {
+                breaches.add(
+                    Promise::Authorized,
+                    format_args!("{} of member {member} has a secret", path.display()),
+                );
+            }
+        }
+    }
 }
 
 /// Stops the members gracefully, and checks that their replicated states after the same log entry are equal.

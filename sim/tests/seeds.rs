@@ -39,6 +39,24 @@ fn run_seeds_with_faults(kinds: &str, from: u64, count: u64) {
 }
 
 #[test]
+fn secured_cluster_keeps_every_promise() {
+    let kinds = "kill,powerloss,isolation,reset,clientkill";
+    run_simulator(&[
+        "--secure",
+        "--from",
+        "2",
+        "--count",
+        "1",
+        "--seconds",
+        "6",
+        "--kinds",
+        kinds,
+        "--leave",
+        "slowdisks",
+    ]);
+}
+
+#[test]
 fn an_emptied_directory_loses_nothing() {
     run_seeds_with_faults("emptieddisk,isolation,kill,powerloss", 19, 1);
 }
