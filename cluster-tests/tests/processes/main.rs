@@ -7,6 +7,7 @@
 //! | `deletion` | topics that are deleted and created again |
 //! | `expiry` | messages that expire while producers send |
 //! | `faults` | members that are killed, hang or lose their disks, and bad input |
+//! | `folder` | no tests: runs commands for other modules |
 //! | `full_disks` | members with full disks |
 //! | `golden` | data directories that an earlier build has written |
 //! | `kv_config` | the KV configuration of the name servers |
@@ -14,7 +15,9 @@
 //! | `operations` | `raftmq dev`, `cluster`, `config` and `doctor`; metrics and the log |
 //! | `output` | a process whose log has no reader |
 //! | `partitions` | members that cannot reach each other |
+//! | `permission_matrix` | every request code, from every kind of caller, on every port with access control |
 //! | `recover` | a group that has lost a majority for good |
+//! | `security` | TLS, users, revocation, logins and the audit log |
 //! | `send_receive` | the commands `raftmq send` and `raftmq receive` |
 //! | `several_groups` | a member that restarts on a node with several groups |
 //! | `shared_address` | members behind a load balancer |
@@ -37,6 +40,7 @@ mod corruption;
 mod deletion;
 mod expiry;
 mod faults;
+mod folder;
 mod full_disks;
 mod golden;
 mod kv_config;
@@ -44,7 +48,9 @@ mod membership;
 mod operations;
 mod output;
 mod partitions;
+mod permission_matrix;
 mod recover;
+mod security;
 mod send_receive;
 mod several_groups;
 mod shared_address;

@@ -3,97 +3,15 @@
 use std::fs;
 use std::io::Read;
 use std::net::TcpListener;
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use raftmq_cluster_tests::attack;
-use raftmq_cluster_tests::harness::{
-    Group, GroupOptions, NODE_IDS, PortBlock, PortKind, ProcessGroupGuard, raftmq_binary,
-};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_remoting::body::ClusterInfo;
 use raftmq_remoting::codes::request;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
+use crate::folder::{Folder, addresses, stop, wait_until};
 use crate::{TIMEOUT, share_machine};
-
-/// A folder in which a user runs commands. It is also the user's home.
-struct Folder(TempDir);
-
-impl Folder {
-    fn new() -> Self {
-        Self(tempfile::tempdir().unwrap())
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
-    }
-
-    fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.path(name)).unwrap_or_default()
-    }
-
-    fn command(&self, arguments: &str) -> Command {
-        let mut command = Command::new(raftmq_binary().unwrap());
-        command.args(arguments.split_whitespace()).current_dir(self.0.path()).env("HOME", self.0.path());
-        command.env_remove("RAFTMQ_LOG").env_remove("RAFTMQ_BIN").stdin(Stdio::null());
-        command
-    }
-
-    /// Returns the exit status of a command, and its standard output followed by its standard error.
-    fn run(&self, arguments: &str) -> (i32, String) {
-        let output = self.command(arguments).output().unwrap();
-        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-    }
-
-    /// Asserts that a command ends with `status` and prints `expected`, and returns all that it has printed.
-    #[track_caller]
-    fn expect(&self, arguments: &str, status: i32, expected: &str) -> String {
-        let (actual, output) = self.run(arguments);
-        assert!(actual == status && output.contains(expected), "{arguments} ended with {actual}: {output}");
-        output
-    }
-
-    /// Starts a command that writes to the file `output`.
-    fn start(&self, arguments: &str, guard: &ProcessGroupGuard) -> Child {
-        let output = fs::File::create(self.path("output")).unwrap();
-        let mut command = self.command(arguments);
-        command
-            .stdout(output.try_clone().unwrap())
-            .stderr(output)
-            .process_group(guard.process_group())
-            .spawn()
-            .unwrap()
-    }
-}
-
-#[track_caller]
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < TIMEOUT, "waited in vain for {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
-fn stop(mut child: Child) {
-    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-    assert!(child.wait().unwrap().success());
-}
-
-/// Returns the keys and values of the four addresses of a node.
-fn addresses(ports: &PortBlock) -> [(&'static str, String); 4] {
-    let kinds = [
-        ("listen", PortKind::Client),
-        ("raft", PortKind::Raft),
-        ("admin", PortKind::Admin),
-        ("namesrv-listen", PortKind::NameServer),
-    ];
-    kinds.map(|(key, kind)| (key, ports.addr(kind).to_string()))
-}
 
 #[test]
 fn dev_node_prints_commands_that_work() {

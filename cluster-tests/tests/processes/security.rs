@@ -1,0 +1,445 @@
+//! TLS and access control on real processes. `permission_matrix` covers the permission of each request code.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::process::CommandExt;
+use std::process::Child;
+
+use bytes::BytesMut;
+use raftmq_client::{ClientConfig, Connection, TlsFiles, World};
+use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
+use raftmq_message::id::OffsetMessageId;
+use raftmq_remoting::codes::{request, response};
+use raftmq_remoting::{CallError, Command, frame, signature};
+
+use crate::folder::{Folder, addresses, wait_until};
+use crate::{TIMEOUT, share_machine};
+
+/// A node of `raftmq dev --secure`.
+struct SecureNode {
+    folder: Folder,
+    ports: PortBlock,
+    _guard: ProcessGroupGuard,
+    _processes: Vec<Child>,
+}
+
+impl SecureNode {
+    fn start(more_flags: &str) -> Self {
+        Self::start_beside(more_flags, |_, _| None)
+    }
+
+    /// Starts the node, and then a process that the node needs before it serves.
+    fn start_beside(
+        more_flags: &str,
+        other: impl FnOnce(&Folder, &ProcessGroupGuard) -> Option<Child>,
+    ) -> Self {
+        let (mut folder, ports, guard) =
+            (Folder::new(), PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
+        let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+        let process = folder.start(&format!("dev --secure --dir data {flags} {more_flags}"), &guard);
+        let processes = other(&folder, &guard).into_iter().chain([process]).collect();
+        wait_until("the settings for clients", || folder.read("output").contains("raftmq receive"));
+        folder.log_in("data/security/admin.env");
+        let node = Self { folder, ports, _guard: guard, _processes: processes };
+        wait_until("the users", || {
+            node.folder
+                .run(&format!("user list --addr {}", node.address(PortKind::Admin)))
+                .1
+                .contains("client")
+        });
+        node
+    }
+
+    fn address(&self, kind: PortKind) -> String {
+        self.ports.addr(kind).to_string()
+    }
+
+    /// Runs a command that uses the admin API, and returns its output.
+    #[track_caller]
+    fn manage(&self, command: &str) -> String {
+        self.folder
+            .expect(&format!("{command} --addr {}", self.address(PortKind::Admin)), 0, "")
+            .trim()
+            .to_owned()
+    }
+
+    /// Opens a connection with TLS, whose requests are signed with `token`.
+    async fn connect(&self, kind: PortKind, token: &str) -> Connection {
+        self.connect_to(&self.address(kind), token).await
+    }
+
+    async fn connect_to(&self, address: &str, token: &str) -> Connection {
+        Connection::connect(&*self.world(token).network, address, TIMEOUT, 8).await.unwrap()
+    }
+
+    fn world(&self, token: &str) -> World {
+        let ((name, secret), ca) = (token.split_once(':').unwrap(), self.folder.path("data/security/ca.pem"));
+        let config = ClientConfig::new("").with_tls(&TlsFiles { ca, certificate: None, key: None }).unwrap();
+        config.with_credentials(name, secret).world
+    }
+
+    /// Sends bytes without TLS, and returns what arrives until the connection ends.
+    fn exchange(&self, kind: PortKind, bytes: &[u8]) -> String {
+        let mut stream = TcpStream::connect(self.ports.addr(kind)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(bytes).unwrap();
+        let mut answer = Vec::new();
+        if let Err(error) = stream.read_to_end(&mut answer) {
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+        }
+        String::from_utf8_lossy(&answer).into_owned()
+    }
+
+    /// Returns the status and the whole answer of an HTTP request.
+    fn http(&self, request: &str, header: &str) -> (u16, String) {
+        let body = if request.starts_with("POST") { r#"{"name": "traceOn", "value": "true"}"# } else { "" };
+        let host = if header.starts_with("Host") { "" } else { "Host: 127.0.0.1\r\n" };
+        let content = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
+        let text =
+            format!("{request} HTTP/1.1\r\n{host}{header}\r\nConnection: close\r\n{content}\r\n\r\n{body}");
+        let answer = self.exchange(PortKind::Admin, text.as_bytes());
+        (answer[9..12].parse().unwrap(), answer)
+    }
+}
+
+/// Returns a request with fields such as `topic=a queueId=0`.
+fn command(code: i32, fields: &str) -> Command {
+    Command::request(code, fields.split(' ').map(|field| field.split_once('=').unwrap()).collect())
+}
+
+fn send(topic: &str) -> Command {
+    command(request::SEND_MESSAGE_V2, &format!("a=g b={topic} c=TBW102 d=1 e=0 f=0 g=1 h=0"))
+        .with_body("private")
+}
+
+fn half_message(topic: &str) -> Command {
+    let mut half = send(topic);
+    half.ext.set("f", "4").set("i", "TRAN_MSG\u{1}true\u{2}PGROUP\u{1}g\u{2}UNIQ_KEY\u{1}AB\u{2}");
+    half
+}
+
+fn pull(group: &str, topic: &str, offset: u64) -> Command {
+    let fields = format!(
+        "consumerGroup={group} topic={topic} queueId=0 queueOffset={offset} maxMsgNums=9 sysFlag=6 commitOffset=0 \
+         suspendTimeoutMillis=30000 subscription=* subVersion=0"
+    );
+    command(request::PULL_MESSAGE, &fields)
+}
+
+async fn code(connection: &Connection, request: Command) -> i32 {
+    connection.call(request, TIMEOUT).await.unwrap().code
+}
+
+/// Sends a message, and returns its physical offset.
+async fn store(connection: &Connection, request: Command) -> u64 {
+    let answer = connection.call(request, TIMEOUT).await.unwrap();
+    OffsetMessageId::parse(&answer.ext.get("msgId").expect("the message is stored")).unwrap().physical_offset
+}
+
+fn files_below(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn messages_of_other_topics_are_out_of_reach_and_revocation_ends_waiting_pulls() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--segment-size 1MiB --log debug,openraft=error");
+    let token = node.manage("user add shop --allow Topic:mine=Pub,Sub --allow Group:shop=Sub");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let (admin, shop) = (
+            node.connect(PortKind::Client, node.folder.token()).await,
+            node.connect(PortKind::Client, &token).await,
+        );
+        let (theirs, mine) = (store(&admin, send("theirs")).await, store(&shop, send("mine")).await);
+        let half = store(&admin, half_message("theirs")).await;
+        let view = |offset| command(request::VIEW_MESSAGE_BY_ID, &format!("topic=mine offset={offset}"));
+        let send_back = |offset| {
+            command(
+                request::CONSUMER_SEND_MSG_BACK,
+                &format!("group=shop originTopic=mine delayLevel=0 offset={offset}"),
+            )
+        };
+        let commit = format!(
+            "topic=mine producerGroup=g tranStateTableOffset=0 commitLogOffset={half} commitOrRollback=8"
+        );
+        let mut named_twice = send("theirs");
+        named_twice.ext.set("topic", "mine");
+        let create_group = command(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, "groupName=shop")
+            .with_body(r#"{"groupName":"x"}"#);
+        for forbidden in [
+            view(theirs),
+            view(half),
+            send_back(theirs),
+            command(request::END_TRANSACTION, &commit),
+            named_twice,
+            send("%RETRY%other"),
+            send("../mine"),
+            pull("shop", "%RETRY%other", 0),
+            pull("shop", "RMQ_SYS_TRANS_HALF_TOPIC", 0),
+            command(request::GET_ALL_TOPIC_CONFIG, "topic=mine"),
+            create_group,
+        ] {
+            assert_eq!(code(&shop, forbidden.clone()).await, response::NO_PERMISSION, "{forbidden:?}");
+        }
+        for allowed in [pull("shop", "mine", 0), view(mine), send_back(mine)] {
+            assert_eq!(code(&shop, allowed.clone()).await, response::SUCCESS, "{allowed:?}");
+        }
+
+        let revoke = async {
+            // Requests of one connection are read in order, so the pull is waiting once this one is answered.
+            assert_eq!(code(&shop, view(mine)).await, response::SUCCESS);
+            node.manage("user set shop --allow Topic:more=Pub");
+            assert_eq!(code(&shop, view(mine)).await, response::SUCCESS, "a new right closes nothing");
+            node.manage("user set shop --allow Topic:mine=Pub");
+            store(&admin, send("mine")).await;
+        };
+        let (pulled, ()) = tokio::join!(biased; shop.call(pull("shop", "mine", 1), TIMEOUT), revoke);
+        assert!(matches!(pulled, Err(CallError::Lost { .. })), "{pulled:?}");
+
+        node.manage("user set shop --bytes-per-second 1");
+        let shop = node.connect(PortKind::Client, &token).await;
+        store(&shop, send("mine").with_body(vec![1; 1000])).await;
+        let refused = shop.call(send("mine"), TIMEOUT).await.unwrap();
+        assert!(
+            refused.code == response::SERVICE_NOT_AVAILABLE
+                && refused.remark.unwrap().starts_with("[RATE_LIMIT]")
+        );
+
+        let boss = node.connect(PortKind::Client, &node.manage("user add boss --role own")).await;
+        let new_secret =
+            command(request::AUTH_UPDATE_USER, "username=boss").with_body(r#"{"password":"next"}"#);
+        assert_eq!(
+            code(&boss, new_secret).await,
+            response::SUCCESS,
+            "the answer comes before the connection ends"
+        );
+        boss.closed().await;
+    });
+    wait_until("the audit log", || node.folder.read("data/audit/changes.log").contains("bytes_per_second"));
+    assert!(node.folder.read("data/audit/denied.log").contains(r#""user":"shop""#));
+    let answers = node.manage("user list") + &node.manage("admin audit") + &node.manage("admin logs");
+    let secret = token.split_once(':').unwrap().1;
+    assert!(!answers.contains(secret));
+    for file in files_below(&node.folder.path("")) {
+        let mut start = Vec::new();
+        fs::File::open(&file).unwrap().take(1 << 20).read_to_end(&mut start).unwrap();
+        assert!(!String::from_utf8_lossy(&start).contains(secret), "{}", file.display());
+    }
+}
+
+#[test]
+fn transaction_is_checked_only_with_producers_that_may_send_to_its_topic() {
+    let _shared = share_machine();
+    let node = SecureNode::start(
+        "--transaction-timeout-ms 0 --transaction-check-interval-ms 50 --transaction-check-max 9999",
+    );
+    let stranger = node.manage("user add stranger --allow Topic:other=Pub");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let join = async |token: &str| {
+            let ((requests, checks), address) =
+                (tokio::sync::mpsc::channel(99), node.address(PortKind::Client));
+            let connection =
+                Connection::connect_with(&*node.world(token).network, &address, TIMEOUT, 8, Some(requests))
+                    .await
+                    .unwrap();
+            let body = format!(r#"{{"clientID":"{}","producerDataSet":[{{"groupName":"g"}}]}}"#, &token[..5]);
+            assert_eq!(
+                code(&connection, command(request::HEART_BEAT, "a=b").with_body(body)).await,
+                response::SUCCESS
+            );
+            (connection, checks)
+        };
+        let ((_stranger, to_stranger), (owner, mut to_owner)) =
+            (join(&stranger).await, join(node.folder.token()).await);
+        store(&owner, half_message("theirs")).await;
+        for _ in 0..3 {
+            tokio::time::timeout(TIMEOUT, to_owner.recv()).await.unwrap().unwrap();
+        }
+        assert!(to_stranger.is_empty());
+    });
+}
+
+#[test]
+fn captured_signature_serves_no_other_request_and_none_after_a_new_secret() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--tls permissive");
+    let token = node.manage("user add shop --allow Topic:mine=Pub");
+    let mut captured = send("mine");
+    signature::sign(&mut captured, "shop", token.split_once(':').unwrap().1.as_bytes());
+    let fields: Vec<_> = captured.ext.iter().map(|(name, value)| format!(r#""{name}":"{value}""#)).collect();
+    let replay = |code: i32, fields: &[String], body: &str| {
+        let header = format!(r#"{{"code":{code},"extFields":{{{}}}}}"#, fields.join(","));
+        let lengths = [4 + header.len() + body.len(), header.len()].map(|len| (len as u32).to_be_bytes());
+        let mut stream = TcpStream::connect(node.ports.addr(PortKind::Client)).unwrap();
+        stream.write_all(&[lengths.as_flattened(), header.as_bytes(), body.as_bytes()].concat()).unwrap();
+        let mut input = BytesMut::new();
+        loop {
+            let mut chunk = [0; 4096];
+            let read = stream.read(&mut chunk).unwrap();
+            assert_ne!(read, 0);
+            input.extend_from_slice(&chunk[..read]);
+            if let Some(frame) = frame::decode(&mut input, usize::MAX).unwrap() {
+                return Command::decode(frame).unwrap().code;
+            }
+        }
+    };
+    let replaced =
+        |old: &str, new: &str| fields.iter().map(|field| field.replace(old, new)).collect::<Vec<_>>();
+    let reversed: Vec<_> = fields.iter().rev().cloned().collect();
+    assert_eq!(replay(310, &reversed, "private"), response::SUCCESS, "the order of fields has no meaning");
+    for (code, fields, body) in [
+        (310, fields.clone(), "altered"),
+        (310, replaced("mine", "theirs"), "private"),
+        (310, replaced("shop", "admin"), "private"),
+        (310, [&fields[..], &[r#""b":"theirs""#.to_owned()]].concat(), "private"),
+        (310, [&[r#""b":"""#.to_owned()], &fields[..]].concat(), "private"),
+        // These two have the same signed text as the captured request.
+        (
+            310,
+            replaced(r#""a":"g""#, r#""a":"gm""#)
+                .iter()
+                .map(|field| field.replace(r#""mine""#, r#""ine""#))
+                .collect(),
+            "private",
+        ),
+        (request::DELETE_TOPIC_IN_BROKER, fields.clone(), "private"),
+    ] {
+        assert_eq!(replay(code, &fields, body), response::NO_PERMISSION, "{code} {fields:?} {body}");
+    }
+    node.manage("user set shop --new-secret");
+    assert_eq!(replay(310, &fields, "private"), response::NO_PERMISSION);
+}
+
+#[test]
+fn http_needs_a_role_and_limits_failed_logins() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--tls permissive");
+    let bearer = |token: &str| format!("Authorization: Bearer {token}");
+    let [none, view, operate] = ["none", "view", "operate"]
+        .map(|role| bearer(&node.manage(&format!("user add {role} --role {role}"))));
+    let callers = ["X-Nobody: 1", &none, &view, &operate, &bearer(node.folder.token())];
+    for (request, statuses) in [
+        ("GET /health", [200; 5]),
+        ("GET /metrics", [401, 403, 200, 200, 200]),
+        ("GET /brokers/broker-a/cluster", [401, 403, 200, 200, 200]),
+        ("GET /no/such/path", [401, 403, 404, 404, 404]),
+        ("GET /logs", [401, 403, 403, 200, 200]),
+        ("POST /settings", [401, 403, 403, 200, 200]),
+        ("POST /members/2", [401, 403, 403, 403, 400]),
+        ("GET /brokers/broker-a/users", [401, 403, 403, 403, 200]),
+        ("DELETE /users/nobody", [401, 403, 403, 403, 404]),
+        ("GET /audit", [401, 403, 403, 403, 200]),
+    ] {
+        assert_eq!(callers.map(|caller| node.http(request, caller).0), statuses, "{request}");
+    }
+    let (_, answer) = node.http("POST /login", &view);
+    let cookie = answer.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
+    assert!(cookie.contains("HttpOnly; SameSite=Strict"), "{cookie}");
+    let cookie = format!("Cookie: {}", cookie.split(';').next().unwrap());
+    assert_eq!([node.http("GET /cluster", &cookie).0, node.http("POST /login", &cookie).0], [200, 400]);
+    assert_eq!(node.http("POST /settings", &format!("{operate}\r\nOrigin: https://other.example")).0, 403);
+    node.manage("user remove view");
+    assert_eq!(node.http("GET /cluster", &cookie).0, 401);
+    let guesses: Vec<_> = (0..11).map(|_| node.http("GET /cluster", &bearer("admin:guess")).0).collect();
+    assert_eq!((guesses[9], guesses[10], node.http("GET /cluster", &operate).0), (401, 429, 429));
+}
+
+#[test]
+fn loopback_needs_no_login_if_a_setting_says_so() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--tls permissive --admin-trust-loopback");
+    assert_eq!(
+        ["X-Nobody: 1", "Host: rebound.example:8081"].map(|header| node.http("GET /users", header).0),
+        [200, 401]
+    );
+}
+
+#[test]
+fn enforcing_node_refuses_plain_text_and_serves_through_stalled_handshakes_and_a_renewal() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--log info,openraft=error");
+    for kind in PortKind::ALL {
+        assert_eq!(node.exchange(kind, b"GET /health HTTP/1.1\r\n\r\n"), "", "{kind:?}");
+    }
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let open = runtime.block_on(node.connect(PortKind::Client, node.folder.token()));
+    let stall = |_| {
+        let mut stream = TcpStream::connect(node.ports.addr(PortKind::Client)).unwrap();
+        stream.write_all(&[0x16, 3, 1, 2, 0, 1]).map(|()| stream).unwrap()
+    };
+    let _stalled: Vec<_> = (0..200).map(stall).collect();
+    runtime.block_on(async {
+        let stranger = node.connect(PortKind::Raft, "a:b").await;
+        assert!(stranger.call(send("x"), TIMEOUT).await.is_err());
+    });
+    wait_until("the refusal of a member without a certificate", || {
+        node.folder.read("output").contains("presented no certificate")
+    });
+    let send_command = format!("send --namesrv {} Orders coffee", node.address(PortKind::NameServer));
+    node.folder.expect(&send_command, 0, "offset 0");
+    node.folder.expect("cert --dir data/security elsewhere.example", 0, "wrote");
+    wait_until("the new certificate", || node.folder.run(&send_command).1.contains("is not for 127.0.0.1"));
+    runtime.block_on(store(&open, send("Orders")));
+    node.folder.expect("cert --dir data/security 127.0.0.1", 0, "wrote");
+    wait_until("the next certificate", || node.folder.run(&send_command).0 == 0);
+}
+
+#[test]
+fn name_server_without_a_group_checks_requests_with_the_users_of_a_registered_one() {
+    let (_shared, own_ports) = (share_machine(), PortBlock::reserve().unwrap());
+    let address = own_ports.addr(PortKind::NameServer).to_string();
+    let node = SecureNode::start_beside(&format!("--namesrv {address}"), |folder, guard| {
+        wait_until("the files", || folder.path("data/security/raftmq.toml").exists());
+        let files = "--tls-ca-file data/security/ca.pem --tls-cert-file data/security/node.pem --tls-key-file data/security/node.key";
+        let flags = format!(
+            "--listen {address} --dir names --tls enforcing {files} --acl --acl-key-file data/security/acl.key"
+        );
+        Some(
+            folder.command(&format!("namesrv {flags}")).process_group(guard.process_group()).spawn().unwrap(),
+        )
+    });
+    let token = node.manage("user add shop --allow Topic:Orders=Pub");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let answer = |token: &str, request| {
+        runtime.block_on(async {
+            node.connect_to(&address, token).await.call(request, TIMEOUT).await.unwrap().code
+        })
+    };
+    let route = || answer(&token, command(request::GET_ROUTEINFO_BY_TOPIC, "topic=TBW102"));
+    wait_until("the new user", || route() == response::SUCCESS);
+    let register =
+        command(request::REGISTER_BROKER, "brokerName=a brokerAddr=127.0.0.1:1 clusterName=c brokerId=0");
+    assert_eq!(
+        [&token, "@node:guess"].map(|token| answer(token, register.clone())),
+        [response::NO_PERMISSION; 2]
+    );
+    node.manage("user remove shop");
+    wait_until("the revocation", || route() == response::NO_PERMISSION);
+}
+
+#[test]
+fn imported_file_is_reported_by_line_and_stored_only_without_errors() {
+    let _shared = share_machine();
+    let node = SecureNode::start("");
+    let account =
+        |at| format!("- accessKey: app{at}\r\n  secretKey: 0000{at}\r\n  topicPerms:\r\n  - t{at}=PUB\r\n");
+    let file = format!("\u{feff}accounts:\r\n{}", (0..300).map(account).collect::<String>());
+    fs::write(node.folder.path("bad.yml"), file.replace("t299=PUB", "t299=pub")).unwrap();
+    fs::write(node.folder.path("good.yml"), file).unwrap();
+    node.folder.expect(
+        &format!("config import bad.yml --addr {}", node.address(PortKind::Admin)),
+        1,
+        "bad.yml:1201: error",
+    );
+    assert!(node.manage("user list").starts_with("broker-a has 2 users"));
+    assert!(node.manage("config import good.yml").contains("good.yml:5:   topic t0: PUB"));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let app = node.connect(PortKind::Client, "app299:0000299").await;
+        assert_eq!(
+            [code(&app, send("t299")).await, code(&app, send("t0")).await],
+            [response::SUCCESS, response::NO_PERMISSION]
+        );
+    });
+}
