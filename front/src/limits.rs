@@ -34,6 +34,8 @@ pub struct Limits {
     /// Maximum total size of the partly received requests of all connections. A connection is closed if its request would exceed
     /// this limit.
     pub input_bytes: usize,
+    /// A connection is closed if a request takes longer than this to arrive, so that slow senders cannot hold on to memory.
+    pub request_arrival: Duration,
     /// Limits that apply to each Raft group, such as the number of queues per topic.
     pub group: raftmq_broker::Limits,
 }
@@ -53,6 +55,7 @@ impl Default for Limits {
             output_bytes_close: 16 * MIB,
             output_bytes: 64 * MIB,
             input_bytes: 128 * MIB,
+            request_arrival: Duration::from_secs(60),
             group: raftmq_broker::Limits::default(),
         }
     }
@@ -88,8 +91,6 @@ pub(crate) const REBALANCE_NOTIFICATION_INTERVAL_PER_MEMBER: Duration = Duration
 pub(crate) const REBALANCE_NOTIFICATIONS_PER_TURN: u32 = 64;
 /// A connection without a read or a write for this long is closed, as in RocketMQ.
 pub(crate) const CONNECTION_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// A connection is closed if a request takes longer than this to arrive, so that slow senders cannot hold on to memory.
-pub(crate) const REQUEST_ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between scans for idle connections and for clients whose heartbeats have stopped.
 pub(crate) const EXPIRY_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 

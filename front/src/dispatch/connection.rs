@@ -21,10 +21,7 @@ use crate::dispatch::request_dispatcher::RequestDispatcher;
 use crate::dispatch::request_journal::RequestJournal;
 use crate::group::group_context::GroupContext;
 use crate::handlers::send_batch::SendBatch;
-use crate::limits::{
-    LATE_REPLY_THRESHOLD, LEADER_WAIT_MAX, PARTIAL_REQUEST_COPY_BYTES_MAX, READ_BYTES_MAX,
-    REQUEST_ARRIVAL_TIMEOUT,
-};
+use crate::limits::{LATE_REPLY_THRESHOLD, LEADER_WAIT_MAX, PARTIAL_REQUEST_COPY_BYTES_MAX, READ_BYTES_MAX};
 use crate::network::buffers;
 use crate::network::channel::Channel;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
@@ -41,7 +38,7 @@ enum ConnectionError {
     Command(#[from] CommandError),
     #[error("{bytes} bytes of unfinished requests are buffered, the limit is {limit}")]
     BufferedInput { bytes: usize, limit: usize },
-    #[error("a request has not arrived completely within {} s", REQUEST_ARRIVAL_TIMEOUT.as_secs())]
+    #[error("a request has not arrived completely in time")]
     SlowSender,
 }
 
@@ -175,7 +172,8 @@ impl Connection {
             if input.is_empty() {
                 reader.readable().await?;
             } else {
-                let deadline = *deadline.get_or_insert_with(|| Instant::now() + REQUEST_ARRIVAL_TIMEOUT);
+                let deadline = *deadline
+                    .get_or_insert_with(|| Instant::now() + self.context.process.limits.request_arrival);
                 timeout_at(deadline, reader.readable()).await.map_err(|_| ConnectionError::SlowSender)??;
             }
             if input.len() < PARTIAL_REQUEST_COPY_BYTES_MAX {

@@ -58,6 +58,7 @@ mod routes;
 mod send_back;
 mod settings;
 mod shared_address;
+mod slow_senders;
 mod subscription_refresh;
 mod table_limits;
 mod test_cluster;
