@@ -28,6 +28,8 @@ use crate::{TIMEOUT, share_machine};
 const RUNTIME_INFO_CODE: i32 = 28;
 const PULL_CODE: i32 = 11;
 const ROUTE_CODE: i32 = 105;
+/// The number of connections that check that the name server's port stays open while the broker cannot start.
+const NAME_SERVER_PROBES: usize = 20;
 /// The ports whose sockets the supervisor holds.
 const SUPERVISED_PORTS: [PortKind; 3] = [PortKind::Client, PortKind::NameServer, PortKind::Admin];
 
@@ -203,6 +205,11 @@ fn clients_are_refused_when_broker_cannot_restart() {
     // The name server port keeps answering, as a client may fail to start if a name server refuses it.
     let (address, route) =
         (node.ports.addr(PortKind::NameServer), encode_request(ROUTE_CODE, &json!({"topic": "T"}), b""));
+    // Each attempt to start the broker runs a name server for a moment, so a single answer would prove nothing.
+    for _ in 0..NAME_SERVER_PROBES {
+        node.connect(PortKind::NameServer).unwrap();
+        std::thread::sleep(Duration::from_millis(10));
+    }
     let answer = wait_for("a name server", || call(address, &route).ok());
     assert_eq!(answer.code, response::TOPIC_NOT_EXIST);
 
