@@ -13,7 +13,7 @@
 //! | `kv_config` | the KV configuration of the name servers |
 //! | `membership` | nodes that join and leave |
 //! | `operations` | `raftmq dev`, `cluster`, `config` and `doctor`; metrics and the log |
-//! | `output` | a process whose log has no reader |
+//! | `output` | the log lines about lost and removed nodes and full disks; output that has no reader |
 //! | `partitions` | members that cannot reach each other |
 //! | `permission_matrix` | every request code, from every kind of caller, on every port with access control |
 //! | `recover` | a group that has lost a majority for good |
