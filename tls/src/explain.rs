@@ -15,7 +15,18 @@ pub struct TlsError(pub(crate) String);
 struct SessionError(Error);
 
 pub(crate) fn session_error(error: Error) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, SessionError(error))
+    match error {
+        // Java's clients send this when they give up waiting, which says nothing about certificates.
+        Error::AlertReceived(AlertDescription::CloseNotify) => closed_during_handshake(),
+        error => io::Error::new(io::ErrorKind::InvalidData, SessionError(error)),
+    }
+}
+
+pub(crate) fn closed_during_handshake() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::UnexpectedEof,
+        "the peer has closed the connection during the TLS handshake",
+    )
 }
 
 /// Returns true if a handshake has failed because the peer's certificate was not accepted.

@@ -19,7 +19,7 @@ use tokio::io::ReadBuf;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use crate::explain::session_error;
+use crate::explain::{closed_during_handshake, session_error};
 
 /// One read takes at most this many encrypted bytes from the socket below.
 const READ_BYTES_MAX: usize = 64 * 1024;
@@ -104,10 +104,7 @@ impl Session {
     fn is_handshaking(&self) -> io::Result<bool> {
         let state = self.state.lock();
         match (state.tls.is_handshaking(), state.has_ended) {
-            (true, true) => Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the peer has closed the connection during the TLS handshake",
-            )),
+            (true, true) => Err(closed_during_handshake()),
             (is_handshaking, _) => Ok(is_handshaking),
         }
     }
