@@ -34,16 +34,10 @@ fn build_binary() -> Result<PathBuf> {
     let profile = if profile_dir == "debug" { "dev" } else { profile_dir };
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    // The whole workspace gives the dependencies the features that `cargo test --workspace` has built them with already.
+    let packages = if profile == "dev" { "--workspace" } else { "--package=raftmq" };
     let output = Command::new(cargo)
-        .args([
-            "build",
-            "--package",
-            "raftmq",
-            "--bin",
-            "raftmq",
-            "--message-format",
-            "json-render-diagnostics",
-        ])
+        .args(["build", packages, "--bin", "raftmq", "--message-format", "json-render-diagnostics"])
         .args(["--profile", profile, "--target-dir"])
         .arg(target)
         .arg("--manifest-path")
