@@ -86,7 +86,11 @@ fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
         skip: args.skip.clone(),
         ignored: args.faults.leave.clone(),
     };
-    let mut report = run(args.seed, &options);
+    // A panic of the scenario itself leaves no report, but its message must not be lost.
+    let Ok(mut report) = std::panic::catch_unwind(|| run(args.seed, &options)) else {
+        let panics = PANICS.lock().map(|panics| panics.join("; ")).unwrap_or_default();
+        anyhow::bail!("the simulator has failed: {panics}");
+    };
     if let Ok(mut panics) = PANICS.lock() {
         let panics = panics.drain(..).map(|what| Breach { promise: Promise::NoPanic, what });
         report.breaches.extend(panics);

@@ -464,10 +464,12 @@ impl Nemesis {
         })
     }
 
-    /// Starts a fault with several steps, if there is a leader.
+    /// Starts a fault with several steps, if a founding member leads: the steps have no role for a node that joined later.
     fn begin_staged_fault(&mut self, cluster: &mut Cluster, kind: FaultKind) {
         let (now, number) = (cluster.now(), self.drawn.len() as u64);
-        let Some((term, leader)) = cluster.leader() else { return };
+        let Some((term, leader)) = cluster.leader().filter(|(_, leader)| *leader < MEMBER_COUNT) else {
+            return;
+        };
         // Only one fault with several steps happens at a time, because each needs a group that serves.
         if now < self.staged_until {
             return;
