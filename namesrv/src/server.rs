@@ -101,6 +101,7 @@ pub(super) async fn run(
 /// The next step of a connection after an answer.
 enum Then {
     Continue,
+    /// The caller has failed to authenticate.
     Pause,
     Close,
 }
@@ -130,6 +131,7 @@ impl Server {
         let mut input = BytesMut::new();
         let mut output = BytesMut::new();
         let (mut memory, mut should_close, mut is_new) = (None, false, true);
+        let mut is_stranger = self.access.is_some();
         let mut deadline = Instant::now() + IDLE_TIMEOUT;
         loop {
             let missing = frame::missing_bytes(&input).unwrap_or(0);
@@ -148,7 +150,7 @@ impl Server {
                 (is_new, deadline) = (false, Instant::now() + IDLE_TIMEOUT);
                 let request = Command::decode(frame).map_err(|error| error.to_string())?;
                 match self.answer(connection, peer, &request, &mut output).await? {
-                    Then::Continue => {}
+                    Then::Continue => is_stranger &= request.is_response(),
                     Then::Close => should_close = true,
                     Then::Pause => {
                         write(&mut stream, &mut output).await?;
@@ -164,7 +166,7 @@ impl Server {
                 // Close the connection, because official clients switch to another name server only when their connection closes.
                 return Ok(());
             }
-            memory = self.reserve_memory(&input, memory)?;
+            memory = self.reserve_memory(&input, memory, is_stranger)?;
             if memory.is_none() && input.capacity() > 2 * SMALL_FRAME_BYTES {
                 // Copy the little input that remains to a new buffer, which frees the memory that a large frame needed.
                 input = BytesMut::from(&input[..]);
@@ -243,6 +245,7 @@ impl Server {
         &self,
         input: &BytesMut,
         reserved: Option<OwnedSemaphorePermit>,
+        is_stranger: bool,
     ) -> Result<Option<OwnedSemaphorePermit>, String> {
         let whole = input.len() + frame::missing_bytes(input).unwrap_or(0);
         if whole <= SMALL_FRAME_BYTES {
@@ -254,9 +257,11 @@ impl Server {
             return Ok(reserved);
         }
         drop(reserved);
+        // A caller that has not authenticated yet must leave memory for the registrations of brokers.
+        let kept_free_kib = if is_stranger { LARGE_FRAMES_KIB_MAX as usize / 2 } else { 0 };
         match self.large_frames_kib.clone().try_acquire_many_owned(kib) {
-            Ok(permit) => Ok(Some(permit)),
-            Err(_) => Err(format!("no memory for a frame of {whole} bytes while others are being read")),
+            Ok(permit) if self.large_frames_kib.available_permits() >= kept_free_kib => Ok(Some(permit)),
+            _ => Err(format!("no memory for a frame of {whole} bytes while others are being read")),
         }
     }
 }

@@ -160,7 +160,10 @@ async fn check(
             .into_response();
     }
     let caller = gate.authenticate(request.headers(), source);
-    gate.count_failures(source, u32::from(has_password && caller.is_err()));
+    let knows_users = (gate.users)().version() > 0;
+    if has_password && knows_users && caller.is_err() {
+        gate.count_failures(source, 1);
+    }
     let role = caller.as_ref().ok().and_then(|caller| caller.role(&gate.cluster, source));
     let Some(needed) = needed else {
         let response = next.run(request).await;
@@ -175,6 +178,13 @@ async fn check(
             };
             gate.access.audit.record_denial(caller.name(), peer.address, &name, &denial);
             return error_response(StatusCode::FORBIDDEN, "forbidden", denial.to_string());
+        }
+        Err(_) if !knows_users => {
+            return error_response(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "not served",
+                "this node knows no users yet".to_owned(),
+            );
         }
         Err((claimed, denial)) => {
             gate.access.audit.record_denial(&claimed, peer.address, &name, &denial);

@@ -153,7 +153,10 @@ impl Session {
             while poll_fn(|cx| self.below.poll_writable(cx)).await.is_ok() {
                 let mut state = self.state.lock();
                 match self.try_send(&mut state) {
-                    Ok(true) => return Some(self.finish_sending(&mut state)),
+                    Ok(true) => {
+                        self.finish_sending(&mut state);
+                        return Some(());
+                    }
                     Ok(false) => {}
                     Err(_) => break,
                 }

@@ -91,7 +91,7 @@ async fn connect(client: &dyn Network, server: &dyn Network) -> (io::Result<Stre
 
 #[track_caller]
 fn assert_fails<T: std::fmt::Debug>(result: Result<T, impl std::fmt::Display>, words: &str) {
-    let error = result.err().expect("a failure").to_string();
+    let error = result.expect_err("a failure").to_string();
     assert!(error.contains(words), "{error}");
 }
 

@@ -313,6 +313,33 @@ fn captured_signature_serves_no_other_request_and_none_after_a_new_secret() {
 }
 
 #[test]
+fn unfinished_requests_of_strangers_leave_memory_for_users() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--tls permissive");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        for (kind, small) in [
+            (PortKind::Client, request::GET_BROKER_CONFIG),
+            (PortKind::NameServer, request::GET_BROKER_CLUSTER_INFO),
+        ] {
+            let user = node.connect(kind, node.folder.token()).await;
+            assert_eq!(code(&user, command(small, "a=b")).await, response::SUCCESS);
+            let mut unfinished = vec![0; 1 << 20];
+            unfinished[..4].copy_from_slice(&(1_u32 << 20).to_be_bytes());
+            let begin = |_| {
+                let mut stranger = TcpStream::connect(node.ports.addr(kind)).unwrap();
+                stranger.write_all(&unfinished).ok().map(|()| stranger)
+            };
+            let _strangers: Vec<_> = (0..140).filter_map(begin).collect();
+            assert_eq!(
+                code(&user, command(small, "a=b").with_body(vec![0; 4 << 20])).await,
+                response::SUCCESS,
+                "{kind:?}"
+            );
+        }
+    });
+}
+
+#[test]
 fn http_needs_a_role_and_limits_failed_logins() {
     let _shared = share_machine();
     let node = SecureNode::start("--tls permissive");

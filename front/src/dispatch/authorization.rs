@@ -2,6 +2,7 @@
 //! forwarded one is checked by the leader, with the client's own signature and address.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
 use raftmq_message::id::OffsetMessageId;
@@ -71,6 +72,7 @@ impl Authorization<'_> {
             authenticated => authenticated?,
         };
         grants.record(&principal, None);
+        channel.is_authenticated.store(true, Ordering::Relaxed);
         let spec = spec.clone()?;
         self.for_each_need(spec, &mut |need| {
             principal.require(need, source)?;

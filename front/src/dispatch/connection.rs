@@ -6,6 +6,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
 use raftmq_broker::clients::{accepting_broker, remote_connection_id};
@@ -202,12 +203,19 @@ impl Connection {
                 buffers::recycle(std::mem::replace(&mut input, rest));
             }
             self.count_buffered_input(input.len());
-            let (bytes, limit) =
-                (self.context.process.buffered_input.get(), self.context.process.limits.input_bytes);
+            let (bytes, limit) = (self.context.process.buffered_input.get(), self.input_limit());
             if bytes > limit && !input.is_empty() {
                 return Err(ConnectionError::BufferedInput { bytes, limit });
             }
         }
+    }
+
+    /// Returns the bytes of unfinished requests of all connections above which this one is closed. Strangers get only half of the
+    /// limit, so that they cannot cause the connections of users to be closed.
+    fn input_limit(&self) -> usize {
+        let is_stranger = self.context.enforced_access().is_some()
+            && !self.channel.is_authenticated.load(Ordering::Relaxed);
+        self.context.process.limits.input_bytes / if is_stranger { 2 } else { 1 }
     }
 
     /// Sets this connection's share of the process-wide `buffered_input` counter to `bytes`.

@@ -116,8 +116,9 @@ impl RequestSpec {
             [UNLOCK_BATCH_MQ, UPDATE_CONSUMER_OFFSET, INVOKE_BROKER_TO_RESET_OFFSET, CLONE_GROUP_OFFSET];
         /// Requests besides sends that could store a message twice if they ran again.
         const STORING_CODES: [i32; 2] = [SEND_REPLY_MESSAGE, SEND_REPLY_MESSAGE_V2];
+        let changes_users = self.permission.0 == Users && self.is_change();
         !matches!(self.handler, Handler::Send | Handler::SendBack)
-            && !(self.permission.0 == Users && self.is_change())
+            && !changes_users
             && !OVERWRITING_CODES.contains(&self.code)
             && !STORING_CODES.contains(&self.code)
     }

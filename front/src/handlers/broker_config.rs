@@ -61,6 +61,7 @@ fn all_settings(context: &GroupContext) -> BTreeMap<&'static str, String> {
         ("brokerRole", if is_leader { "SYNC_MASTER" } else { "SLAVE" }.to_owned()),
         ("clientCallbackExecutorThreads", context.process.world.processors.to_string()),
         ("defaultTopicQueueNums", AUTO_CREATED_TOPIC_QUEUES_MAX.to_string()),
+        ("aclEnable", context.enforced_access().is_some().to_string()),
         ("flushDiskType", flush.to_owned()),
         ("listenPort", config.listen.port().to_string()),
         ("mappedFileSizeCommitLog", group.segment_bytes.to_string()),
@@ -79,10 +80,11 @@ fn all_settings(context: &GroupContext) -> BTreeMap<&'static str, String> {
 }
 
 /// RocketMQ settings that can only be set at startup, each with the command-line flag that sets it.
-const START_ONLY_SETTINGS: [(&str, &str); 11] = [
+const START_ONLY_SETTINGS: [(&str, &str); 12] = [
     ("brokerClusterName", "--cluster"),
     ("brokerIP1", "--advertise"),
     ("brokerName", "--broker-name"),
+    ("aclEnable", "--acl"),
     ("flushDiskType", "--flush"),
     ("listenPort", "--listen"),
     ("mappedFileSizeCommitLog", "--segment-size, when the group is made,"),

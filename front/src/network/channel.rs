@@ -65,6 +65,8 @@ pub(crate) struct Channel<S: Sink = WriteHalf> {
     preserved: OnceLock<Arc<PreservedConnection>>,
     /// The users and rights that the connection has used.
     pub(crate) grants: Mutex<Grants>,
+    /// True once a request on this connection has proved who sends it.
+    pub(crate) is_authenticated: AtomicBool,
     /// The bytes of output that were counted towards a rate limit.
     charged_output: AtomicU64,
 }
@@ -116,6 +118,7 @@ impl<S: Sink> Channel<S> {
             missed_replies: Mutex::default(),
             preserved: OnceLock::new(),
             grants: Mutex::default(),
+            is_authenticated: AtomicBool::new(false),
             charged_output: AtomicU64::new(0),
         }
     }
