@@ -1,6 +1,7 @@
 // An application that sends and receives during failovers. Four goroutines send synchronously (mode sync), one sends
 // asynchronously (async), and one sends to a queue that the key selects (ordered). One push consumer receives. All clients have
-// the default settings.
+// the default settings, except for two that come from the environment: RAFTMQ_CLIENT_TOKEN (NAME:SECRET) has the credentials, and
+// RAFTMQ_CLIENT_CA_FILE turns TLS on.
 //
 // Arguments: name servers, topic, and `orderly` if the consumer has to receive each queue in order. The program prints one line
 // for each event, with times in milliseconds since 1970:
@@ -9,7 +10,7 @@
 //	failed KEY START END REASON
 //	received KEY BROKER:QUEUE:OFFSET TIME
 //
-// A key starts with the send mode of its message.
+// A key starts with the send mode of its message. Each goroutine pauses after a send, for FAILOVER_PAUSE_MS or 5 ms.
 //
 // The program sends until its standard input ends, and receives until it is killed.
 package main
@@ -30,8 +31,8 @@ import (
 )
 
 const (
-	senders = 4
-	pause   = 5 * time.Millisecond
+	senders      = 4
+	defaultPause = 5 * time.Millisecond
 )
 
 func main() {
@@ -49,7 +50,7 @@ func main() {
 func run(nameServers []string, topic string, orderly bool) error {
 	resolver := primitive.NewPassthroughResolver(nameServers)
 	c, err := rocketmq.NewPushConsumer(consumer.WithNsResolver(resolver), consumer.WithGroupName(topic+"-consumer"),
-		consumer.WithConsumerOrder(orderly))
+		consumer.WithConsumerOrder(orderly), consumer.WithCredentials(credentials()), consumerTLS(usesTLS()))
 	if err != nil {
 		return err
 	}
@@ -75,6 +76,12 @@ func run(nameServers []string, topic string, orderly bool) error {
 	if err != nil {
 		return err
 	}
+	pause := defaultPause
+	if text := os.Getenv("FAILOVER_PAUSE_MS"); text != "" {
+		if pause, err = time.ParseDuration(text + "ms"); err != nil {
+			return err
+		}
+	}
 	var stop atomic.Bool
 	keepSending := func(sender string, send func(key string)) {
 		for n := 0; !stop.Load(); n++ {
@@ -94,8 +101,17 @@ func run(nameServers []string, topic string, orderly bool) error {
 	select {}
 }
 
+// credentials are empty without a token, and the client then signs nothing.
+func credentials() primitive.Credentials {
+	name, secret, _ := strings.Cut(os.Getenv("RAFTMQ_CLIENT_TOKEN"), ":")
+	return primitive.Credentials{AccessKey: name, SecretKey: secret}
+}
+
+func usesTLS() bool { return os.Getenv("RAFTMQ_CLIENT_CA_FILE") != "" }
+
 func startProducer(group string, resolver primitive.NsResolver, more ...producer.Option) (rocketmq.Producer, error) {
-	options := append([]producer.Option{producer.WithNsResolver(resolver), producer.WithGroupName(group)}, more...)
+	options := append([]producer.Option{producer.WithNsResolver(resolver), producer.WithGroupName(group),
+		producer.WithCredentials(credentials()), producerTLS(usesTLS())}, more...)
 	p, err := rocketmq.NewProducer(options...)
 	if err != nil {
 		return nil, err

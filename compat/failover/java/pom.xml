@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- scripts/failover builds this application with -Drocketmq.version=V. All output is below the repository's target/. -->
+<!-- scripts/failover and scripts/secure-clients build this application with -Drocketmq.version=V. All output is below the
+     repository's target/. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>raftmq</groupId>
@@ -8,6 +9,7 @@
 
   <properties>
     <rocketmq.version>5.5.0</rocketmq.version>
+    <output.name>failover</output.name>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
@@ -20,8 +22,22 @@
     </dependency>
   </dependencies>
 
+  <profiles>
+    <!-- The 4.x clients need this library to sign requests. -->
+    <profile>
+      <id>acl</id>
+      <dependencies>
+        <dependency>
+          <groupId>org.apache.rocketmq</groupId>
+          <artifactId>rocketmq-acl</artifactId>
+          <version>${rocketmq.version}</version>
+        </dependency>
+      </dependencies>
+    </profile>
+  </profiles>
+
   <build>
-    <directory>${project.basedir}/../../../target/failover/java-${rocketmq.version}</directory>
+    <directory>${project.basedir}/../../../target/${output.name}/java-${rocketmq.version}</directory>
     <plugins>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>

@@ -10,6 +10,7 @@ import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
+import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
@@ -20,7 +21,7 @@ import org.apache.rocketmq.common.message.MessageExt;
 /**
  * An application that sends and receives during failovers. Four threads of one producer send synchronously (mode sync), one
  * sends asynchronously (async), and one sends to a queue that the key selects (ordered). One push consumer receives. All clients
- * have the default settings.
+ * have the default settings, except for the credentials and TLS, which {@link Security} takes from the environment.
  *
  * <p>Arguments: name servers, topic, and {@code orderly} if the consumer has to receive each queue in order. The program
  * prints one line for each event, with times in milliseconds since 1970:
@@ -31,20 +32,21 @@ import org.apache.rocketmq.common.message.MessageExt;
  * received KEY BROKER:QUEUE:OFFSET TIME
  * </pre>
  *
- * <p>A key starts with the send mode of its message.
+ * <p>A key starts with the send mode of its message. Each thread pauses after a send, for FAILOVER_PAUSE_MS or 5 ms.
  *
  * <p>The program sends until its standard input ends, and receives until it is killed.
  */
 public final class Failover {
     private static final int THREADS = 4;
-    private static final long PAUSE_MS = 5;
+    private static final long PAUSE_MS = Long.parseLong(System.getenv().getOrDefault("FAILOVER_PAUSE_MS", "5"));
     private static final int START_TRIES = 10;
 
     private static volatile boolean sending = true;
 
     public static void main(String[] args) throws Exception {
+        Security.configureTls();
         startConsumer(args);
-        DefaultMQProducer producer = new DefaultMQProducer(args[1] + "-producer");
+        DefaultMQProducer producer = new DefaultMQProducer(args[1] + "-producer", Security.signer());
         producer.setNamesrvAddr(args[0]);
         producer.start();
         for (int i = 0; i < THREADS; i++) {
@@ -78,7 +80,8 @@ public final class Failover {
 
     private static DefaultMQPushConsumer consumer(String[] args) throws Exception {
         String topic = args[1];
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(topic + "-consumer");
+        DefaultMQPushConsumer consumer =
+                new DefaultMQPushConsumer(topic + "-consumer", Security.signer(), new AllocateMessageQueueAveragely());
         consumer.setNamesrvAddr(args[0]);
         consumer.subscribe(topic, "*");
         if (args.length > 2 && args[2].equals("orderly")) {

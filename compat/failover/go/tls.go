@@ -1,0 +1,14 @@
+//go:build tls
+
+package main
+
+// This file needs a client that is newer than v2.1.2. scripts/secure-clients builds it with compat/secure-clients/go/go.mod.
+
+import (
+	"github.com/apache/rocketmq-client-go/v2/consumer"
+	"github.com/apache/rocketmq-client-go/v2/producer"
+)
+
+func consumerTLS(enabled bool) consumer.Option { return consumer.WithTls(enabled) }
+
+func producerTLS(enabled bool) producer.Option { return producer.WithTls(enabled) }
