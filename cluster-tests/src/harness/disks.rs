@@ -4,9 +4,13 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::io::Errno;
+
+/// A disk is measured and filled at most this many times, because a running member can take space between the two steps.
+const FILL_ATTEMPTS_MAX: usize = 10;
 
 /// The file system of a small disk.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -87,12 +91,19 @@ impl DiskFiller {
     pub fn fill(dir: &Path, bytes_free: u64) -> Result<Self> {
         let path = dir.join("other-file");
         let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
-        let space = statvfs(dir).with_context(|| format!("free space below {}", dir.display()))?;
-        let filled_bytes = (space.f_bavail * space.f_frsize).saturating_sub(bytes_free);
-        if filled_bytes > 0 {
-            fallocate(&file, FallocateFlags::empty(), 0, filled_bytes).context("fill a disk")?;
+        for _ in 0..FILL_ATTEMPTS_MAX {
+            let space = statvfs(dir).with_context(|| format!("free space below {}", dir.display()))?;
+            let filled_bytes = (space.f_bavail * space.f_frsize).saturating_sub(bytes_free);
+            if filled_bytes == 0 {
+                return Ok(Self(path));
+            }
+            match fallocate(&file, FallocateFlags::empty(), 0, filled_bytes) {
+                // A failed call can keep a part of the space, which the next measurement has to count as free.
+                Err(Errno::NOSPC) => file.set_len(0).context("empty the file that fills a disk")?,
+                filled => return filled.map(|()| Self(path)).context("fill a disk"),
+            }
         }
-        Ok(Self(path))
+        bail!("the free space below {} has shrunk during each attempt to fill it", dir.display())
     }
 
     /// Deletes the file, which frees its disk space.
