@@ -78,7 +78,9 @@ impl UserGrants {
     fn add(&mut self, Resource { kind, name }: Resource<'_>) {
         let names = self.subscribed.entry(kind).or_default();
         if names.contains(name) {
-        } else if names.len() < NAMES_MAX && name.len() <= GROUP_NAME_LEN_MAX {
+            return;
+        }
+        if names.len() < NAMES_MAX && name.len() <= GROUP_NAME_LEN_MAX {
             names.insert(name.to_owned());
         } else {
             self.is_incomplete = true;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::wire::ConnectionBuffers;
 use anyhow::{Context, bail};
 use clap::Args;
 use raftmq_client::{Client, ClientConfig, Connection, Routed};
@@ -12,6 +11,8 @@ use raftmq_remoting::Command;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{OffsetResponse, QueueHeader};
 use raftmq_world::{Credentials, Network, Stream, World};
+
+use crate::wire::ConnectionBuffers;
 
 /// Time limit for connecting and for each request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftmq_message::properties::names;
-use raftmq_message::topic::AUTO_CREATE_TOPIC;
+use raftmq_message::topic::{AUTO_CREATE_TOPIC, reply_topic};
 use raftmq_remoting::deadline_in;
 use tokio::time::Instant;
 
@@ -71,7 +71,7 @@ impl Producer {
                 )))
             })
         };
-        let reply = Message::new(format!("{}_REPLY_TOPIC", property(names::CLUSTER)?), body)
+        let reply = Message::new(reply_topic(property(names::CLUSTER)?), body)
             .with_property(names::MSG_TYPE, REPLY_MESSAGE_TYPE)
             .with_property(names::CORRELATION_ID, property(names::CORRELATION_ID)?)
             .with_property(names::REPLY_TO_CLIENT, property(names::REPLY_TO_CLIENT)?)

@@ -35,7 +35,7 @@ enum Permission {
     Topic(&'static [Action]),
     AllTopics(Action),
     Cluster(Action),
-    /// Whoever registers a broker gets the clients' messages, so that takes a node's key or a super user.
+    /// The caller needs a node's key or a super user's rights, because a registered broker gets the clients' messages.
     Broker,
 }
 

@@ -1,8 +1,8 @@
 //! Detects and rejects clients that do not use the remoting protocol: RocketMQ's gRPC clients, which start with HTTP/2, and
 //! clients that start with TLS on a port without it.
 //!
-//! The client gets an error in its own protocol, so that it fails immediately and can show the
-//! reason. The server logs a warning that says how to fix the client.
+//! The client gets an error in its own protocol, so that it fails immediately and can show the reason. The server logs a warning
+//! that says how to fix the client.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -392,19 +392,28 @@ impl Cluster {
         self.terms_with_two_leaders.lock().clone()
     }
 
-    /// Returns `main` for a process that gets the files of a secured run, and the login of `account`.
-    fn secured<F, M: FnOnce(World) -> F>(
-        &self,
-        account: Option<Account>,
-        main: M,
-    ) -> impl FnOnce(World) -> F + use<F, M> {
+    /// Returns a function that gives a process's world the files of a secured run, and the login of `account`.
+    fn securing(&self, account: Option<Account>) -> impl Fn(World) -> World + use<> {
         let security = self.security.clone();
-        move |world| {
-            main(match security {
-                Some(files) => files.add_to(world, account),
-                None => world,
-            })
+        move |world| match &security {
+            Some(files) => files.add_to(world, account),
+            None => world,
         }
+    }
+
+    /// Starts a process on `machine`. In a secured run, it logs in as `account`.
+    fn start_process<F>(
+        &self,
+        host: HostId,
+        machine: &Arc<Machine>,
+        account: Option<Account>,
+        main: impl FnOnce(World) -> F,
+    ) -> Process
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (secure, random) = (self.securing(account), Random::seeded(self.random.number()));
+        Process::start(host, machine, &self.fabric, self.now, random, |world| main(secure(world)))
     }
 
     /// Starts a program on a new machine and returns its host.
@@ -424,12 +433,9 @@ impl Cluster {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let main = self.secured(account, main);
         let host = self.programs().end;
         let mut new_host = Host::new(Machine::new(self.random.clone()));
-        let random = Random::seeded(self.random.number());
-        new_host.process =
-            Some(Process::start(host, &new_host.machine, &self.fabric, self.now, random, main));
+        new_host.process = Some(self.start_process(host, &new_host.machine, account, main));
         self.programs.push(Program { host: new_host, main: None });
         host
     }
@@ -439,14 +445,8 @@ impl Cluster {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let security = self.security.clone();
-        let main = move |world: World| {
-            main(
-                security
-                    .as_ref()
-                    .map_or(world.clone(), |files| files.add_to(world, Some(Account::Application))),
-            )
-        };
+        let secure = self.securing(Some(Account::Application));
+        let main = move |world| main(secure(world));
         let host = self.start_program_as(None, &main);
         self.program(host).main = Some(Box::new(move |world| Box::pin(main(world))));
         host
@@ -511,12 +511,10 @@ impl Cluster {
         self.nodes[node].host.start_at = None;
         let outcome = Arc::new(Mutex::new(None));
         let (result, machine) = (outcome.clone(), self.machine(node).clone());
-        let random = Random::seeded(self.random.number());
-        let main = self.secured(Some(Account::Operator), |world| async move {
+        let process = self.start_process(node, &machine, Some(Account::Operator), |world| async move {
             let done = raftmq::run_in(&cli, world).await;
             *result.lock() = Some(done);
         });
-        let process = Process::start(node, &machine, &self.fabric, self.now, random, main);
         self.trace.add_event(self.now, format_args!("member {node}: {command}"));
         let host = self.programs().end;
         self.programs
@@ -744,7 +742,6 @@ impl Cluster {
             Ok(args) => args,
             Err(error) => panic!("the command line of member {member}: {error:#}"),
         };
-        let random = Random::seeded(self.random.number());
         let node = &mut self.nodes[member];
         node.starts += 1;
         node.is_stopping = false;
@@ -786,10 +783,8 @@ impl Cluster {
                 run_node(&args, world, &stop, on_role_change, &lease_check, &snapshot_restores).await;
             *exit_reason.lock() = Some(outcome);
         };
-        let main = self.secured(None, main);
-        let node = &mut self.nodes[member];
-        let process = Process::start(member, &node.host.machine, &self.fabric, self.now, random, main);
-        node.host.process = Some(process);
+        let process = self.start_process(member, self.machine(member), None, main);
+        self.nodes[member].host.process = Some(process);
         self.trace.add_event(self.now, format_args!("member {member}: starts"));
     }
 

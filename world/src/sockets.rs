@@ -34,7 +34,7 @@ pub trait Socket: Debug + Send + Sync {
     fn shut(&self, how: Shutdown);
     /// Enables keepalive probes, which detect a dead peer. Does nothing in networks that do not simulate them.
     fn keep_alive(&self, _how: KeepAlive) {}
-    /// See [`WriteHalf::preserve`].
+    /// See [`WriteHalf::preserve`](crate::WriteHalf::preserve).
     fn preserve(&self, _crash_policy: CrashPolicy) -> Option<PreservedConnection> {
         None
     }
