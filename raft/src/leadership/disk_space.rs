@@ -249,10 +249,8 @@ impl GroupDiskSpace {
             let id = entry_id(&entry.log_id);
             matches!(log.frame(id.index), Ok(Some(frame)) if frame.id() == id)
         };
-        let stored = overlapping
-            .checked_sub(1)
-            .filter(|newest| is_stored(&entries[*newest]))
-            .map_or(0, |_| overlapping);
+        // The newest entries may differ while earlier ones are shared, for example if this member has led in between.
+        let stored = entries[..overlapping].iter().rposition(is_stored).map_or(0, |newest| newest + 1);
         let bytes_of = |kind: FrameKind| -> u64 {
             let of_kind = |entry: &Entry| match &entry.payload {
                 Payload::Frame(frame) if frame.kind == kind => frame.bytes.as_ref().len() as u64,

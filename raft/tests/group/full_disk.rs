@@ -188,6 +188,36 @@ async fn leader_steps_down_when_a_majority_is_too_full_for_its_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_leader_with_a_full_disk_follows_a_leader_that_lacks_its_last_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let (groups, disks) = start_on_disks(dir.path()).await;
+    let first = wait_for_leader(&groups).await;
+    let followers: Vec<_> = other_members(&groups, &first).into_iter().cloned().collect();
+    let fill = async |member: &RunningMember| {
+        disks[index_of(member.status().node_id)].set_free_bytes(0);
+        wait_until_full(member).await;
+    };
+    // One follower misses the messages, so the next leader needs the old one for a majority.
+    fill(&followers[0]).await;
+    for n in 0..40 {
+        send_messages(&first, 0, &bodies(&format!("two-{n}"), 1)).await;
+    }
+    fill(&followers[1]).await;
+    let last = first.status().last_index;
+    first.allow_term_entries_on_full_disk(true);
+    first.submit(MessageBatch { term: Some(first.status().term), ..batch(0, &bodies("lost", 1)).0 });
+    wait_until("an entry that only the leader has", || first.status().last_index > last).await;
+    disks[index_of(first.status().node_id)].set_free_bytes(0);
+
+    // The next leader sends messages that the old one has, followed by an entry in the place of the lost one.
+    let second = wait_for_leader(&followers).await;
+    let freeing = second.propose_freeing_space(second.status().term, PlainTable::change(&SumCommand::Add(7)));
+    timeout(TIMEOUT, freeing).await.unwrap().unwrap();
+    assert_eq!(read_all(&second, 0).len(), 40);
+    stop_all(&groups).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_with_full_disks_elects_a_leader() {
     let dir = tempfile::tempdir().unwrap();
     let (mut groups, disks) = start_on_disks(dir.path()).await;
