@@ -15,7 +15,7 @@ use raftmq_remoting::{Command, Serialization};
 use crate::group::group_context::GroupContext;
 use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
-use crate::reply::Refusal;
+use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
 pub(crate) fn log_subscription_refusal(
@@ -65,7 +65,13 @@ pub(crate) async fn serve_pull(
         None => {
             context.leader_term()?;
             before_waiting();
-            context.create_group(&header.consumer_group).await?
+            match context.create_group(&header.consumer_group).await {
+                // Reading needs no disk space, so the group gets the default settings until it can be stored.
+                Err(refusal) if refusal.reason == RefusalReason::DiskFull => {
+                    Arc::new(SubscriptionGroup::new(&*header.consumer_group))
+                }
+                created => created?,
+            }
         }
     };
     let reply_to = ReplyTarget { opaque: command.opaque, serialization: command.serialization };

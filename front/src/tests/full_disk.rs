@@ -36,6 +36,9 @@ async fn full_disk_refuses_sends_until_space_is_free() {
     }
     let answer = client.call_ok(pull("T", 0, 5000, "*")).await;
     assert_eq!(message_bodies(&answer.body), [b"before"]);
+    let mut of_new_group = pull("T", 0, 5000, "*");
+    of_new_group.ext.set("consumerGroup", "new");
+    assert_eq!(message_bodies(&client.call_ok(of_new_group).await.body), [b"before"]);
     assert!(broker.context.leader_term().is_ok());
     assert!(broker.stats().busy.unwrap().contains("0 bytes are free"));
     let status = group.status();
