@@ -4,6 +4,7 @@
 //! | module | content |
 //! |---|---|
 //! | `network` | decides which connections are encrypted, and limits handshakes |
+//! | `pending` | limits the unfinished handshakes |
 //! | `session` | one encrypted connection |
 //! | `certificates` | reads, checks and reloads the files |
 //! | `explain` | describes failures with their remedies |
@@ -23,6 +24,7 @@ mod explain;
 #[cfg(any(test, feature = "issuing"))]
 mod issuing;
 mod network;
+mod pending;
 mod session;
 #[cfg(test)]
 mod tests;

@@ -1,30 +1,25 @@
 //! A network that encrypts the connections of another one, and carries the credentials for requests.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use raftmq_world::{Credentials, Listener, Network, Occupant, Stream};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::certificates::{Certificates, PeerKind};
 use crate::explain::{is_about_certificate, session_error};
+use crate::pending::PendingHandshakes;
 use crate::session::handshake;
 
 /// Every TLS connection begins with this byte, and no message of the other protocols does.
 const TLS_FIRST_BYTE: u8 = 0x16;
 /// An accepted connection has this long for its first byte and its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Limits the unfinished handshakes, each of which can hold 80 KiB. A new one replaces the oldest, so that stalled handshakes
-/// cannot lock clients out.
-const PENDING_HANDSHAKES_MAX: usize = 2048;
 
 /// Tells which connections use TLS. The names are RocketMQ's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,25 +43,9 @@ struct Tls {
     certificates: Arc<Certificates>,
     is_enforced: bool,
     peers: PeerKind,
-    pending: Mutex<PendingHandshakes>,
+    pending: PendingHandshakes,
     /// Lets the handshakes with clients take turns.
     turns: tokio::sync::Mutex<()>,
-}
-
-/// The unfinished handshakes by their numbers. Dropping a sender ends its handshake.
-#[derive(Debug, Default)]
-struct PendingHandshakes {
-    started: u64,
-    senders: BTreeMap<u64, oneshot::Sender<()>>,
-}
-
-/// Removes a handshake from the pending ones when it ends in any way.
-struct PendingGuard<'a>(&'a Mutex<PendingHandshakes>, u64);
-
-impl Drop for PendingGuard<'_> {
-    fn drop(&mut self) {
-        self.0.lock().senders.remove(&self.1);
-    }
 }
 
 impl SecureNetwork {
@@ -79,7 +58,7 @@ impl SecureNetwork {
     pub fn with_tls(self, certificates: Arc<Certificates>, mode: TlsMode, peers: PeerKind) -> Self {
         let is_enforced = mode == TlsMode::Enforcing;
         let tls =
-            Tls { certificates, is_enforced, peers, pending: Mutex::default(), turns: Default::default() };
+            Tls { certificates, is_enforced, peers, pending: Default::default(), turns: Default::default() };
         Self { tls: (mode != TlsMode::Disabled).then_some(tls), ..self }
     }
 
@@ -112,7 +91,7 @@ impl Tls {
         }
     }
 
-    async fn accept(&self, mut stream: Stream) -> io::Result<Stream> {
+    async fn accept(&self, mut stream: Stream, peer: SocketAddr) -> io::Result<Stream> {
         // A connection that an earlier process has left open is in the middle of plain text.
         match if stream.is_inherited() { Some(0) } else { stream.peek_byte().await? } {
             Some(TLS_FIRST_BYTE) => {}
@@ -125,26 +104,13 @@ impl Tls {
         }
         let config = self.certificates.incoming(self.peers).ok_or(io::ErrorKind::Unsupported)?;
         let tls = ServerConnection::new(config).map_err(session_error)?;
-        let (_pending, replaced) = self.add_pending();
+        let (_pending, replaced) = self.pending.add(peer.ip());
         let turns = (self.peers == PeerKind::Clients).then_some(&self.turns);
         tokio::select! {
             biased;
             _ = replaced => Err(io::Error::other("newer handshakes have replaced this unfinished one")),
             accepted = handshake(stream, tls.into(), turns) => accepted,
         }
-    }
-
-    /// Counts a handshake as pending. The receiver completes if newer ones replace it.
-    fn add_pending(&self) -> (PendingGuard<'_>, oneshot::Receiver<()>) {
-        let (sender, replaced) = oneshot::channel();
-        let mut pending = self.pending.lock();
-        if pending.senders.len() >= PENDING_HANDSHAKES_MAX {
-            pending.senders.pop_first();
-        }
-        pending.started += 1;
-        let number = pending.started;
-        pending.senders.insert(number, sender);
-        (PendingGuard(&self.pending, number), replaced)
     }
 }
 
@@ -175,8 +141,9 @@ impl Network for SecureNetwork {
     fn secure_accepted(&self, stream: Stream, peer: SocketAddr) -> BoxFuture<'_, io::Result<Stream>> {
         let Some(tls) = &self.tls else { return self.below.secure_accepted(stream, peer) };
         Box::pin(async move {
-            let accepted =
-                timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await.unwrap_or_else(|late| Err(late.into()));
+            let accepted = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream, peer))
+                .await
+                .unwrap_or_else(|late| Err(late.into()));
             accepted.map_err(|error| {
                 // Other failures are those of port scans and health checks, which connect and leave.
                 if error.kind() == io::ErrorKind::InvalidData {
