@@ -4,16 +4,18 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use raftmq_bench::BenchArgs;
 
 use crate::admin::client::AdminArgs;
-use crate::admin::members::MemberArgs;
+use crate::commands::examples::with_examples;
+use crate::commands::nouns::Noun;
 use crate::config::values::host_and_port;
 use crate::config::{BrokerArgs, SettingFlags, Sources};
 use crate::config_command::ConfigAction;
 use crate::doctor::DoctorArgs;
 use crate::init::InitArgs;
+use crate::member_command::MemberArgs;
 use crate::receive::ReceiveArgs;
 use crate::security::SecurityArgs;
 use crate::security::cert_command::CertArgs;
@@ -30,6 +32,16 @@ pub struct Cli {
 }
 
 impl Cli {
+    /// Parses the arguments of this process. Invalid ones and requests for help end it.
+    pub fn from_process() -> Self {
+        Self::from_arg_matches(&Self::with_examples().get_matches()).unwrap_or_else(|error| error.exit())
+    }
+
+    /// Returns the definition of the command line, with examples in its help.
+    pub(crate) fn with_examples() -> clap::Command {
+        with_examples(Self::command(), "")
+    }
+
     /// Returns the settings of a broker from its flags alone, without the environment or a file.
     ///
     /// # Errors
@@ -44,7 +56,7 @@ impl Cli {
 pub(crate) enum RoleArgs {
     /// Run one node on this machine for development, without any settings
     Dev(DevArgs),
-    /// Run a trial group of three nodes on this machine, or finish the upgrade of any group
+    /// Run a trial group of three nodes on this machine; show any cluster, or finish its upgrade
     Cluster(ClusterArgs),
     /// Write the settings, the secret and systemd units for a group on real hosts
     Init(InitArgs),
@@ -59,6 +71,8 @@ pub(crate) enum RoleArgs {
     Config(ConfigAction),
     /// Check this host and its node, or write a bug report
     Doctor(DoctorArgs),
+    #[command(flatten)]
+    Noun(Box<Noun>),
     /// Query a member's admin API
     Admin(AdminArgs),
     /// List a group's members, add or remove nodes, or transfer leadership
@@ -69,12 +83,14 @@ pub(crate) enum RoleArgs {
     Cert(CertArgs),
     /// Show the state of a member whose group has lost its majority for good, and let that member continue alone
     Recover(RecoverArgs),
-    /// Send a message and print where it is stored
+    /// Send a message and print where it is stored; short for `message send`
     Send(SendArgs),
-    /// Print a topic's messages, one per line
+    /// Print a topic's messages, one per line; short for `message receive`
     Receive(ReceiveArgs),
     /// Measure a broker's throughput and latency under full load
     Bench(Box<BenchArgs>),
+    /// Print the script that lets a shell complete commands and flags
+    Completion { shell: clap_complete::Shell },
     /// Acknowledge sends without storing them, to measure the cost of the protocol alone
     #[command(hide = true)]
     NullServer(NullServerArgs),
@@ -152,14 +168,100 @@ impl SuperviseArgs {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
     use raftmq_raft::{FlushMode, Member};
 
     use super::*;
+    use crate::commands::examples::TASKS;
+    use crate::commands::operator::EXIT_STATUSES;
+
+    const DOCUMENTED: [&str; 12] = [
+        "cluster",
+        "member",
+        "topic",
+        "message",
+        "group",
+        "offset",
+        "dlq",
+        "delay",
+        "transaction",
+        "client",
+        "settings",
+        "user",
+    ];
 
     #[test]
     fn command_line_definition_is_consistent() {
-        Cli::command().debug_assert();
+        Cli::with_examples().debug_assert();
+    }
+
+    #[test]
+    fn examples_are_valid_commands() {
+        for (_, line, _) in TASKS {
+            let parts = line.split('\'').enumerate();
+            let words =
+                parts.flat_map(
+                    |(at, part)| if at % 2 == 1 { vec![part] } else { part.split_whitespace().collect() },
+                );
+            Cli::try_parse_from(["raftmq"].into_iter().chain(words))
+                .unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+
+    /// Writes a command's help as Markdown, without the flags that all commands share.
+    fn reference(command: &clap::Command, path: &str) -> String {
+        let is_own = |flag: &&clap::Arg| {
+            !["help", "version", "addr", "json", "csv", "yes"].contains(&flag.get_id().as_str())
+        };
+        let flags = command.get_arguments().filter(is_own).filter(|flag| !flag.is_hide_set());
+        let rows: String = flags
+            .filter_map(|flag| {
+                let values: Vec<_> = flag
+                    .get_possible_values()
+                    .iter()
+                    .map(|value| format!("`{}`", value.get_name()))
+                    .collect();
+                let values = if values.is_empty() || values[0] == "`true`" {
+                    String::new()
+                } else {
+                    format!(" ({})", values.join(", "))
+                };
+                Some(format!("* `{flag}`{values}: {}\n", flag.get_help()?))
+            })
+            .collect();
+        let operands: String = command.get_positionals().map(|operand| format!(" {operand}")).collect();
+        let about = command.get_about().unwrap_or_else(|| panic!("{path} has no help"));
+        format!(
+            "### `raftmq {path}{operands}`\n\n{about}.\n\n{rows}{}",
+            if rows.is_empty() { "" } else { "\n" }
+        )
+    }
+
+    #[test]
+    fn document_of_commands_is_current() {
+        let mut page =
+            "\n## Exit status\n\n| status | meaning |\n|---|---|\n| 0 | done |\n| 1 | any other failure |\n"
+                .to_owned();
+        page.extend(EXIT_STATUSES.map(|(status, _, meaning)| format!("| {status} | {meaning} |\n")));
+        page += "\n## Tasks\n\n`mqadmin` also needs `-n` with a name server, and often `-c` with the cluster. Its commands for a controller work only with RocketMQ.\n\n";
+        page += "| task | `raftmq` | `mqadmin` |\n|---|---|---|\n";
+        for (task, line, mqadmin) in TASKS {
+            page += &format!(
+                "| {task} | `{line}` | {} |\n",
+                if mqadmin.is_empty() { "–".to_owned() } else { format!("`{mqadmin}`") }
+            );
+        }
+        page += "\n## Commands\n\n";
+        let mut root = Cli::with_examples();
+        root.build();
+        for noun in DOCUMENTED {
+            let verbs = root.find_subcommand(noun).unwrap().get_subcommands();
+            for verb in verbs.filter(|verb| !verb.is_hide_set() && verb.get_name() != "help") {
+                let path = format!("{noun} {}", verb.get_name());
+                assert!(noun == "cluster" || verb.get_after_help().is_some(), "{path} has no example");
+                page += &reference(verb, &path);
+            }
+        }
+        crate::generated_pages::check_page("docs/cli.md", &page);
     }
 
     #[test]

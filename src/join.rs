@@ -10,8 +10,8 @@ use raftmq_world::{Disk, World};
 use serde::{Deserialize, Serialize};
 
 use crate::admin::group_client::AdminClient;
-use crate::admin::members::set_role;
 use crate::config::BrokerArgs;
+use crate::member_command::set_role;
 
 /// The names of the two copies of the settings in the data directory. Earlier releases write only the first.
 const SETTINGS_FILES: [&str; 2] = ["joined", "joined.copy"];

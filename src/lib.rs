@@ -7,10 +7,12 @@
 //! | `roles` | runs the chosen subcommand, from start to stop |
 //! | `node` | a broker process: members of one or more groups, the admin API and a name server |
 //! | `member_config`, `member` | the settings of one group's member; its start and its restarts after failures |
+//! | `member_command` | the command that lists and changes members |
 //! | `kv` | the KV configuration of a node's name server |
 //! | `join` | fetches the settings of a group that this node joins |
 //! | `occupied` | waits until an earlier process has released addresses and directories |
 //! | `admin` | the HTTP admin API, and the commands that use it |
+//! | `commands` | the commands for topics, groups, messages and the other objects of a cluster |
 //! | `send`, `receive` | the commands that send a message and print a topic's messages |
 //! | `client_command` | connects these two commands to the brokers |
 //! | `recover` | the command that lets a surviving member carry on after its group has lost its majority |
@@ -39,6 +41,7 @@ mod admin;
 mod causes;
 mod cli;
 mod client_command;
+mod commands;
 mod config;
 mod config_command;
 mod doctor;
@@ -50,6 +53,7 @@ mod kv;
 mod log_file;
 mod logging;
 mod member;
+mod member_command;
 mod member_config;
 mod metrics;
 mod name_server_port;
@@ -67,10 +71,10 @@ mod trial;
 mod user_command;
 mod watchdog;
 
-pub use admin::members::set_role;
 pub use cli::Cli;
 pub use config::BrokerArgs;
 pub use member::MemberEnd;
+pub use member_command::set_role;
 pub use node::{Node, requires_restart};
 pub use raftmq_raft::{Role, RoleState, StopReason};
 pub use roles::{run, run_in};

@@ -2,9 +2,8 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use raftmq::Cli;
 
 fn main() -> ExitCode {
-    raftmq::run(&Cli::parse())
+    raftmq::run(&Cli::from_process())
 }

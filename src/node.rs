@@ -15,6 +15,7 @@ use raftmq_store::OpenFiles;
 use raftmq_tls::PeerKind;
 use raftmq_world::World;
 use tokio::sync::{Mutex, mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use crate::admin::{self, AdminServer};
@@ -34,6 +35,8 @@ pub struct Node {
     namesrv: Option<Namesrv>,
     members: Vec<Arc<Member>>,
     admin: AdminServer,
+    /// Records lag and throughput.
+    history: JoinHandle<()>,
     member_ends: Mutex<mpsc::UnboundedReceiver<MemberEnd>>,
 }
 
@@ -91,7 +94,10 @@ impl Node {
             return Err(error);
         }
         let admin_addr = bound.local_addr();
-        let admin = bound.serve(&members, args);
+        let operations = admin::web_host::new_admin(&members, args, resources.process.world().clone());
+        resources.process.set_admin_handler(operations.handler());
+        let history = raftmq_world::spawn(operations.clone().record_history());
+        let admin = bound.serve(&members, args, operations);
         if let Some(exposure) = args.exposure() {
             tracing::warn!(event = "unsecured", "{exposure}");
         }
@@ -104,7 +110,7 @@ impl Node {
             version = env!("CARGO_PKG_VERSION"),
             "the node has started"
         );
-        Ok(Self { namesrv, members, admin, member_ends: Mutex::new(member_ends) })
+        Ok(Self { namesrv, members, admin, history, member_ends: Mutex::new(member_ends) })
     }
 
     /// Returns the name of each group, with a receiver for this node's role in it.
@@ -152,11 +158,18 @@ impl Node {
     /// Stops all parts of the node. The name server stops last, so that clients can still ask it for other brokers. All addresses
     /// are free on return, so the node can be started again at once.
     pub async fn stop(&mut self) {
+        self.history.abort();
         join_all(self.members.iter().map(|member| member.stop())).await;
         self.admin.shutdown().await;
         if let Some(namesrv) = &mut self.namesrv {
             namesrv.shutdown().await;
         }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.history.abort();
     }
 }
 

@@ -8,16 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use raftmq_api::Problem;
+use raftmq_api::text::many_lines;
 use raftmq_bench::BenchArgs;
 use raftmq_namesrv::{KvFile, Namesrv};
 use raftmq_raft::StopReason;
 use raftmq_tls::PeerKind;
-use raftmq_world::World;
+use raftmq_world::{World, print_line};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::admin;
 use crate::causes::with_causes;
 use crate::cli::{Cli, NamesrvArgs, RoleArgs};
+use crate::commands::nouns;
+use crate::commands::operator::exit_status;
 use crate::config::{BrokerArgs, ConfigError, SettingFlags, Sources};
 use crate::logging::{self, LogFormat};
 use crate::node::{Node, requires_restart};
@@ -29,7 +33,7 @@ use crate::send;
 use crate::signals::{STOP_TIMEOUT, Signals, stop_time};
 use crate::supervise;
 use crate::watchdog::{NETWORK_THREAD, SupervisorNotifier};
-use crate::{config_command, doctor, init, trial, user_command};
+use crate::{config_command, doctor, init, member_command, trial, user_command};
 
 /// The exit status for invalid settings. It is that of invalid flags, after which systemd does not restart a node.
 const INVALID_SETTINGS_STATUS: u8 = 2;
@@ -45,7 +49,10 @@ pub fn run(cli: &Cli) -> ExitCode {
         tracing::error!("the process ends: {}", with_causes(&error));
     } else {
         // The write fails if nobody reads standard error any more. That must not cause a panic.
-        let _ = writeln!(std::io::stderr(), "raftmq: {}", with_causes(&error));
+        let _ = writeln!(std::io::stderr(), "raftmq: {}", many_lines(with_causes(&error)));
+    }
+    if let Some(problem) = error.downcast_ref::<Problem>() {
+        return ExitCode::from(exit_status(problem));
     }
     if error.is::<ConfigError>() { ExitCode::from(INVALID_SETTINGS_STATUS) } else { ExitCode::FAILURE }
 }
@@ -77,8 +84,14 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
         RoleArgs::Doctor(args) => run_command(doctor::run(args, &world)),
         RoleArgs::Namesrv(args) => run_namesrv(args),
         RoleArgs::Admin(args) => run_command(admin::client::run(args, &*logged_in()?.network)),
-        RoleArgs::Member(args) => run_command(admin::members::run(args, &*logged_in()?.network)),
+        RoleArgs::Member(args) => run_command(member_command::run(args, &logged_in()?)),
         RoleArgs::User(args) => run_command(user_command::run(args, &logged_in()?)),
+        RoleArgs::Noun(noun) => run_command(nouns::run((**noun).clone(), logged_in()?)),
+        RoleArgs::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(*shell, &mut Cli::with_examples(), "raftmq", &mut script);
+            Ok(print_line(String::from_utf8_lossy(&script))?)
+        }
         RoleArgs::Cert(args) => cert_command::run(args, &world),
         RoleArgs::Recover(args) => {
             create_runtime(Some(1))?.block_on(recover::recover(args, &world, &logged_in()?))
@@ -92,7 +105,7 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
 
 /// Starts the log of a role that has no settings, so that only environment variables change it.
 fn start_command_log(role: &RoleArgs) -> anyhow::Result<()> {
-    let is_client = matches!(role, RoleArgs::Send(_) | RoleArgs::Receive(_));
+    let is_client = matches!(role, RoleArgs::Send(_) | RoleArgs::Receive(_) | RoleArgs::Noun(_));
     let variable = |name, default: &str| {
         std::env::var(name).ok().filter(|value| !value.is_empty()).unwrap_or(default.to_owned())
     };

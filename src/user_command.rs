@@ -6,11 +6,13 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use raftmq_access::{check_secret, check_user_name, decode_text, read_acl_file};
+use raftmq_api::{GetUser, ListAudit, ListUsers, PutUser, UserRole, percent_encoded};
 use raftmq_world::{Credentials, World, print_line};
 use serde_json::json;
 
 use crate::admin::group_client::AdminClient;
-use crate::admin::users::{RequestedRole, UserList, UserRequest, UserView};
+use crate::admin::users::{UserList, UserView};
+use crate::commands::operator::{CommonArgs, Operator, print_json};
 use crate::secret_file::new_password;
 
 /// The groups whose users a command manages.
@@ -25,13 +27,12 @@ struct GroupSelection {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(
-    after_help = "Examples:\n  raftmq user add shop --allow Topic:orders=Pub,Sub --allow 'Group:shop-*=Sub'\n  \
-    raftmq user add prometheus --role view\n  raftmq user set shop --new-secret"
-)]
 pub(crate) struct UserArgs {
     #[command(flatten)]
     groups: GroupSelection,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
     #[command(subcommand)]
     action: UserAction,
 }
@@ -40,9 +41,13 @@ pub(crate) struct UserArgs {
 enum UserAction {
     /// Show the users with their rules and limits
     List,
+    Show(GetUser),
+    Audit(ListAudit),
     /// Create a user, and print its token, NAME:SECRET
+    #[command(alias = "create")]
     Add(UserValues),
     /// Change a user. Its open connections end if they lose a right that they use
+    #[command(alias = "change")]
     Set {
         #[command(flatten)]
         values: UserValues,
@@ -57,7 +62,10 @@ enum UserAction {
         revoke: Vec<String>,
     },
     /// Delete a user, and close its connections
-    Remove { name: String },
+    #[command(alias = "delete")]
+    Remove {
+        name: String,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -65,7 +73,7 @@ struct UserValues {
     name: String,
     /// The user's role in the admin API
     #[arg(long, value_enum)]
-    role: Option<RequestedRole>,
+    role: Option<UserRole>,
     /// Allow actions on a resource, such as Topic:orders=Pub,Sub. This replaces the earlier rules for that resource
     #[arg(long, value_name = "RULE")]
     allow: Vec<String>,
@@ -121,33 +129,41 @@ impl GroupSelection {
 
 fn path_of(name: &str) -> anyhow::Result<String> {
     check_user_name(name).map_err(anyhow::Error::msg)?;
-    Ok(format!("/users/{}", crate::admin::client::percent_encoded(name)))
+    Ok(format!("/users/{}", percent_encoded(name)))
 }
 
 pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
+    let operator = || {
+        Operator::new(
+            &CommonArgs { addr: vec![args.groups.addr.clone()], json: args.json, ..CommonArgs::default() },
+            world,
+        )
+    };
+    let report = |name: &str, token: Option<String>, outcome: &str| match args.json {
+        true => print_json(&json!({ "name": name, "token": token })),
+        false => Ok(print_line(token.unwrap_or(format!("the user {name} is {outcome}")))?),
+    };
     let (values, needs_secret, request) = match &args.action {
+        UserAction::List if args.json => return operator().run(ListUsers::default()).await,
+        UserAction::Show(get) => return operator().run(get.clone()).await,
+        UserAction::Audit(list) => return operator().run(list.clone()).await,
         UserAction::List => return list(&args.groups, world).await,
         UserAction::Remove { name } => {
             args.groups.change(world, "DELETE", &path_of(name)?, &json!({})).await?;
-            return Ok(print_line(format_args!("the user {name} is deleted"))?);
+            return report(name, None, "deleted");
         }
-        UserAction::Add(values) => (values, true, UserRequest { create: true, ..UserRequest::default() }),
-        UserAction::Set { values, new_secret, enabled, revoke } => (
-            values,
-            *new_secret,
-            UserRequest { enabled: *enabled, revoke: revoke.clone(), ..UserRequest::default() },
-        ),
+        UserAction::Add(values) => (values, true, PutUser { create: true, ..PutUser::default() }),
+        UserAction::Set { values, new_secret, enabled, revoke } => {
+            (values, *new_secret, PutUser { enabled: *enabled, revoke: revoke.clone(), ..PutUser::default() })
+        }
     };
     let UserValues { name, role, allow, deny, requests_per_second, bytes_per_second, secret_from_stdin } =
         values.clone();
     let generated = (needs_secret && !secret_from_stdin).then(new_password).transpose()?;
     let secret = if secret_from_stdin { Some(read_secret()?) } else { generated.clone() };
-    let request = UserRequest { secret, role, allow, deny, requests_per_second, bytes_per_second, ..request };
+    let request = PutUser { secret, role, allow, deny, requests_per_second, bytes_per_second, ..request };
     args.groups.change(world, "POST", &path_of(&name)?, &json!(request)).await?;
-    Ok(print_line(match generated {
-        Some(secret) => Credentials::new(name, secret).to_token(),
-        None => format!("the user {name} is stored"),
-    })?)
+    report(&name, generated.map(|secret| Credentials::new(&name, secret).to_token()), "stored")
 }
 
 fn read_secret() -> anyhow::Result<String> {

@@ -83,7 +83,10 @@ impl OffsetResetter {
     }
 
     /// Returns the offset in a queue that corresponds to `target`.
-    fn target_offset(&self, topic: &str, queue_id: u32, target: OffsetTarget) -> Result<u64, Error> {
+    ///
+    /// # Errors
+    /// The queue cannot be read, or does not have the offset.
+    pub fn target_offset(&self, topic: &str, queue_id: u32, target: OffsetTarget) -> Result<u64, Error> {
         let (min, max) = self.queues.offset_bounds(topic, queue_id);
         match target {
             OffsetTarget::End => Ok(max),

@@ -114,6 +114,26 @@ impl PullConsumer {
         offset: i64,
         options: PullOptions<'_>,
     ) -> Result<PullResult, ClientError> {
+        self.pull_by("TAG", queue, offset, options).await
+    }
+
+    /// Like [`pull`](Self::pull), but `options.subscription` is an SQL92 expression over the messages' properties.
+    pub async fn pull_by_sql(
+        &self,
+        queue: &MessageQueue,
+        offset: i64,
+        options: PullOptions<'_>,
+    ) -> Result<PullResult, ClientError> {
+        self.pull_by("SQL92", queue, offset, options).await
+    }
+
+    async fn pull_by(
+        &self,
+        expression_type: &str,
+        queue: &MessageQueue,
+        offset: i64,
+        options: PullOptions<'_>,
+    ) -> Result<PullResult, ClientError> {
         let suspend = if options.suspend.is_zero() { 0 } else { pull_flag::SUSPEND };
         let header = PullHeader {
             consumer_group: Cow::Borrowed(&self.group),
@@ -126,7 +146,7 @@ impl PullConsumer {
             suspend_timeout_ms: i64::try_from(options.suspend.as_millis()).unwrap_or(i64::MAX),
             subscription: Some(Cow::Borrowed(options.subscription)),
             sub_version: 0,
-            expression_type: Some(Cow::Borrowed("TAG")),
+            expression_type: Some(Cow::Borrowed(expression_type)),
             max_msg_bytes: None,
         };
         let request = Command::request(request::PULL_MESSAGE, header.to_ext());

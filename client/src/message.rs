@@ -159,8 +159,11 @@ impl MessageExt {
         OffsetMessageId { store_host: self.store_host, physical_offset }.format().to_string()
     }
 
-    /// Decodes all records in the body of a response. The message bodies share the memory of `records`.
-    pub(crate) fn decode_records(records: &Bytes, broker_name: &str) -> Result<Vec<Self>, RecordError> {
+    /// Decodes all records in the body of a response, and decompresses their bodies. Other bodies share the memory of `records`.
+    ///
+    /// # Errors
+    /// A record is malformed.
+    pub fn decode_records(records: &Bytes, broker_name: &str) -> Result<Vec<Self>, RecordError> {
         let broker_name = Arc::from(broker_name);
         RecordIter::new(records)
             .map(|record| record.map(|record| Self::from_record(records, &record, &broker_name)))

@@ -7,12 +7,15 @@ use std::time::Duration;
 use anyhow::Context;
 use parking_lot::Mutex;
 use raftmq_access::{Edit, EditError, Editor};
+use raftmq_broker::Broker;
+use raftmq_broker::clients::Connection;
 use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::report::{GroupReport, report_group};
 use raftmq_broker::retention::Retention;
 use raftmq_broker::state::{State, Views};
 use raftmq_message::kv::KvChange;
 use raftmq_raft::Group;
+use raftmq_remoting::body::TopicConfig;
 use raftmq_world::Acceptor;
 use tokio::task::JoinHandle;
 
@@ -21,10 +24,13 @@ use crate::group::group_context::GroupContext;
 use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
 use crate::group::users::{self, UserChangeError};
+use crate::handlers::convert::topic_config;
+use crate::handlers::topic_and_group_config::{delete_named_group, delete_named_topic, put_topics};
 use crate::handlers::transactions::TransactionReport;
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
 use crate::network::in_flight::wait_until;
+use crate::reply::Refusal;
 use crate::{
     dispatch::connection, dispatch::member_sync, group::stats, handlers::kv_config, handlers::transactions,
     leadership_transfer, limits, name_servers::registration,
@@ -181,6 +187,55 @@ impl BrokerServer {
     /// Returns the group's replicated state, such as topics, consumer groups and offsets.
     pub fn state(&self) -> &State {
         &self.context.state
+    }
+
+    pub fn broker(&self) -> &Broker<impl Connection + use<>> {
+        &self.context.broker
+    }
+
+    pub fn config(&self) -> &BrokerConfig {
+        &self.context.config
+    }
+
+    /// Returns the address on which this member listens for clients.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the refused sends a second over the last 10 s, 1 min and 10 min, and their totals by reason.
+    pub fn refused_sends(&self) -> ([f64; 3], Vec<(&'static str, u64)>) {
+        (self.context.stats.rates(|totals| totals.put_failed), self.context.stats.refusals(true))
+    }
+
+    /// Returns the settings of a topic, as [`put_topic`](Self::put_topic) takes them to change nothing.
+    pub fn topic_config(&self, name: &str) -> Option<TopicConfig> {
+        let topic = self.context.state.topics.get(name)?;
+        Some(TopicConfig { attributes: Default::default(), ..topic_config(&topic) })
+    }
+
+    /// Creates or changes a topic, and registers it at the name servers. The name of an attribute starts with `+` to set it and
+    /// with `-` to remove it.
+    ///
+    /// # Errors
+    /// The settings are invalid, or this member is not the leader.
+    pub async fn put_topic(&self, config: TopicConfig) -> Result<(), Refusal> {
+        put_topics(&self.context, &[config]).await.map(drop)
+    }
+
+    /// Deletes a topic with its messages and offsets.
+    ///
+    /// # Errors
+    /// It is a system topic, or this member is not the leader.
+    pub async fn delete_topic(&self, name: &str) -> Result<(), Refusal> {
+        delete_named_topic(&self.context, name).await.map(drop)
+    }
+
+    /// Deletes a consumer group with its offsets.
+    ///
+    /// # Errors
+    /// This member is not the leader.
+    pub async fn delete_group(&self, name: &str) -> Result<(), Refusal> {
+        delete_named_group(&self.context, name, true).await.map(drop)
     }
 
     /// Returns the retention service, which decides when messages expire.

@@ -43,10 +43,11 @@ mod tests;
 
 pub use broker_server::{BrokerServer, start, vip_address};
 pub use group::config::BrokerConfig;
-pub use group::process_context::ProcessContext;
+pub use group::process_context::{AdminHandler, ProcessContext};
 pub use group::stats::BrokerStats;
 pub use group::users::UserChangeError;
 pub use handlers::transactions::TransactionReport;
 pub use limits::Limits;
 pub use metrics::{BrokerMetrics, ConnectionCount, TopicMetrics};
 pub use name_servers::name_lookup::BrokerLookup;
+pub use reply::{Refusal, RefusalReason};

@@ -19,17 +19,17 @@ pub(crate) struct Reply {
 
 /// Response code and remark of a failed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
-    pub(crate) code: i32,
-    pub(crate) remark: Cow<'static, str>,
+pub struct Refusal {
+    pub code: i32,
+    pub remark: Cow<'static, str>,
     /// True if nothing was done and the leader can serve the request instead.
     pub(crate) needs_leader: bool,
-    pub(crate) reason: RefusalReason,
+    pub reason: RefusalReason,
 }
 
 /// The class of a refusal in the metrics. It says more than the response code, which is the same for all temporary failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RefusalReason {
+pub enum RefusalReason {
     DiskFull,
     Busy,
     Unavailable,
@@ -105,7 +105,7 @@ impl Refusal {
         Self::unavailable(format!("[BUSY]{reason}")).because(RefusalReason::Busy)
     }
 
-    pub(crate) fn invalid_parameter(remark: impl Into<Cow<'static, str>>) -> Self {
+    pub fn invalid_parameter(remark: impl Into<Cow<'static, str>>) -> Self {
         Self::new(response::INVALID_PARAMETER, remark)
     }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `remoting` | frames, headers and JSON bodies of the remoting protocol, and their handling by a name server and a client |
 //! | `message` | records, batches, properties, message ids and filter expressions |
+//! | `operations` | the parameters of operators' queries and actions |
 //! | `raft` | messages between members, commands and checkpoints of the replicated state |
 //! | `security` | `plain_acl.yml`, the values of rules, and signatures |
 //! | `store` | frames of the log, and a whole data directory on a disk in memory |
@@ -15,6 +16,7 @@
 mod disk;
 mod input;
 mod message;
+mod operations;
 mod raft;
 mod remoting;
 mod security;
@@ -41,6 +43,7 @@ pub const TARGETS: &[(&str, FuzzTarget)] = &[
     ("acl_file", security::fuzz_acl_file),
     ("acl_values", security::fuzz_acl_values),
     ("signature", security::fuzz_signature),
+    ("operation", operations::fuzz_operation),
     ("raft_wire", raftmq_raft::fuzzing::fuzz_messages),
     ("raft_command", raft::fuzz_raft_command),
     ("raft_state", raft::fuzz_raft_state),

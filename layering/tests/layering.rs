@@ -35,14 +35,23 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         tests_may_use: &["testkit"],
     },
     CrateRule { name: "namesrv", may_use: &["access", "remoting", "message", "world"], tests_may_use: &[] },
+    CrateRule { name: "api", may_use: &["access", "message"], tests_may_use: &[] },
+    CrateRule { name: "web", may_use: &["api", "message"], tests_may_use: &[] },
+    CrateRule {
+        name: "admin",
+        may_use: &[
+            "access", "api", "broker", "client", "front", "message", "raft", "remoting", "store", "world",
+        ],
+        tests_may_use: &[],
+    },
     CrateRule { name: "bench", may_use: &["client", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "checks", may_use: &["client", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "testkit", may_use: &["raft", "remoting", "store", "world"], tests_may_use: &[] },
     CrateRule {
         name: "src",
         may_use: &[
-            "access", "tls", "bench", "broker", "client", "front", "message", "namesrv", "raft", "store",
-            "world",
+            "access", "admin", "api", "web", "tls", "bench", "broker", "client", "front", "message",
+            "namesrv", "raft", "store", "world",
         ],
         tests_may_use: &[],
     },
@@ -55,7 +64,7 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     CrateRule {
         name: "fuzz-targets",
         may_use: &[
-            "access", "broker", "client", "filter", "message", "namesrv", "raft", "remoting", "store",
+            "access", "api", "broker", "client", "filter", "message", "namesrv", "raft", "remoting", "store",
             "world",
         ],
         tests_may_use: &[],

@@ -46,6 +46,8 @@ pub mod names {
     pub const TRAN_PREPARED_QUEUE_OFFSET: &str = "TRAN_PREPARED_QUEUE_OFFSET";
     pub const DLQ_ORIGIN_TOPIC: &str = "DLQ_ORIGIN_TOPIC";
     pub const DLQ_ORIGIN_MESSAGE_ID: &str = "DLQ_ORIGIN_MESSAGE_ID";
+    /// The physical offset of the dead letter that an operator has resent as this message. RocketMQ has no such property.
+    pub const RESENT_FROM: &str = "RESENT_FROM";
     /// Delay in seconds, counted from the message's arrival at the broker.
     pub const TIMER_DELAY_SEC: &str = "TIMER_DELAY_SEC";
     /// Delay in milliseconds, counted from the message's arrival at the broker.
@@ -59,6 +61,37 @@ pub mod names {
     pub const TIMER_ENQUEUE_MS: &str = "TIMER_ENQUEUE_MS";
     /// Unique key of an earlier delayed message that this message cancels.
     pub const TIMER_DEL_UNIQKEY: &str = "TIMER_DEL_UNIQKEY";
+
+    /// Returns true for a property that clients and brokers set themselves.
+    pub fn is_reserved(name: &str) -> bool {
+        const PREFIXES: [&str; 5] = ["TIMER_", "DLQ_ORIGIN_", "TRAN_", "REAL_", "__"];
+        const NAMES: &[&str] = &[
+            KEYS,
+            TAGS,
+            WAIT,
+            DELAY,
+            RETRY_TOPIC,
+            PGROUP,
+            MIN_OFFSET,
+            MAX_OFFSET,
+            ORIGIN_MESSAGE_ID,
+            RECONSUME_TIME,
+            MAX_RECONSUME_TIMES,
+            MSG_REGION,
+            TRACE_ON,
+            UNIQ_KEY,
+            CLUSTER,
+            MSG_TYPE,
+            CORRELATION_ID,
+            REPLY_TO_CLIENT,
+            TTL,
+            PUSH_REPLY_TIME,
+            TRANSACTION_CHECK_TIMES,
+            CHECK_IMMUNITY_TIME_IN_SECONDS,
+            RESENT_FROM,
+        ];
+        NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    }
 }
 
 /// Iterates over the `(key, value)` pairs of a list in order, skipping malformed entries.

@@ -139,6 +139,9 @@ pub mod request {
         SWITCH_TIMER_ENGINE = 5001;
         // A RaftMQ extension, by which a name server fetches the users of a group.
         GET_USER_DIRECTORY = 100_004;
+        // RaftMQ extensions, by which a node has another one execute its part of an operator's query or action.
+        ADMIN_QUERY = 100_005;
+        ADMIN_ACTION = 100_006;
         POP_MESSAGE = 200_050;
         ACK_MESSAGE = 200_051;
         PEEK_MESSAGE = 200_052;

@@ -115,7 +115,8 @@ pub fn describe(request: &Command) -> String {
     let fields = sorted_fields(request).into_iter().filter(|(name, _)| !UNDESCRIBED_FIELDS.contains(name));
     let fields =
         fields.map(|(name, value)| format!("{}={}", start(name.as_bytes()), start(value.as_bytes())));
-    let has_password = matches!(request.code, request::AUTH_CREATE_USER | request::AUTH_UPDATE_USER);
+    let has_password =
+        matches!(request.code, request::AUTH_CREATE_USER | request::AUTH_UPDATE_USER | request::ADMIN_ACTION);
     let body = (!has_password && !request.body.is_empty()).then(|| start(&request.body));
     [request_name(request.code)].into_iter().chain(fields).chain(body).collect::<Vec<_>>().join(" ")
 }

@@ -6,12 +6,15 @@ use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
-use raftmq_world::{Network, print_line};
+use raftmq_api::percent_encoded;
+use raftmq_world::{Network, Stream, print_line};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// The time limit for connecting. The same limit then applies separately to sending the request and reading the answer.
+/// The time limit for connecting. The same limit then applies separately to sending a query and reading its answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit for the answer to a change, which may have to wait for an election.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(9);
 /// The largest answer that is read. Only the metrics of tens of thousands of topics come near it.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
@@ -93,15 +96,6 @@ impl AdminQuery {
     }
 }
 
-/// Percent-encodes a name for use in a URL path.
-pub(crate) fn percent_encoded(name: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    let encode = |byte: u8| {
-        if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
-    };
-    name.bytes().map(encode).collect()
-}
-
 /// Sends the query and prints the answer. Every status except 200 is an error.
 pub(crate) async fn run(args: &AdminArgs, network: &dyn Network) -> anyhow::Result<()> {
     let of_group = args.broker.as_deref().map(|name| format!("/brokers/{}", percent_encoded(name)));
@@ -123,10 +117,21 @@ pub(crate) async fn send_request(
     path: &str,
     json: &str,
 ) -> anyhow::Result<(u16, String)> {
-    let mut stream = timeout(REQUEST_TIMEOUT, network.connect(addr))
-        .await
-        .unwrap_or_else(|late| Err(late.into()))
-        .with_context(|| format!("connect to {addr}"))?;
+    exchange(connect(network, addr).await?, network, (method, addr, path), json).await
+}
+
+pub(crate) async fn connect(network: &dyn Network, addr: &str) -> anyhow::Result<Stream> {
+    let connected = timeout(REQUEST_TIMEOUT, network.connect(addr)).await;
+    connected.unwrap_or_else(|late| Err(late.into())).with_context(|| format!("connect to {addr}"))
+}
+
+/// Sends a request over a new connection, and returns status and body of the answer.
+pub(crate) async fn exchange(
+    mut stream: Stream,
+    network: &dyn Network,
+    (method, addr, path): (&str, &str, &str),
+    json: &str,
+) -> anyhow::Result<(u16, String)> {
     let is_encrypted = stream.is_encrypted();
     let content = match json.len() {
         0 => String::new(),
@@ -145,7 +150,8 @@ pub(crate) async fn send_request(
         stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
         std::io::Result::Ok(answer)
     };
-    let answer = timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|late| Err(late.into()));
+    let time_limit = if method == "GET" { REQUEST_TIMEOUT } else { CHANGE_TIMEOUT };
+    let answer = timeout(time_limit, exchange).await.unwrap_or_else(|late| Err(late.into()));
     let tls_advice = if is_encrypted { "" } else { "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE" };
     let answer = answer.with_context(|| format!("no answer from {addr}{tls_advice}"))?;
     parse_response(&answer)

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use raftmq_api::percent_encoded;
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_raft::FeatureLevel;
 use raftmq_world::Network;
@@ -11,7 +12,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep};
 
-use super::client::{percent_encoded, send_request};
+use super::client::send_request;
 
 /// The longest time that a group may have no leader before the command fails.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,19 +55,19 @@ pub(crate) struct DiskEntry {
 pub(crate) struct MemberEntry {
     pub(crate) id: u64,
     pub(crate) raft: String,
-    pub(super) admin: Option<String>,
-    pub(super) role: String,
-    pub(super) voter: bool,
+    pub(crate) admin: Option<String>,
+    pub(crate) role: String,
+    pub(crate) voter: bool,
     pub(crate) online: Option<bool>,
     pub(crate) clock_ahead_ms: Option<i64>,
-    pub(super) highest_feature_level: Option<FeatureLevel>,
-    pub(super) lag: Option<u64>,
+    pub(crate) highest_feature_level: Option<FeatureLevel>,
+    pub(crate) lag: Option<u64>,
 }
 
 impl MemberEntry {
     /// Returns the address at which the member's admin API can be reached. If it listens on all addresses of its host, that is
     /// the host at which the other members reach it.
-    pub(super) fn admin_address(&self) -> Option<String> {
+    pub(crate) fn admin_address(&self) -> Option<String> {
         let admin = self.admin.as_ref()?;
         match (admin.parse::<SocketAddr>(), self.raft.rsplit_once(':')) {
             (Ok(listen), Some((host, _))) if listen.ip().is_unspecified() => {
@@ -84,11 +85,11 @@ impl ClusterResponse {
         behind.map(|member| format!("node {}", member.id)).collect()
     }
 
-    pub(super) fn member(&self, node: u64) -> Option<&MemberEntry> {
+    pub(crate) fn member(&self, node: u64) -> Option<&MemberEntry> {
         self.members.iter().find(|member| member.id == node)
     }
 
-    pub(super) fn is_voter(&self, node: u64) -> bool {
+    pub(crate) fn is_voter(&self, node: u64) -> bool {
         self.member(node).is_some_and(|member| member.voter)
     }
 }

@@ -22,8 +22,8 @@ use tokio::time::Sleep;
 /// The maximum number of open connections; further ones wait in the accept queue. This bounds memory use, because each connection
 /// can buffer about 400 KiB of request headers.
 const CONNECTIONS_MAX: usize = 64;
-/// The lifetime of a connection, after which it is closed. Answers take milliseconds, and a client that needs more time can
-/// connect again.
+/// A connection is closed this long after its first bytes, or after this long without any; browsers open connections in advance.
+/// Answers take milliseconds, and a client that needs more time can connect again.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
 
 /// A listener that limits the number of open connections.
@@ -60,7 +60,7 @@ impl Listener for LimitedListener {
             Some(stream)
         }) as BoxFuture<'static, _>);
         let deadline = Box::pin(tokio::time::sleep(CONNECTION_LIFETIME));
-        (TimeLimitedStream { stream, is_encrypted, deadline, _permit: permit }, peer)
+        (TimeLimitedStream { stream, is_encrypted, deadline, has_read: false, _permit: permit }, peer)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -93,6 +93,7 @@ pub(super) struct TimeLimitedStream {
     stream: MaybeDone<BoxFuture<'static, Option<Stream>>>,
     is_encrypted: Arc<AtomicBool>,
     deadline: Pin<Box<Sleep>>,
+    has_read: bool,
     _permit: ConnectionPermit,
 }
 
@@ -109,7 +110,12 @@ impl TimeLimitedStream {
 
 impl AsyncRead for TimeLimitedStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(self.get_mut().poll_stream(cx))?.poll_read(cx, buf)
+        let this = self.get_mut();
+        ready!(ready!(this.poll_stream(cx))?.poll_read(cx, buf))?;
+        if !std::mem::replace(&mut this.has_read, true) {
+            this.deadline.set(tokio::time::sleep(CONNECTION_LIFETIME));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

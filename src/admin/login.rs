@@ -1,6 +1,6 @@
 //! Authenticates the callers of the admin API, and checks their roles. A path without a row in [`required_role`] needs the highest.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use axum::{Extension, Json, Router};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
-use raftmq_access::{AccessControl, Denial, Directory, Principal, Role};
+use raftmq_access::{AccessControl, Denial, Directory, Principal, Role, User};
+use raftmq_api::{Problem, ProblemKind};
 use raftmq_world::Credentials;
 use raftmq_world::hash::HashMap;
 use serde_json::json;
@@ -64,13 +65,60 @@ fn required_role(method: &Method, path: &str) -> Option<Role> {
 
 impl Gate {
     /// Adds the paths for logins and the audit log to `router`, and puts all paths behind this gate.
-    pub(super) fn guard(self, router: Router) -> Router {
-        let gate = Arc::new(self);
+    pub(super) fn guard(self: Arc<Self>, router: Router) -> Router {
+        let gate = self;
         let own = Router::new()
             .route("/login", post(log_in))
             .route("/logout", post(log_out))
             .route("/audit", get(audit));
         router.merge(own.with_state(gate.clone())).layer(from_fn_with_state(gate, check))
+    }
+
+    /// Identifies the caller, and limits its failed logins. A failure goes to the audit log if `request` names the request.
+    pub(super) fn identify(
+        &self,
+        headers: &HeaderMap,
+        peer: SocketAddr,
+        request: Option<&str>,
+    ) -> Result<Principal, Problem> {
+        // Cookies cannot be guessed, so only passwords are limited.
+        let has_password = headers.contains_key(AUTHORIZATION);
+        if has_password && self.count_failures(peer.ip(), 0) >= FAILURES_MAX {
+            return Err(ProblemKind::TooManyRequests
+                .with("too many logins from this address have failed: try again in a minute"));
+        }
+        self.authenticate(headers, peer.ip()).map_err(|(claimed, denial)| {
+            if (self.users)().version() == 0 {
+                return ProblemKind::Unavailable.with("this node knows no users yet");
+            }
+            self.count_failures(peer.ip(), has_password.into());
+            request.inspect(|request| self.access.audit.record_denial(&claimed, peer, request, &denial));
+            ProblemKind::LoginRequired.with("log in with the header `Authorization: Bearer NAME:SECRET`; commands read RAFTMQ_CLIENT_TOKEN")
+        })
+    }
+
+    /// Checks the fields of the login form, and returns the cookie.
+    pub(super) fn log_in(&self, name: &str, secret: &str, peer: &Peer) -> Result<String, Problem> {
+        const REQUEST: &str = "POST /ui/login";
+        let wrong = || ProblemKind::LoginRequired.with("the user or the secret is wrong");
+        let password = format!("Basic {}", STANDARD.encode(Credentials::new(name, secret).to_token()));
+        let headers = HeaderMap::from_iter([(AUTHORIZATION, password.try_into().map_err(|_| wrong())?)]);
+        let caller = self.identify(&headers, peer.address, Some(REQUEST));
+        let caller = caller
+            .map_err(|problem| if problem.kind == ProblemKind::LoginRequired { wrong() } else { problem })?;
+        match (caller.role(&self.cluster, peer.address.ip()), &caller) {
+            (Some(_), Principal::User(user)) => {
+                self.access.audit.record_change(&user.name, peer.address, REQUEST, None);
+                Ok(self.login_cookie(user, peer))
+            }
+            _ => Err(ProblemKind::Forbidden.with(
+                "this user has no role in the web UI: an owner can give it one with `raftmq user set`",
+            )),
+        }
+    }
+
+    fn login_cookie(&self, user: &User, peer: &Peer) -> String {
+        cookie(&self.access.new_cookie(user, LOGIN_LIFETIME.as_millis() as i64), LOGIN_LIFETIME, peer)
     }
 
     /// Identifies the caller. An error has the name that it has claimed.
@@ -131,13 +179,35 @@ fn parse_authorization(header: &[u8]) -> Option<Credentials> {
     }
 }
 
+/// Returns the host that the caller has named, without port and brackets.
+pub(super) fn host_name(headers: &HeaderMap) -> &str {
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    host.rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok())
+        .map_or(host, |(host, _)| host)
+        .trim_matches(['[', ']'])
+}
+
 /// Returns true if the caller has named loopback itself. A web page can make its own host name resolve to loopback.
 fn has_loopback_host(headers: &HeaderMap) -> bool {
-    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let host =
-        host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(host, _)| host);
-    host == "localhost"
-        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    let host = host_name(headers);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+fn refusal(Problem { kind, detail }: Problem) -> Response {
+    match kind {
+        ProblemKind::TooManyRequests => (
+            [(RETRY_AFTER, FAILURE_WINDOW.as_secs())],
+            error_response(StatusCode::TOO_MANY_REQUESTS, "refused", detail),
+        )
+            .into_response(),
+        // A browser would keep a password of the scheme Basic, and add it to the requests of other sites too.
+        ProblemKind::LoginRequired => {
+            ([(WWW_AUTHENTICATE, "Bearer")], error_response(StatusCode::UNAUTHORIZED, "unauthorized", detail))
+                .into_response()
+        }
+        _ => error_response(StatusCode::SERVICE_UNAVAILABLE, "not served", detail),
+    }
 }
 
 async fn check(
@@ -149,21 +219,10 @@ async fn check(
     let (source, name) = (peer.address.ip(), format!("{} {}", request.method(), request.uri().path()));
     let path = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
     let needed = path.as_ref().map_or(Some(Role::View), |path| required_role(request.method(), path));
-    // Cookies cannot be guessed, so only passwords are limited.
-    let has_password = request.headers().contains_key(AUTHORIZATION);
-    if has_password && gate.count_failures(source, 0) >= FAILURES_MAX {
-        let reason = "too many logins from this address have failed: try again in a minute".to_owned();
-        return (
-            [(RETRY_AFTER, FAILURE_WINDOW.as_secs())],
-            error_response(StatusCode::TOO_MANY_REQUESTS, "refused", reason),
-        )
-            .into_response();
-    }
-    let caller = gate.authenticate(request.headers(), source);
-    let knows_users = (gate.users)().version() > 0;
-    if has_password && knows_users && caller.is_err() {
-        gate.count_failures(source, 1);
-    }
+    let caller = match gate.identify(request.headers(), peer.address, needed.map(|_| name.as_str())) {
+        Err(problem) if problem.kind == ProblemKind::TooManyRequests => return refusal(problem),
+        identified => identified,
+    };
     let role = caller.as_ref().ok().and_then(|caller| caller.role(&gate.cluster, source));
     let Some(needed) = needed else {
         let response = next.run(request).await;
@@ -179,23 +238,7 @@ async fn check(
             gate.access.audit.record_denial(caller.name(), peer.address, &name, &denial);
             return error_response(StatusCode::FORBIDDEN, "forbidden", denial.to_string());
         }
-        Err(_) if !knows_users => {
-            return error_response(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "not served",
-                "this node knows no users yet".to_owned(),
-            );
-        }
-        Err((claimed, denial)) => {
-            gate.access.audit.record_denial(&claimed, peer.address, &name, &denial);
-            let reason = "log in with the header `Authorization: Bearer NAME:SECRET`; commands read RAFTMQ_CLIENT_TOKEN".to_owned();
-            // A browser would keep a password of the scheme Basic, and add it to the requests of other sites too.
-            return (
-                [(WWW_AUTHENTICATE, "Bearer")],
-                error_response(StatusCode::UNAUTHORIZED, "unauthorized", reason),
-            )
-                .into_response();
-        }
+        Err(problem) => return refusal(problem),
     };
     request.extensions_mut().insert(caller.clone());
     if request.method().is_safe() || path.is_none() {
@@ -240,14 +283,17 @@ fn without_details(response: Response) -> Response {
     reduced
 }
 
-/// Answers with a cookie that scripts cannot read, and that browsers do not send for other sites.
-fn with_cookie(value: &str, lifetime: Duration, peer: &Peer) -> Response {
+/// Returns a cookie that scripts cannot read, and that browsers do not send for other sites.
+fn cookie(value: &str, lifetime: Duration, peer: &Peer) -> String {
     let secure = if peer.is_encrypted() { "; Secure" } else { "" };
-    let cookie = format!(
+    format!(
         "{COOKIE_NAME}={value}; Path=/; Max-Age={}; HttpOnly; SameSite=Strict{secure}",
         lifetime.as_secs()
-    );
-    ([(SET_COOKIE, cookie)], ok_response()).into_response()
+    )
+}
+
+pub(super) fn logout_cookie(peer: &Peer) -> String {
+    cookie("", Duration::ZERO, peer)
 }
 
 /// Handles `POST /login`: exchanges a password for a cookie. A cookie cannot renew itself, so a stolen one expires.
@@ -258,17 +304,15 @@ async fn log_in(
     headers: HeaderMap,
 ) -> Response {
     match caller {
-        Principal::User(user) if headers.contains_key(AUTHORIZATION) => with_cookie(
-            &gate.access.new_cookie(&user, LOGIN_LIFETIME.as_millis() as i64),
-            LOGIN_LIFETIME,
-            &peer,
-        ),
+        Principal::User(user) if headers.contains_key(AUTHORIZATION) => {
+            ([(SET_COOKIE, gate.login_cookie(&user, &peer))], ok_response()).into_response()
+        }
         _ => bad_request("a login needs a user's name and secret in the header Authorization".to_owned()),
     }
 }
 
 async fn log_out(ConnectInfo(peer): ConnectInfo<Peer>) -> Response {
-    with_cookie("", Duration::ZERO, &peer)
+    ([(SET_COOKIE, logout_cookie(&peer))], ok_response()).into_response()
 }
 
 async fn audit(State(gate): State<Arc<Gate>>) -> Response {

@@ -6,11 +6,11 @@
 //! | `operations` | the paths for metrics, logs, settings and upgrades |
 //! | `users` | the paths for users |
 //! | `login` | logins, roles, and the path of the audit log |
+//! | `web_host` | connects `/api/v1` and the web UI, which `raftmq-web` serves, to this node |
 //! | `response` | the responses that all paths share |
 //! | `listener` | limits the number and the lifetime of connections |
 //! | `client` | `raftmq admin`, and the HTTP client that it needs |
 //! | `group_client` | finds a group's leader for commands |
-//! | `members` | `raftmq member` |
 //!
 //! | path | answer |
 //! |---|---|
@@ -53,11 +53,11 @@ pub(crate) mod client;
 pub(crate) mod group_client;
 mod listener;
 mod login;
-pub(crate) mod members;
 mod operations;
 mod response;
 pub(crate) mod users;
 mod view;
+pub(crate) mod web_host;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -68,9 +68,12 @@ use anyhow::Context;
 use axum::extract::rejection::{JsonRejection, PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
+use raftmq_admin::Admin;
+use raftmq_api::percent_encoded;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_raft::{DesiredRole, GroupStatus, ProposeError};
 use raftmq_world::{Listener, Threads, World};
@@ -80,11 +83,11 @@ use tokio::task::JoinHandle;
 
 use crate::config::BrokerArgs;
 use crate::member::{Member, RunningMember};
-use client::percent_encoded;
 use listener::{LimitedListener, Peer};
 use login::Gate;
 use response::{NotServed, bad_request, change_response, error_response, ok_response, refuse_web_page};
 use view::{BrokerView, ClusterView, DelayView, GroupView, LevelView, MemberView, Page, TopicView};
+use web_host::WebHost;
 
 type EndTransactionFuture<'a> = Pin<Box<dyn Future<Output = Result<(), raftmq_broker::Error>> + Send + 'a>>;
 type MembershipFuture<'a> = Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + 'a>>;
@@ -240,7 +243,9 @@ pub(crate) struct BoundListener {
 /// How the admin API is protected.
 #[derive(Default)]
 struct Protection {
-    gate: Option<Gate>,
+    gate: Option<Arc<Gate>>,
+    /// The routes that check their callers themselves.
+    web: Router,
     exposure: Option<String>,
     is_limited_by_address: bool,
 }
@@ -268,7 +273,7 @@ impl BoundListener {
     }
 
     /// Starts the server for a node's members. Paths without a broker name are about the first of them.
-    pub(crate) fn serve(self, members: &[Arc<Member>], args: &BrokerArgs) -> AdminServer {
+    pub(crate) fn serve(self, members: &[Arc<Member>], args: &BrokerArgs, admin: Arc<Admin>) -> AdminServer {
         let segment_bytes = args.segment_size;
         let shared = |member: &Arc<Member>| {
             let config = member.config();
@@ -295,7 +300,10 @@ impl BoundListener {
             trusts_loopback: args.security.admin_trust_loopback,
             failures: Default::default(),
         });
+        let gate = gate.map(Arc::new);
+        let (host_names, clock) = (web_host::host_names(args), self.world.clock.clone());
         let protection = Protection {
+            web: raftmq_web::routes(Arc::new(WebHost { admin, gate: gate.clone(), host_names, clock })),
             gate,
             exposure: args.exposure(),
             is_limited_by_address: args.security.max_connections_per_address > 0,
@@ -329,6 +337,7 @@ impl BoundListener {
             Some(gate) => gate.guard(router),
             None => router,
         };
+        let router = router.merge(protection.web).layer(from_fn(raftmq_web::redirect_browsers));
         let listener =
             LimitedListener::new(self.listener, self.world.network, protection.is_limited_by_address);
         let task = tokio::spawn(async move {
@@ -447,7 +456,9 @@ enum TransactionEnd {
 }
 
 /// All paths of the admin API with their descriptions, which a request for `/` returns.
-const PATHS: [(&str, &str); 21] = [
+const PATHS: [(&str, &str); 23] = [
+    ("/ui", "the web UI"),
+    ("/api/v1/openapi.json", "the description of the API for the whole cluster"),
     ("/cluster", "this node's role, the leader, the term, positions in the log, disk usage, all members"),
     (
         "/members",

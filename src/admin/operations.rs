@@ -9,13 +9,13 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use raftmq_api::percent_encoded;
 use raftmq_broker::Error;
 use raftmq_world::World;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use super::client::percent_encoded;
 use super::response::{
     NotServed, bad_request, change_response, error_response, ok_response, refuse_web_page,
 };

@@ -383,9 +383,19 @@ async fn root_lists_every_path() {
     for item in list["items"].as_array().unwrap() {
         let path = item["path"].as_str().unwrap().replace("NAME", "a%25b%20c");
         let path = path.replace("BROKER", "broker-a");
-        // These paths need real members, so the modules `operations` and `security` of the cluster tests cover them.
-        if ["/settings", "/upgrade", "/metrics", "/logs", "/users", "/login", "/audit"]
-            .contains(&path.as_str())
+        // These paths need real members, so the modules `operations`, `operators` and `security` of the cluster tests cover them.
+        if [
+            "/settings",
+            "/upgrade",
+            "/metrics",
+            "/logs",
+            "/users",
+            "/login",
+            "/audit",
+            "/ui",
+            "/api/v1/openapi.json",
+        ]
+        .contains(&path.as_str())
         {
             continue;
         }

@@ -8,10 +8,9 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use raftmq_access::{
-    Action, Actions, AddressPattern, Edit, EditError, Editor, RateLimits, ResourcePattern, Rule, User,
-    UserUpdate, read_acl_file,
-};
+use raftmq_access::{AddressPattern, Edit, EditError, Editor, RateLimits, Rule, User, read_acl_file};
+use raftmq_admin::edit_user;
+use raftmq_api::PutUser;
 use raftmq_broker::Error;
 use raftmq_front::UserChangeError;
 use serde::{Deserialize, Serialize};
@@ -48,45 +47,6 @@ pub(crate) struct RuleView {
 pub(crate) struct UserList {
     pub(crate) items: Vec<UserView>,
     pub(crate) trusted_addresses: Vec<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum RequestedRole {
-    /// No access to the admin API
-    None,
-    /// Read states and metrics
-    View,
-    /// Also change settings, transfer leadership and end transactions
-    Operate,
-    /// Everything, on all ports
-    Own,
-}
-
-/// The request body that creates or changes a user. Absent fields keep their values.
-#[derive(Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct UserRequest {
-    /// True to create the user, and false to change an existing one.
-    pub(crate) create: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) secret: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) role: Option<RequestedRole>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) enabled: Option<bool>,
-    /// Rules such as `Topic:orders=Pub,Sub`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) allow: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) deny: Vec<String>,
-    /// The resources whose rules are removed.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) revoke: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) requests_per_second: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) bytes_per_second: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -137,54 +97,6 @@ async fn list(State(member): State<Arc<Member>>) -> Json<UserList> {
     })
 }
 
-fn parse_rule(text: &str, allows: bool) -> Result<Rule, String> {
-    let (resource, actions) =
-        text.split_once('=').ok_or("a rule has the form RESOURCE=ACTIONS, such as Topic:orders=Pub,Sub")?;
-    Ok(Rule {
-        allows,
-        ..Rule::allowing(ResourcePattern::parse(resource)?, Actions::parse(actions.split(','))?)
-    })
-}
-
-impl UserRequest {
-    fn edit(&self, name: &str, editor: &Editor<'_>) -> Result<Edit, EditError> {
-        let is_super = self.role.map(|role| role == RequestedRole::Own);
-        let update = UserUpdate { secret: self.secret.as_deref(), is_super, is_enabled: self.enabled };
-        let old = if self.create {
-            editor.directory.user(name).cloned()
-        } else {
-            Some(Arc::new(editor.existing(name)?))
-        };
-        let mut user = editor.updated_or_new(name, update)?;
-        let mut revoked =
-            self.revoke.iter().map(|text| ResourcePattern::parse(text)).collect::<Result<Vec<_>, _>>()?;
-        let given = [(&self.allow, true), (&self.deny, false)].into_iter();
-        let mut rules = given
-            .flat_map(|(texts, allows)| texts.iter().map(move |text| parse_rule(text, allows)))
-            .collect::<Result<Vec<_>, _>>()?;
-        if let Some(role) = self.role {
-            let cluster = ResourcePattern::parse("Cluster:*")?;
-            let actions: &[Action] = match role {
-                RequestedRole::View => &[Action::Get],
-                RequestedRole::Operate => &[Action::Get, Action::Update],
-                RequestedRole::None | RequestedRole::Own => &[],
-            };
-            rules
-                .extend((!actions.is_empty()).then(|| Rule::allowing(cluster.clone(), Actions::of(actions))));
-            revoked.push(cluster);
-        }
-        user.rules.remove(|rule| revoked.contains(&rule.resource));
-        user.rules.put(rules);
-        user.limits.requests_per_second = self.requests_per_second.unwrap_or(user.limits.requests_per_second);
-        user.limits.bytes_per_second = self.bytes_per_second.unwrap_or(user.limits.bytes_per_second);
-        // A creation may be repeated, as after a lost answer.
-        if self.create && old.is_some_and(|old| *old != user) {
-            return Err(EditError::UserExists(user.name));
-        }
-        editor.put(user)
-    }
-}
-
 async fn change(
     member: &Member,
     edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
@@ -212,16 +124,17 @@ async fn put(
     State(member): State<Arc<Member>>,
     name: Result<Path<String>, PathRejection>,
     headers: HeaderMap,
-    request: Result<Json<UserRequest>, JsonRejection>,
+    request: Result<Json<PutUser>, JsonRejection>,
 ) -> Result<Response, Response> {
     refuse_web_page(&headers).map_or(Ok(()), Err)?;
     let Path(name) = name.map_err(|error| bad_request(error.body_text()))?;
     // The parser's error is left out, as it could quote the secret.
     let expected = "expected JSON with create, secret, role, enabled, allow, deny, revoke, requests_per_second or bytes_per_second";
     let Json(request) = request.map_err(|_| bad_request(expected.to_owned()))?;
-    let changed = change(&member, |editor| Ok(vec![request.edit(&name, editor)?])).await;
+    let request = PutUser { name, ..request };
+    let changed = change(&member, |editor| Ok(vec![edit_user(&request, editor)?])).await;
     let secret = request.secret.as_ref().map(|_| raftmq_access::HIDDEN_SECRET.to_owned());
-    Ok(noted(changed, json!(UserRequest { secret, ..request }).to_string()))
+    Ok(noted(changed, json!(PutUser { name: String::new(), secret, ..request }).to_string()))
 }
 
 async fn delete(

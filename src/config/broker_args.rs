@@ -24,6 +24,8 @@ pub struct BrokerArgs {
     pub(crate) advertise: Option<String>,
     pub(crate) raft: SocketAddr,
     pub(crate) admin: SocketAddr,
+    /// Further host names under which the HTTP API and the web UI answer without access control.
+    pub(crate) admin_hosts: Vec<String>,
     pub(crate) namesrv_listen: Option<SocketAddr>,
     pub(crate) namesrv: Option<Vec<String>>,
     /// The nodes of the group, including this one. Empty if the node gets them through `join`.
@@ -48,6 +50,8 @@ pub struct BrokerArgs {
     pub(crate) threads: Option<u16>,
     pub(crate) log_filter: String,
     pub(crate) log_format: LogFormat,
+    /// All settings with their values and origins, as operators see them.
+    pub(crate) described: Vec<raftmq_api::Setting>,
     pub(crate) histogram_topics: Vec<String>,
     /// The defaults of the group's settings, changed by flags and environment variables. They apply where the group has no value
     /// of its own.
@@ -107,6 +111,8 @@ impl BrokerArgs {
             advertise: None,
             raft: nowhere,
             admin: nowhere,
+            admin_hosts: Vec::new(),
+            described: Vec::new(),
             namesrv_listen: None,
             namesrv: None,
             peers: Vec::new(),

@@ -9,10 +9,12 @@
 //! | `flags` | the flags of all settings |
 //! | `file` | reads `raftmq.toml` |
 //! | `resolve` | combines defaults, the file, the environment and flags |
+//! | `catalog` | the settings as the HTTP API shows and changes them |
 //! | `document` | describes settings, for `raftmq config explain` and `docs/configuration.md` |
 
 mod assignment;
 mod broker_args;
+pub(crate) mod catalog;
 pub(crate) mod document;
 mod file;
 mod flags;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::assignment::{Assignment, ConfigError, Origin};
 use super::broker_args::BrokerArgs;
+use super::catalog;
 use super::file;
 use super::flags::SettingFlags;
 use super::settings::{CONFLICTS, SETTINGS, Setting};
@@ -102,6 +103,7 @@ impl Sources {
         let (effective, overridden) = choose(defaults.chain(assignments))?;
         let mut args = BrokerArgs::unset();
         effective.iter().try_for_each(|assignment| assignment.apply(&mut args))?;
+        args.described = catalog::describe_all(&effective);
         let config = Config { args, file, effective, overridden };
         ConfigError::check(config.missing_settings())?;
         ConfigError::check(config.contradictions())?;

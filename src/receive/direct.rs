@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use raftmq_api::time::Position;
 use raftmq_client::{Client, ClientError, MessageExt, MessageQueue, PullConsumer, PullOptions, PullStatus};
 use tokio::time::sleep;
 
@@ -17,13 +18,18 @@ const LATE_MESSAGE_TIMEOUT: Duration = Duration::from_millis(500);
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause before a pull is repeated because the broker still has to read the messages from its disk.
 const DISK_READ_PAUSE: Duration = Duration::from_millis(20);
+/// RocketMQ's response code `SUBSCRIPTION_PARSE_FAILED`.
+const INVALID_FILTER_CODE: i32 = 23;
 /// The pause before a failed pull is repeated.
 const FAILED_PULL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Prints the messages of a topic's queues without joining a consumer group.
 pub(super) struct DirectReader<'a> {
+    client: Client,
     consumer: PullConsumer,
     tags: &'a str,
+    /// An SQL92 expression that takes the place of `tags`.
+    sql: Option<&'a str>,
     printer: &'a MessagePrinter,
 }
 
@@ -42,20 +48,30 @@ impl<'a> DirectReader<'a> {
     pub(super) fn new(
         client: Client,
         tags: &'a str,
+        sql: Option<&'a str>,
         printer: &'a MessagePrinter,
     ) -> Result<Self, ClientError> {
-        Ok(Self { consumer: PullConsumer::new(client, TOOLS_GROUP)?, tags, printer })
+        Ok(Self { consumer: PullConsumer::new(client.clone(), TOOLS_GROUP)?, client, tags, sql, printer })
     }
 
-    /// Prints the messages of each queue up to its end offset in `ends`, merged by store timestamp. With `follow` it then prints
+    /// Prints the messages of each queue from a position up to its end offset in `ends`, merged by store timestamp. With `follow` it then prints
     /// new messages as they arrive.
     pub(super) async fn print_messages(
         &self,
+        from: Position,
         ends: Vec<(MessageQueue, i64)>,
         follow: bool,
     ) -> anyhow::Result<()> {
-        let cursor = |(queue, end)| QueueCursor { queue, offset: 0, end, pulled: VecDeque::new() };
-        let mut cursors: Vec<_> = ends.into_iter().map(cursor).collect();
+        let cursor = async |(queue, end): (MessageQueue, i64)| {
+            let offset = match from {
+                Position::First => 0,
+                Position::Last => end,
+                Position::Offset(offset) => offset.try_into().unwrap_or(end).min(end),
+                Position::Time(time_ms) => self.client.search_offset(&queue, time_ms).await?,
+            };
+            Ok::<_, ClientError>(QueueCursor { queue, offset, end, pulled: VecDeque::new() })
+        };
+        let mut cursors = try_join_all(ends.into_iter().map(cursor)).await?;
         try_join_all(cursors.iter_mut().map(|cursor| self.pull_if_empty(cursor))).await?;
         while let Some(cursor) = next_to_print(&mut cursors) {
             if let Some(message) = cursor.pulled.pop_front() {
@@ -87,6 +103,9 @@ impl<'a> DirectReader<'a> {
     async fn follow(&self, cursor: &mut QueueCursor) -> anyhow::Result<()> {
         loop {
             if let Err(error) = self.pull(cursor, FOLLOW_TIMEOUT).await {
+                if matches!(error, ClientError::Refused { code: INVALID_FILTER_CODE, .. }) {
+                    return Err(error.into());
+                }
                 tracing::warn!(queue = ?cursor.queue, %error, "a pull failed and is repeated");
                 sleep(FAILED_PULL_PAUSE).await;
             }
@@ -99,7 +118,14 @@ impl<'a> DirectReader<'a> {
     /// Pulls once and advances the cursor. If there are no messages yet, the broker waits up to `suspend` for some.
     async fn pull(&self, cursor: &mut QueueCursor, suspend: Duration) -> Result<PullStatus, ClientError> {
         let options = PullOptions { subscription: self.tags, suspend, ..PullOptions::default() };
-        let pulled = self.consumer.pull(&cursor.queue, cursor.offset, options).await?;
+        let pulled = match self.sql {
+            Some(sql) => {
+                self.consumer
+                    .pull_by_sql(&cursor.queue, cursor.offset, PullOptions { subscription: sql, ..options })
+                    .await?
+            }
+            None => self.consumer.pull(&cursor.queue, cursor.offset, options).await?,
+        };
         if pulled.status == PullStatus::NoMatchedMsg && pulled.next_begin_offset <= cursor.offset {
             sleep(DISK_READ_PAUSE).await;
         }

@@ -32,7 +32,7 @@ impl<'a> GroupReader<'a> {
         client: Client,
         group: &'a str,
         topic: &'a str,
-        tags: &str,
+        selector: MessageSelector,
         printer: &'a MessagePrinter,
     ) -> Result<Self, ClientError> {
         let config = LitePullConsumerConfig {
@@ -42,7 +42,7 @@ impl<'a> GroupReader<'a> {
             ..LitePullConsumerConfig::new(group)
         };
         let consumer = LitePullConsumer::start(client, config).await?;
-        consumer.subscribe(topic, MessageSelector::by_tag(tags)).await?;
+        consumer.subscribe(topic, selector).await?;
         Ok(Self { consumer, group, topic, printer })
     }
 

@@ -15,12 +15,15 @@ use std::io::{self, ErrorKind};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures_util::future::try_join_all;
+use raftmq_api::time::{Position, make_absolute};
+use raftmq_client::MessageSelector;
 use raftmq_world::World;
 
 use self::direct::DirectReader;
 use self::member::GroupReader;
 use self::print::MessagePrinter;
 use crate::client_command::NameServerArgs;
+use crate::commands::terminal::local_to_utc_ms;
 use crate::signals::Signals;
 
 /// The messages to print, and the group that consumes them.
@@ -31,6 +34,18 @@ pub(crate) struct ReceiveArgs {
     /// Only messages with this tag, or with one of several as in 'new || paid'
     #[arg(long, default_value = "*")]
     tag: String,
+    /// Only messages whose properties match this SQL92 expression
+    #[arg(long, conflicts_with = "tag")]
+    sql: Option<String>,
+    /// Start at `last`, at this offset of each queue, at a time such as 2026-03-01T14:30, or at an age such as 15m. Default: `first`
+    #[arg(long, value_name = "POSITION", conflicts_with = "group")]
+    from: Option<String>,
+    /// End after this many messages
+    #[arg(long, conflicts_with = "group", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Print a line of JSON for each message, which `message send --format json` can read
+    #[arg(long)]
+    json: bool,
     /// Only messages with this key
     #[arg(long)]
     key: Option<String>,
@@ -47,20 +62,25 @@ pub(crate) struct ReceiveArgs {
 
 /// Prints the topic's current messages, and with `--follow` also those that are sent later.
 pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> {
+    let absolute =
+        |from: &String| make_absolute(from, world.clock.now_ms(), local_to_utc_ms).unwrap_or(from.clone());
+    let from = args.from.as_ref().map_or(Ok(Position::First), |from| Position::parse(&absolute(from)))?;
     let client = args.name_servers.connect(world, &args.topic).await?;
     let explain = |error| args.name_servers.explain(error);
     let queues = client.fetch_queues(&args.topic).await.map_err(explain)?;
     ensure!(!queues.is_empty(), "topic {} has no queue that its permission lets consumers read", args.topic);
     let ends = try_join_all(queues.iter().map(|queue| client.max_offset(queue))).await.map_err(explain)?;
     let ends: Vec<_> = queues.into_iter().zip(ends).collect();
-    let printer = MessagePrinter::new(args.key.clone());
+    let printer = MessagePrinter::new(args.key.clone(), args.json, args.limit);
     let received = match &args.group {
         None => {
-            let reader = DirectReader::new(client, &args.tag, &printer)?;
-            until_signal(Box::pin(reader.print_messages(ends, args.follow)), args.follow).await
+            let reader = DirectReader::new(client, &args.tag, args.sql.as_deref(), &printer)?;
+            until_signal(Box::pin(reader.print_messages(from, ends, args.follow)), args.follow).await
         }
         Some(group) => {
-            let joined = Box::pin(GroupReader::join(client, group, &args.topic, &args.tag, &printer)).await;
+            let selector =
+                args.sql.as_ref().map_or_else(|| MessageSelector::by_tag(&args.tag), MessageSelector::by_sql);
+            let joined = Box::pin(GroupReader::join(client, group, &args.topic, selector, &printer)).await;
             let reader = joined.map_err(explain)?;
             let read = until_signal(Box::pin(reader.print_messages(ends, args.follow)), args.follow).await;
             let left = reader.leave().await;

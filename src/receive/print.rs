@@ -1,31 +1,49 @@
-//! Prints messages, one per line: the body, a tab, then id, queue, offset, tag and keys.
+//! Prints messages, one per line: the body, a tab, then id, queue, offset, tag and keys; or JSON.
 
-use std::io::Write;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Context;
+use raftmq_api::Body;
+use raftmq_api::text::{one_line, safe_json};
 use raftmq_client::MessageExt;
+use raftmq_message::properties::{self, names, split_keys};
+use serde_json::json;
 
 /// Prints messages to standard output.
 pub(super) struct MessagePrinter {
     /// Only messages with this key are printed, if it is set.
     key: Option<String>,
+    is_json: bool,
+    /// The number of messages that may still be printed.
+    remaining: AtomicU64,
 }
 
 impl MessagePrinter {
-    pub(super) fn new(key: Option<String>) -> Self {
-        Self { key }
+    pub(super) fn new(key: Option<String>, is_json: bool, limit: Option<u64>) -> Self {
+        Self { key, is_json, remaining: AtomicU64::new(limit.unwrap_or(u64::MAX)) }
     }
 
     /// Prints a message, unless a key filter is set and the message lacks that key.
     ///
     /// # Errors
-    /// Standard output cannot be written, or the program that reads it has ended.
+    /// Standard output cannot be written, or the program that reads it has ended. The limit ends the output in the same way.
     pub(super) fn print(&self, message: &MessageExt) -> anyhow::Result<()> {
         if self.key.as_deref().is_some_and(|key| !has_key(message, key)) {
             return Ok(());
         }
-        let line = format!("{}\t{}\n", escape(&message.body), escape(description(message).as_bytes()));
-        std::io::stdout().lock().write_all(line.as_bytes()).context("write to standard output")
+        let line = if self.is_json {
+            json_line(message)
+        } else {
+            format!("{}\t{}", one_line(&message.body), one_line(description(message)))
+        };
+        io::stdout().lock().write_all((line + "\n").as_bytes()).context("write to standard output")?;
+        if self.remaining.fetch_sub(1, Ordering::Relaxed) == 1 {
+            Err(io::Error::from(ErrorKind::BrokenPipe).into())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -33,50 +51,26 @@ fn has_key(message: &MessageExt, key: &str) -> bool {
     message.keys().is_some_and(|keys| keys.split(' ').any(|own| own == key))
 }
 
+fn id_of(message: &MessageExt) -> String {
+    message.message_id.clone().unwrap_or_else(|| message.offset_message_id())
+}
+
 fn description(message: &MessageExt) -> String {
-    let id = message.message_id.clone().unwrap_or_else(|| message.offset_message_id());
     let MessageExt { broker_name, queue_id, queue_offset, .. } = message;
     let tag = message.tags().map_or(String::new(), |tag| format!(" tag {tag}"));
     let keys = message.keys().map_or(String::new(), |keys| format!(" key {keys}"));
-    format!("{id} queue {broker_name}/{queue_id} offset {queue_offset}{tag}{keys}")
+    format!("{} queue {broker_name}/{queue_id} offset {queue_offset}{tag}{keys}", id_of(message))
 }
 
-/// Formats bytes as one line that is safe to print to a terminal. Printable text is unchanged, including backslashes, so that
-/// JSON remains valid. Control characters, Unicode line separators and bidirectional controls, and invalid UTF-8 become escapes
-/// such as `\n` and `\x1b`.
-fn escape(bytes: &[u8]) -> String {
-    let escape_byte = |byte: u8| std::ascii::escape_default(byte).map(char::from);
-    let mut line = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                // The cast is lossless, because the character is ASCII.
-                c if c.is_ascii_control() => line.extend(escape_byte(c as u8)),
-                '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => line.extend(c.escape_unicode()),
-                c if c.is_control() => line.extend(c.escape_unicode()),
-                c => line.push(c),
-            }
-        }
-        line.extend(chunk.invalid().iter().copied().flat_map(escape_byte));
-    }
-    line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_is_unchanged_and_control_characters_are_escaped() {
-        for (bytes, line) in [
-            (&b"{\"a\": \"C:\\\\b\"}"[..], "{\"a\": \"C:\\\\b\"}"),
-            ("gr\u{fc}n \u{1f600} \u{4f60}".as_bytes(), "gr\u{fc}n \u{1f600} \u{4f60}"),
-            (b"a\tb\r\n\x1b[31m\x07\x7f\0", r"a\tb\r\n\x1b[31m\x07\x7f\x00"),
-            ("\u{9b}2J \u{202e}x".as_bytes(), r"\u{9b}2J \u{202e}x"),
-            (b"\xff\x00caf\xe9", r"\xff\x00caf\xe9"),
-            (b"", ""),
-        ] {
-            assert_eq!(escape(bytes), line);
-        }
-    }
+/// Has only the application's properties, so that the line can be sent again as a new, ordinary message.
+fn json_line(message: &MessageExt) -> String {
+    let own: BTreeMap<_, _> =
+        properties::iter(&message.properties).filter(|(name, _)| !names::is_reserved(name)).collect();
+    let Body { body, is_base64, .. } = Body::new(&message.body, usize::MAX);
+    let line = json!({
+        "topic": message.topic, "broker": *message.broker_name, "queue": message.queue_id, "offset": message.queue_offset,
+        "id": id_of(message), "stored_ms": message.store_timestamp_ms, "tag": message.tags(),
+        "keys": message.keys().into_iter().flat_map(split_keys).collect::<Vec<_>>(), "properties": own, "body": body, "is_base64": is_base64,
+    });
+    safe_json(&line.to_string())
 }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions};
 use super::processes::{POLL_INTERVAL, detach, parse_signal, send_signal};
 use crate::admin::group_client::AdminClient;
+use crate::commands::nouns::ClusterVerb;
 use crate::security::command_world;
 use crate::signals::Signals;
 
@@ -88,6 +89,8 @@ enum ClusterAction {
         #[arg(long, value_name = "NAME")]
         broker: Option<String>,
     },
+    #[command(flatten)]
+    Any(ClusterVerb),
     /// Run a command in a session of its own
     #[command(hide = true)]
     Detach {
@@ -127,6 +130,11 @@ pub(crate) async fn run(args: &ClusterArgs, world: &World) -> anyhow::Result<()>
         ClusterAction::Down { wipe } => cluster.down(*wipe).await,
         ClusterAction::FinishUpgrade { addr, broker } => {
             cluster.finish_upgrade(addr.clone(), broker.clone()).await
+        }
+        ClusterAction::Any(verb) => {
+            let addresses =
+                cluster.dir.running_nodes().into_iter().map(|node| cluster.dir.ports.admin(node).to_string());
+            Box::pin(verb.run(&addresses.collect::<Vec<_>>(), &command_world(world)?)).await
         }
         ClusterAction::Detach { command } => match detach(command)? {},
     }
@@ -209,6 +217,7 @@ impl Cluster<'_> {
         }
         let ports = self.dir.ports;
         print_line(format_args!("name servers  {}", ports.name_servers()))?;
+        print_line(format_args!("web UI        {}://{}/ui", self.dir.scheme(), ports.admin(1)))?;
         for node in NODES {
             let (clients, admin, log) = (ports.client(node, 0), ports.admin(node), self.dir.log_file(node));
             print_line(format_args!(

@@ -117,12 +117,13 @@ impl Welcome {
             "RaftMQ runs with one node, so its messages have no second copy. Ctrl-C stops it.\n\n\
          data         {}\n\
          name server  {name_servers}\n\
-         admin        {scheme}://{}/cluster\n{client_settings}\n\
+         web UI       {scheme}://{admin}/ui\n\
+         admin        {scheme}://{admin}/cluster\n{client_settings}\n\
          In another terminal:\n\n  \
          {login}raftmq send{flag} Orders \"two coffees\"\n  \
          raftmq receive{flag} Orders",
             args.dir.display(),
-            args.admin,
+            admin = args.admin,
         ));
     }
 }

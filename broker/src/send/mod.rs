@@ -25,6 +25,7 @@ pub use records::{
 };
 pub use send_back::SendBack;
 
+use raftmq_message::RecordView;
 use raftmq_store::IndexFiles;
 
 use crate::error::{Error, NotServing};
@@ -97,6 +98,16 @@ impl SendEncoder {
             send_back,
             out,
         )
+    }
+
+    /// Appends a copy of a dead letter for the retry topic of its group. Writes nothing on an error.
+    pub fn resend(
+        &self,
+        group: &str,
+        dead_letter: &RecordView<'_>,
+        out: &mut RecordBuffer,
+    ) -> Result<EncodedSend, SendError> {
+        send_back::encode_resend(&self.settings, self.replica.state(), group, dead_letter, out)
     }
 
     /// Returns true if a message is in this member's log but not yet dispatched to its ConsumeQueue. A consumer may have

@@ -70,11 +70,34 @@ pub(super) fn encode_send_back(
     } else {
         retry_redirect(settings, &group.name, retry_queue, send_back, &record)
     };
-    let encoded = append_message_copy(settings, &redirect, &record, out)?;
+    let encoded =
+        append_message_copy(settings, &redirect, (&record, record.reconsume_times().saturating_add(1)), out)?;
     let one = TrafficCounts { messages: 1, operations: 1, ..TrafficCounts::default() };
     let from = (origin_topic(&record), record.queue_id().cast_unsigned());
     settings.traffic.add(from, TrafficKind::SentBack(&group.name), one);
     Ok(Some(encoded))
+}
+
+/// Appends a copy of a dead letter for the retry topic of `group`, whose consumers get it at once and with a new count of retries.
+/// The copy names the dead letter in [`names::RESENT_FROM`], and has a unique key by which the index finds it.
+pub(super) fn encode_resend(
+    settings: &SendSettings,
+    state: &State,
+    group: &str,
+    record: &RecordView<'_>,
+    out: &mut RecordBuffer,
+) -> Result<EncodedSend, SendError> {
+    let queue_id = retry_queue(settings, state, &*existing_group(state, group)?)?;
+    let (position, id) = (record.physical_offset().to_string(), origin_message_id(record));
+    let own = [
+        (names::RESENT_FROM, &*position),
+        (names::UNIQ_KEY, record.property(names::UNIQ_KEY).unwrap_or(&id)),
+    ];
+    let outdated =
+        [names::DELAY, names::RECONSUME_TIME, names::DLQ_ORIGIN_TOPIC, names::DLQ_ORIGIN_MESSAGE_ID];
+    let properties = properties::remove_all(&properties_with_origin(record, &own), &outdated);
+    let redirect = Redirect { topic: retry_topic(group).into(), queue_id, properties };
+    Ok(append_message_copy(settings, &redirect, (record, 0), out)?)
 }
 
 /// Selects the next queue of the group's retry topic.
@@ -158,7 +181,7 @@ fn properties_with_origin(record: &RecordView<'_>, added: &[(&str, &str)]) -> St
 fn append_message_copy(
     settings: &SendSettings,
     redirect: &Redirect,
-    record: &RecordView<'_>,
+    (record, reconsume_times): (&RecordView<'_>, i32),
     out: &mut RecordBuffer,
 ) -> Result<EncodedSend, Error> {
     let parts = RecordParts {
@@ -169,7 +192,7 @@ fn append_message_copy(
         born_timestamp_ms: record.born_timestamp_ms(),
         born_host: record.born_host(),
         store_host: settings.store_host,
-        reconsume_times: record.reconsume_times().saturating_add(1),
+        reconsume_times,
         prepared_transaction_offset: 0,
         body: record.body(),
         properties: &[&redirect.properties],

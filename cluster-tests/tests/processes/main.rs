@@ -13,6 +13,7 @@
 //! | `kv_config` | the KV configuration of the name servers |
 //! | `membership` | nodes that join and leave |
 //! | `operations` | `raftmq dev`, `cluster`, `config` and `doctor`; metrics and the log |
+//! | `operators` | the commands, the HTTP API and the pages for topics, groups and messages |
 //! | `output` | the log lines about lost and removed nodes and full disks; output that has no reader |
 //! | `partitions` | members that cannot reach each other |
 //! | `permission_matrix` | every request code, from every kind of caller, on every port with access control |
@@ -46,6 +47,7 @@ mod golden;
 mod kv_config;
 mod membership;
 mod operations;
+mod operators;
 mod output;
 mod partitions;
 mod permission_matrix;

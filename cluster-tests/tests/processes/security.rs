@@ -470,3 +470,71 @@ fn imported_file_is_reported_by_line_and_stored_only_without_errors() {
         );
     });
 }
+
+#[test]
+fn api_and_pages_need_a_login_and_the_rights_to_topics() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--segment-size 1MiB --tls permissive");
+    let viewer = node.manage("user add viewer --role view --allow Topic:open=Sub");
+    for topic in ["open", "closed"] {
+        node.manage(&format!("topic create {topic}"));
+        node.folder.expect(
+            &format!("send {topic} private --key k --namesrv {}", node.address(PortKind::NameServer)),
+            0,
+            "",
+        );
+    }
+    let login = format!("Authorization: Bearer {viewer}");
+    wait_until("the messages", || node.manage("message search --key k").matches("private").count() == 2);
+    for (request, anonymous, as_viewer) in [
+        ("GET /api/v1/openapi.json", 401, 200),
+        ("GET /api/v1/nothing", 401, 404),
+        ("GET /api/v1/topics/open/messages", 401, 200),
+        ("GET /api/v1/topics/closed/messages", 401, 403),
+        ("GET /api/v1/topics/closed/messages/broker-a/0/0", 401, 403),
+        ("GET /api/v1/topics/SCHEDULE_TOPIC_XXXX/messages", 401, 403),
+        ("GET /api/v1/groups/g/dead-letters", 401, 403),
+        ("DELETE /api/v1/topics/open", 401, 403),
+        ("GET /api/v1/users", 401, 403),
+        ("GET /ui", 401, 200),
+        ("GET /ui/topics/closed/messages?format=csv", 401, 403),
+        ("GET /ui/audit", 401, 403),
+    ] {
+        let (status, answer) = node.http(request, "Accept: */*");
+        assert_eq!((status, node.http(request, &login).0), (anonymous, as_viewer), "{request}");
+        assert!(!answer.contains("DefaultCluster"), "{answer}");
+    }
+    assert_eq!(node.http("GET /api/v1/messages?key=k", &login).1.matches("private").count(), 1);
+    assert!(!node.http("GET /ui/topics/open", &login).1.contains("Delete the topic"));
+
+    let log_in = |secret: &str| {
+        let form = format!("name=viewer&secret={secret}&back=/ui/topics");
+        let head = format!(
+            "POST /ui/login HTTP/1.1
+Host: 127.0.0.1
+Content-Length: {}",
+            form.len()
+        );
+        node.exchange(
+            PortKind::Admin,
+            format!(
+                "{head}
+
+{form}"
+            )
+            .as_bytes(),
+        )
+    };
+    assert!(log_in("wrong").contains("The user or the secret is wrong"));
+    let answer = log_in(viewer.split_once(':').unwrap().1);
+    let cookie = answer.split("set-cookie: ").nth(1).unwrap().split(';').next().unwrap();
+    assert_eq!(node.http("GET /ui/topics", &format!("Cookie: {cookie}")).0, 200);
+    node.manage("user set viewer --bytes-per-second 1");
+    assert_eq!([(); 2].map(|()| node.http("GET /api/v1/topics/open/messages", &login).0), [200, 429]);
+    let audit = node.manage("user audit --search topic");
+    assert!(
+        audit.contains("CreateTopic: Create the topic closed")
+            && audit.contains("lacks the permission Delete on Topic:open"),
+        "{audit}"
+    );
+}

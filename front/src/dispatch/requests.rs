@@ -9,14 +9,14 @@ use raftmq_remoting::Command;
 use raftmq_remoting::codes::request::{self as codes, *};
 
 use crate::group::group_context::GroupContext;
-use crate::limits::{HEARTBEAT_BYTES_MAX, SETTINGS_BYTES_MAX};
+use crate::limits::{ADMIN_REQUEST_BYTES_MAX, HEARTBEAT_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::network::channel::Channel;
 use crate::reply::{HandlerResult, Refusal};
 use crate::{
-    handlers::broker_config, handlers::broker_stats, handlers::call_consumer, handlers::cleaning,
-    handlers::group_info, handlers::heartbeat, handlers::kv_config, handlers::locks, handlers::offset_admin,
-    handlers::offsets, handlers::plain_acl, handlers::queries, handlers::replies, handlers::runtime_info,
-    handlers::topic_and_group_config, handlers::transactions, handlers::users,
+    handlers::admin, handlers::broker_config, handlers::broker_stats, handlers::call_consumer,
+    handlers::cleaning, handlers::group_info, handlers::heartbeat, handlers::kv_config, handlers::locks,
+    handlers::offset_admin, handlers::offsets, handlers::plain_acl, handlers::queries, handlers::replies,
+    handlers::runtime_info, handlers::topic_and_group_config, handlers::transactions, handlers::users,
 };
 
 /// The members that may serve a request.
@@ -490,6 +490,18 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::new(AUTH_GET_ACL, Leader, (Users, &[Get]), immediate!(users::get_acl)),
     RequestSpec::new(AUTH_LIST_ACL, Leader, (Users, &[Get]), immediate!(users::list_acls)),
     RequestSpec::new(GET_USER_DIRECTORY, Leader, (Users, &[Get]), immediate!(users::directory)),
+    // Parts of operators' queries and actions, which another node has received.
+    RequestSpec::new(ADMIN_QUERY, Any, (Users, &[Get]), background!(admin::execute))
+        .with_body_max(ADMIN_REQUEST_BYTES_MAX),
+    RequestSpec::new(
+        ADMIN_ACTION,
+        Leader,
+        (Users, &[Update]),
+        Handler::Ordered(|context, _, command| {
+            Box::pin(admin::execute(context.clone(), command.with_own_memory()))
+        }),
+    )
+    .with_body_max(ADMIN_REQUEST_BYTES_MAX),
     // Requests for features that this broker does not have.
     RequestSpec::unsupported(
         GET_BROKER_HA_STATUS,

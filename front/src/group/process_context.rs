@@ -2,11 +2,12 @@
 //! servers.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use raftmq_remoting::{ConnectionPool, OtherProtocolLog};
+use futures_util::future::BoxFuture;
+use raftmq_remoting::{Command, ConnectionPool, OtherProtocolLog};
 use raftmq_world::{ConnectionLimit, LimitPolicy, Stream, World, WriteHalf};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -19,6 +20,11 @@ use crate::network::channel::Channel;
 use crate::network::gauge::Gauge;
 use crate::network::mux::{MuxReader, MuxSession};
 use crate::reply::Refusal;
+
+/// Executes a request 100005 or 100006 for the broker of the given name, and returns the body of the answer. Returns `None` if
+/// that broker does not run.
+pub type AdminHandler =
+    Box<dyn Fn(&str, Command) -> Option<BoxFuture<'static, Result<Vec<u8>, Refusal>>> + Send + Sync>;
 
 /// Resources that all Raft groups of a process share.
 pub struct ProcessContext {
@@ -42,6 +48,7 @@ pub struct ProcessContext {
     pub(crate) buffered_input: Gauge,
     /// Log of the clients that do not speak the remoting protocol.
     pub(crate) other_protocols: OtherProtocolLog,
+    pub(crate) admin_handler: OnceLock<AdminHandler>,
     next_connection: AtomicU64,
     started: Instant,
 }
@@ -59,6 +66,7 @@ impl ProcessContext {
             buffered_output: Arc::default(),
             buffered_input: Gauge::default(),
             other_protocols: OtherProtocolLog::default(),
+            admin_handler: OnceLock::new(),
             // Ids start at 1 because 0 is reserved. A forwarded client's id includes the id of the member connection that it came
             // over, and 0 in that place means that the client is connected directly.
             next_connection: AtomicU64::new(1),
@@ -71,6 +79,11 @@ impl ProcessContext {
     /// Returns the clock, disk, network and threads that the process uses.
     pub fn world(&self) -> &World {
         &self.world
+    }
+
+    /// Sets the handler of other nodes' queries and actions. Only the first call has an effect.
+    pub fn set_admin_handler(&self, handler: AdminHandler) {
+        self.admin_handler.get_or_init(|| handler);
     }
 
     /// Returns a refusal if `bytes` more bytes of unanswered messages would exceed `Limits::bytes_in_flight`.

@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `admin` | queries and actions that other nodes ask for |
 //! | `attributes`, `topic_and_group_config` | settings of topics and consumer groups, and their attributes |
 //! | `broker_config`, `kv_config` | settings of the broker and of the embedded name servers |
 //! | `broker_stats`, `runtime_info` | statistics and runtime values for tools |
@@ -19,6 +20,7 @@
 //! | `transactions` | commits and rollbacks, and transaction checks sent to producers |
 //! | `users`, `plain_acl` | users and their permissions, in ACL 2.0 and in ACL 1.0 |
 
+pub(crate) mod admin;
 pub(crate) mod attributes;
 pub(crate) mod broker_config;
 pub(crate) mod broker_stats;

@@ -36,7 +36,7 @@ pub(crate) async fn put_topic_list(context: &GroupContext, command: &Command) ->
 }
 
 /// Creates or updates each topic, continuing after any that is refused.
-async fn put_topics(context: &GroupContext, configs: &[TopicConfig]) -> HandlerResult {
+pub(crate) async fn put_topics(context: &GroupContext, configs: &[TopicConfig]) -> HandlerResult {
     let mut refusals = Vec::new();
     context
         .change_topics(async {
@@ -153,16 +153,19 @@ pub(crate) fn set_request_mode(context: &GroupContext, command: &Command) -> Han
 /// RocketMQ 5.x tools send this request to every member in any order and stop at the first error. So a follower forwards it
 /// instead of refusing it.
 pub(crate) async fn delete_topic(context: &GroupContext, command: &Command) -> HandlerResult {
-    let topic = TopicHeader::decode(command)?.topic;
+    delete_named_topic(context, &TopicHeader::decode(command)?.topic).await
+}
+
+pub(crate) async fn delete_named_topic(context: &GroupContext, topic: &str) -> HandlerResult {
     if topic.trim().is_empty() {
         return Err(Refusal::invalid_parameter("The specified topic is blank."));
     }
-    if is_system_topic(&topic) {
+    if is_system_topic(topic) {
         return Err(Refusal::invalid_parameter(format!("The topic[{topic}] is conflict with system topic.")));
     }
     let term = context.leader_term()?;
-    if context.state.topics.has(&topic) {
-        remove_topic(context, term, &topic).await?;
+    if context.state.topics.has(topic) {
+        remove_topic(context, term, topic).await?;
     }
     Reply::empty()
 }
@@ -361,10 +364,16 @@ pub(crate) fn get_group(context: &GroupContext, command: &Command) -> HandlerRes
 /// Handles request 207: deletes a consumer group. Also deletes its offsets if the request says so, even those of a group
 /// that was deleted before.
 pub(crate) async fn delete_group(context: &GroupContext, command: &Command) -> HandlerResult {
-    let term = context.leader_term()?;
     let header = DeleteGroupHeader::decode(command)?;
-    let (name, state) = (&header.group_name, &context.state);
-    let clean_offsets = header.clean_offset || header.remove_offset;
+    delete_named_group(context, &header.group_name, header.clean_offset || header.remove_offset).await
+}
+
+pub(crate) async fn delete_named_group(
+    context: &GroupContext,
+    name: &str,
+    clean_offsets: bool,
+) -> HandlerResult {
+    let (term, state) = (context.leader_term()?, &context.state);
     if state.groups.get(name).is_some() || clean_offsets && !state.offsets.of_group(name).is_empty() {
         tracing::info!(group = name, clean_offsets, "deleting a subscription group");
         // An offset commit that reached the log after the deletion would recreate the group. Acknowledged commits are in the log

@@ -3,11 +3,15 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use raftmq_world::{Network, print_line};
+use raftmq_api::text::name_of;
+use raftmq_api::{Broker, GetBroker, Member, MemberState, split_answer};
+use raftmq_world::{Network, World, print_line};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::group_client::{AdminClient, ClusterResponse, MemberEntry};
+use crate::admin::group_client::{AdminClient, ClusterResponse, MemberEntry};
+use crate::commands::operator::{CommonArgs, Operator, print_json};
+use crate::commands::terminal::note;
 
 /// The interval at which the progress of a change is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,6 +30,9 @@ pub(crate) struct MemberArgs {
     /// Make the change even if the remaining members could not store messages, and return before it is complete
     #[arg(long, global = true)]
     force: bool,
+    /// Print the members as JSON, as the HTTP API answers
+    #[arg(long, global = true)]
+    json: bool,
     #[command(subcommand)]
     action: MemberAction,
 }
@@ -33,6 +40,7 @@ pub(crate) struct MemberArgs {
 #[derive(Subcommand, Clone, Debug)]
 enum MemberAction {
     /// Show the members and how far they are behind the leader
+    #[command(alias = "show")]
     List,
     /// Add a node. It copies the log and then becomes a voter. Start it with `raftmq broker --join`
     Add {
@@ -69,11 +77,12 @@ pub async fn set_role(
 }
 
 /// Executes `raftmq member`, and prints the progress of a change until it is complete.
-pub(crate) async fn run(args: &MemberArgs, network: &dyn Network) -> anyhow::Result<()> {
-    let client = AdminClient { network, addr: args.addr.clone(), broker: args.broker.clone() };
+pub(crate) async fn run(args: &MemberArgs, world: &World) -> anyhow::Result<()> {
+    let client =
+        AdminClient { network: &*world.network, addr: args.addr.clone(), broker: args.broker.clone() };
     let set_role_body = |role: &str| json!({ "seat": role, "force": args.force });
     let (path, json) = match args.action {
-        MemberAction::List => return print_members(&client.leader().await?.0),
+        MemberAction::List => return list(args, &client, world).await,
         MemberAction::Add { node, learner: true } | MemberAction::Demote { node } => {
             (format!("/members/{node}"), set_role_body("learner"))
         }
@@ -88,19 +97,52 @@ pub(crate) async fn run(args: &MemberArgs, network: &dyn Network) -> anyhow::Res
     };
     client.send_to_leader(&path, &json).await?;
     if args.force {
-        return Ok(());
+        return if args.json { list(args, &client, world).await } else { Ok(()) };
     }
     let mut last_status = String::new();
     loop {
         let (cluster, _) = client.leader().await?;
         let Some(status) = args.action.pending_status(&cluster) else {
-            return print_members(&cluster);
+            return if args.json {
+                list(args, &client, world).await
+            } else {
+                print_members(&cluster.members)
+            };
         };
         if status != last_status {
-            print_line(&status)?;
+            if args.json {
+                note(&status)
+            } else {
+                print_line(&status)?
+            }
             last_status = status;
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prints the members, also while there is no leader.
+async fn list(args: &MemberArgs, client: &AdminClient<'_>, world: &World) -> anyhow::Result<()> {
+    let broker = client.fetch_cluster(&args.addr).await?.broker_name;
+    let operator =
+        Operator::new(&CommonArgs { addr: vec![args.addr.clone()], ..CommonArgs::default() }, world);
+    let entry = |member: Member| MemberEntry {
+        id: member.node,
+        raft: member.raft_address,
+        admin: member.http_address,
+        role: name_of(&member.state),
+        voter: member.votes,
+        online: Some(member.state != MemberState::Absent),
+        lag: member.lag,
+        ..MemberEntry::default()
+    };
+    match operator.fetch(GetBroker { broker }).await {
+        answer if args.json => print_json(&answer?),
+        Ok(answer) => print_members(
+            &split_answer::<Broker>(&answer)?.0.members.into_iter().map(entry).collect::<Vec<_>>(),
+        ),
+        // A node of an earlier release has only the paths of single members.
+        Err(_) => print_members(&client.leader().await?.0.members),
     }
 }
 
@@ -136,16 +178,16 @@ impl MemberAction {
     }
 }
 
-fn print_members(cluster: &ClusterResponse) -> anyhow::Result<()> {
+fn print_members(members: &[MemberEntry]) -> anyhow::Result<()> {
     let (node, role, votes, behind, raft) = ("node", "role", "votes", "behind", "members' address");
-    let width = cluster.members.iter().map(|member| member.raft.len()).fold(22, usize::max);
-    print_line(format_args!("{node:<5} {role:<10}{votes:<8}{behind:<8} {raft:<width$}  admin"))?;
-    for member @ MemberEntry { id, raft, role, voter, online, lag, .. } in &cluster.members {
+    let width = members.iter().map(|member| member.raft.len()).fold(22, usize::max);
+    print_line(format_args!("{node:<5} {role:<9} {votes:<8}{behind:<8} {raft:<width$}  admin"))?;
+    for member @ MemberEntry { id, raft, role, voter, online, lag, .. } in members {
         let role = if *online == Some(false) { "away" } else { role };
         let behind = lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string());
         let (votes, admin) =
             (if *voter { "yes" } else { "no" }, member.admin_address().unwrap_or("-".to_owned()));
-        print_line(format_args!("{id:<5} {role:<10}{votes:<8}{behind:<8} {raft:<width$}  {admin}"))?;
+        print_line(format_args!("{id:<5} {role:<9} {votes:<8}{behind:<8} {raft:<width$}  {admin}"))?;
     }
     Ok(())
 }

@@ -1,0 +1,233 @@
+//! Finds the brokers of the cluster and calls their members: in this process if possible, and otherwise on their client ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_ok};
+use raftmq_api::text::quoted;
+use raftmq_api::{Problem, ProblemKind};
+use raftmq_remoting::body::ClusterInfo;
+use raftmq_remoting::codes::request;
+use raftmq_remoting::{CallError, Command, Connection, ConnectionPool, Ext, fastjson};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::call::{Answer, Call};
+use crate::member::{LocalMember, Members};
+use crate::polling::Poller;
+
+/// The time limit for connecting, and for the answer to a query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The next member of a broker is asked too if the one before has not answered in this time.
+const NEXT_MEMBER_DELAY: Duration = Duration::from_millis(40);
+/// A query waits this long for name servers, and then uses their earlier answers.
+const NAME_SERVER_PATIENCE: Duration = Duration::from_millis(30);
+/// An action waits longer, as it must not miss a broker.
+const ACTION_NAME_SERVER_PATIENCE: Duration = Duration::from_millis(500);
+/// The answer of a name server is used up to this age.
+const DIRECTORY_AGE_MAX: Duration = Duration::from_secs(60);
+const ACTION_TIMEOUT: Duration = Duration::from_secs(6);
+/// An action that was not executed is tried again for this long, which covers an election.
+const ACTION_RETRY_TIME: Duration = Duration::from_secs(2);
+const ACTION_RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// After an action, this node waits this long for its own member to apply it, so that the next query shows it.
+const APPLY_TIMEOUT: Duration = Duration::from_millis(300);
+const REQUESTS_PER_PEER_MAX: usize = 256;
+
+/// The brokers of the cluster.
+pub(crate) struct Directory {
+    /// The registered client addresses of each broker's members, the leader's first.
+    pub(crate) addresses: BTreeMap<String, Vec<String>>,
+    /// False if no name server has answered.
+    pub(crate) is_complete: bool,
+}
+
+impl Directory {
+    /// Returns all brokers, or the one that is named.
+    pub(crate) fn select(&self, only: Option<&str>) -> Result<Vec<&str>, Problem> {
+        let all: Vec<_> = self.addresses.keys().map(String::as_str).collect();
+        let Some(only) = only else { return Ok(all) };
+        match all.iter().find(|name| **name == only) {
+            Some(name) => Ok(vec![name]),
+            None => Err(ProblemKind::NotFound.with(format!(
+                "there is no broker {}: choose from {}",
+                quoted(only),
+                all.join(", ")
+            ))),
+        }
+    }
+}
+
+pub(crate) struct Brokers {
+    pub(crate) members: Members,
+    /// Connections of its own, as a name server drops the registrations of a connection that ends.
+    pool: Arc<ConnectionPool>,
+    name_servers: Poller<ClusterInfo>,
+}
+
+impl Brokers {
+    pub(crate) fn new(members: Members) -> Self {
+        let pool =
+            ConnectionPool::new(members.node.world.network.clone(), QUERY_TIMEOUT, REQUESTS_PER_PEER_MAX);
+        Self { members, pool: Arc::new(pool), name_servers: Poller::new(DIRECTORY_AGE_MAX) }
+    }
+
+    /// Returns the brokers of this node, and those of its cluster that any name server lists.
+    pub(crate) async fn directory(&self, is_for_action: bool) -> Directory {
+        let node = &self.members.node;
+        let ask = |address: &String, patience| {
+            let (pool, to) = (self.pool.clone(), address.clone());
+            let request = async move {
+                let answer = call(&pool, &to, Command::request(request::GET_BROKER_CLUSTER_INFO, Ext::new()))
+                    .await
+                    .ok()?;
+                fastjson::parse(&answer.body).ok()
+            };
+            let address = address.clone();
+            async move { self.name_servers.poll(&address, patience, request).await.answer() }
+        };
+        let ask_all = async |patience| -> Vec<Arc<ClusterInfo>> {
+            join_all(node.name_servers.iter().map(|address| ask(address, patience)))
+                .await
+                .into_iter()
+                .flatten()
+                .collect()
+        };
+        let mut answers = ask_all(NAME_SERVER_PATIENCE).await;
+        if is_for_action && answers.is_empty() {
+            answers = ask_all(ACTION_NAME_SERVER_PATIENCE).await;
+        }
+        let mut registered: BTreeMap<_, BTreeSet<_>> =
+            node.members.iter().map(|member| (member.broker_name(), BTreeSet::new())).collect();
+        let brokers = answers.iter().flat_map(|answer| answer.broker_addr_table.values());
+        for broker in brokers.filter(|broker| broker.cluster == node.cluster) {
+            registered.entry(&broker.broker_name).or_default().extend(&broker.broker_addrs);
+        }
+        let distinct = |members: BTreeSet<(_, &String)>| {
+            let mut seen = BTreeSet::new();
+            members
+                .into_iter()
+                .filter(|(_, address)| seen.insert(*address))
+                .map(|(_, address)| address.clone())
+                .collect()
+        };
+        Directory {
+            addresses: registered
+                .into_iter()
+                .map(|(name, members)| (name.to_owned(), distinct(members)))
+                .collect(),
+            is_complete: !answers.is_empty() || node.name_servers.is_empty(),
+        }
+    }
+
+    /// Executes a call on one broker.
+    pub(crate) async fn execute(
+        &self,
+        directory: &Directory,
+        broker: &str,
+        call: &Call,
+    ) -> Result<Value, Problem> {
+        let addresses = directory.addresses.get(broker).map_or(&[][..], Vec::as_slice);
+        match (call.is_action(), self.members.running(broker)) {
+            (true, _) => Box::pin(self.act(broker, addresses, call)).await,
+            (false, Some(member)) => member.execute(call.clone()).await.result,
+            (false, None) => self.query_any(broker, addresses, call).await,
+        }
+    }
+
+    /// Returns the first answer of the members at these addresses.
+    async fn query_any(&self, broker: &str, addresses: &[String], call: &Call) -> Result<Value, Problem> {
+        if addresses.is_empty() {
+            return Err(no_member(broker));
+        }
+        let queries = addresses.iter().zip(0..).map(|(address, turn)| {
+            Box::pin(async move {
+                sleep(NEXT_MEMBER_DELAY * turn).await;
+                self.query_at(address, call).await
+            })
+        });
+        select_ok(queries).await?.0.result
+    }
+
+    /// Executes a query on the member at an address.
+    pub(crate) fn query_at(
+        &self,
+        address: &str,
+        query: &Call,
+    ) -> impl Future<Output = Result<Answer, Problem>> + use<> {
+        let (pool, address, command) = (self.pool.clone(), address.to_owned(), query.to_command());
+        async move {
+            let answer =
+                call(&pool, &address, command).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
+            Answer::from_command(&address, answer)
+        }
+    }
+
+    async fn act(&self, broker: &str, addresses: &[String], action: &Call) -> Result<Value, Problem> {
+        let deadline = Instant::now() + ACTION_RETRY_TIME;
+        let mut addresses = addresses.iter().cycle();
+        loop {
+            let own = self.members.running(broker);
+            let answer = match (&own, addresses.next()) {
+                (Some(own), _) if own.is_leader() => Ok(own.clone().execute(action.clone()).await),
+                // A request that is forwarded to a silent leader would have an unknown outcome.
+                (Some(own), _)
+                    if own.status().leader_id.is_none_or(|leader| leader == self.members.node.node_id) =>
+                {
+                    Err(ProblemKind::Unavailable
+                        .with("there is no leader: start the absent nodes, and try again"))
+                }
+                // A member forwards the action to its leader, like the request of any client.
+                (Some(own), _) => self.act_at(&own.server.address().to_string(), action).await,
+                (None, Some(address)) => self.act_at(address, action).await,
+                (None, None) => return Err(no_member(broker)),
+            };
+            if let (Some(own), Ok(answer)) = (&own, &answer) {
+                wait_until_applied(own, answer.applied_index).await;
+            }
+            match answer.and_then(|answer| answer.result) {
+                Err(problem) if problem.kind == ProblemKind::Unavailable && Instant::now() < deadline => {
+                    sleep(ACTION_RETRY_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Each action has a connection of its own, as a member executes the actions of one connection in order.
+    async fn act_at(&self, address: &str, action: &Call) -> Result<Answer, Problem> {
+        let failure = |error: CallError| match error.may_have_been_executed() {
+            true => ProblemKind::OutcomeUnknown.with(error),
+            false => ProblemKind::Unavailable.with(error),
+        };
+        let network = &*self.members.node.world.network;
+        let connection = Connection::connect(network, address, QUERY_TIMEOUT, 1).await.map_err(failure)?;
+        Answer::from_command(
+            address,
+            connection.call(action.to_command(), ACTION_TIMEOUT).await.map_err(failure)?,
+        )
+    }
+}
+
+fn no_member(broker: &str) -> Problem {
+    ProblemKind::Unavailable.with(format!("no member of {broker} runs"))
+}
+
+/// Sends a request over a shared connection. A silent connection is closed, as its peer may have lost it.
+async fn call(pool: &ConnectionPool, address: &str, request: Command) -> Result<Command, CallError> {
+    let connection = pool.get(address).await?;
+    let answer = connection.call(request, QUERY_TIMEOUT).await;
+    if let Err(CallError::Timeout { .. }) = answer {
+        connection.close();
+    }
+    answer
+}
+
+async fn wait_until_applied(member: &LocalMember, index: Option<u64>) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(2);
+    let deadline = Instant::now() + APPLY_TIMEOUT;
+    while member.status().applied_index < index && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+}

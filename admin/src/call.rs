@@ -1,0 +1,139 @@
+//! The requests and answers by which a node has a member execute its part of an operation. Both are JSON.
+
+use raftmq_api::{Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Throughput};
+use raftmq_remoting::codes::{request, response};
+use raftmq_remoting::{Command, Ext};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The header field that names an action for the audit log of the leader, which does not quote the body.
+const NAME_FIELD: &str = "operation";
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) enum Call {
+    Operation(Box<Request>),
+    /// Asks for a [`MemberReport`].
+    Report,
+    /// Asks for the consumer groups that need attention.
+    TroubledGroups,
+    /// Asks for the consumptions of a message that traces record.
+    Traces {
+        id: String,
+    },
+}
+
+impl Call {
+    pub(crate) fn of(operation: impl Into<Request>) -> Self {
+        Self::Operation(Box::new(operation.into()))
+    }
+
+    /// Returns the name of the operation if it is an action.
+    fn action_name(&self) -> Option<&'static str> {
+        let Self::Operation(request) = self else { return None };
+        request.effect().map(|_| request.spec().name)
+    }
+
+    pub(crate) fn is_action(&self) -> bool {
+        self.action_name().is_some()
+    }
+
+    pub(crate) fn to_command(&self) -> Command {
+        // Parameters without a value are left out, so that a member of an earlier release need not know them.
+        let body = match self {
+            Self::Operation(request) => {
+                json!({ "Operation": { "operation": request.spec().name, "parameters": request.parameters() } })
+            }
+            other => json!(other),
+        };
+        let command = match self.action_name() {
+            Some(name) => Command::request(request::ADMIN_ACTION, [(NAME_FIELD, name)].into_iter().collect()),
+            None => Command::request(request::ADMIN_QUERY, Ext::new()),
+        };
+        command.with_body(body.to_string())
+    }
+
+    /// Returns `None` if the body is unknown, or if code and header do not name the same action.
+    pub(crate) fn from_command(command: &Command) -> Option<Self> {
+        let call: Self = serde_json::from_slice(&command.body).ok()?;
+        let named = command.ext.get(NAME_FIELD).filter(|_| command.code == request::ADMIN_ACTION);
+        (call.action_name() == named.as_deref()).then_some(call)
+    }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Answer {
+    pub(crate) result: Result<Value, Problem>,
+    /// The last log entry that the member had applied afterwards.
+    pub(crate) applied_index: Option<u64>,
+}
+
+impl Answer {
+    pub(crate) fn from_command(address: &str, answer: Command) -> Result<Self, Problem> {
+        let remark = answer.remark.unwrap_or_default();
+        Err(match answer.code {
+            response::SUCCESS => {
+                let unreadable = |error| {
+                    ProblemKind::Failed.with(format!("the answer of {address} cannot be read: {error}"))
+                };
+                return serde_json::from_slice(&answer.body).map_err(unreadable);
+            }
+            response::REQUEST_CODE_NOT_SUPPORTED | response::INVALID_PARAMETER => {
+                ProblemKind::Refused.with(format!(
+                    "the broker at {address} is RocketMQ or an earlier release: upgrade it, or use mqadmin"
+                ))
+            }
+            response::NO_PERMISSION => ProblemKind::Refused
+                .with(format!("{address} does not trust this node: give both the same acl_key_file")),
+            _ if remark.contains("outcome is unknown") => ProblemKind::OutcomeUnknown.with(remark),
+            _ => ProblemKind::Unavailable.with(remark),
+        })
+    }
+}
+
+/// One broker's result of a search.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Found {
+    pub(crate) messages: Vec<Message>,
+    /// False if a limit may have left older messages out.
+    pub(crate) is_complete: bool,
+}
+
+/// A broker as one of its members sees it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct MemberReport {
+    pub(crate) node: u64,
+    pub(crate) version: String,
+    /// The members, as far as this one knows them. The counts and rates are this member's own.
+    pub(crate) view: Broker,
+    /// The reason why the member is not ready.
+    pub(crate) waits: Option<String>,
+    pub(crate) corrupt_parts: u64,
+    pub(crate) disk: Option<Disk>,
+    /// The reason why sends are rejected.
+    pub(crate) busy: Option<String>,
+    pub(crate) rejections: Vec<Rejection>,
+    /// The reason why expired messages are kept.
+    pub(crate) retention_hold: Option<String>,
+    /// The consumer groups whose messages have expired unconsumed, with the number of these messages.
+    pub(crate) losses: Vec<(String, u64)>,
+    pub(crate) history: Vec<Throughput>,
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_api::{DeleteTopic, ListTopics};
+
+    use super::*;
+
+    #[test]
+    fn action_is_accepted_only_under_its_own_name() {
+        let action = Call::of(DeleteTopic { topic: "Orders".into(), broker: None }).to_command();
+        assert!(Call::from_command(&action).is_some_and(|call| call.is_action()));
+        assert!(Call::from_command(&Call::of(ListTopics::default()).to_command()).is_some());
+        let mut as_query = action.clone();
+        as_query.code = request::ADMIN_QUERY;
+        let mut renamed = action;
+        renamed.ext.set(NAME_FIELD, "CreateTopic");
+        assert!(Call::from_command(&as_query).is_none() && Call::from_command(&renamed).is_none());
+    }
+}

@@ -1,0 +1,247 @@
+//! Executes each operation on the brokers that it concerns, and merges their parts.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use raftmq_api::*;
+use raftmq_front::{AdminHandler, Refusal};
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Value, json};
+
+use crate::brokers::Brokers;
+use crate::call::{Call, Found};
+use crate::cursor::{Direction, compare_brokers};
+use crate::fan_out::FanOut;
+use crate::findings;
+use crate::history::SAMPLE_INTERVAL;
+use crate::member::{Members, direction_of};
+use crate::merge::{Listed, Merge, combined, merge_pages, message_key};
+use crate::node::NodeParts;
+use crate::overview::Reports;
+use crate::permissions::Caller;
+use crate::sender::Sender;
+
+/// Executes operations for the operators who talk to this node, and for other nodes.
+pub struct Admin {
+    brokers: Brokers,
+    reports: Reports,
+    sender: Sender,
+}
+
+impl Admin {
+    pub fn new(node: NodeParts) -> Arc<Self> {
+        Arc::new(Self {
+            brokers: Brokers::new(Members::new(node)),
+            reports: Reports::new(),
+            sender: Sender::default(),
+        })
+    }
+
+    pub(crate) fn node(&self) -> &NodeParts {
+        &self.brokers.members.node
+    }
+
+    /// Records lag and throughput until the future is dropped.
+    pub async fn record_history(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(self.node().world.clock.until_next_tick(SAMPLE_INTERVAL)).await;
+            for member in &self.node().members {
+                if let Some(member) = self.brokers.members.running(member.broker_name()) {
+                    member.sample().await;
+                }
+            }
+        }
+    }
+
+    /// Returns the handler for the calls of other nodes. The members own it, so it must not keep them alive.
+    pub fn handler(self: &Arc<Self>) -> AdminHandler {
+        let admin = Arc::downgrade(self);
+        Box::new(move |broker, command| {
+            let member = Weak::upgrade(&admin)?.brokers.members.running(broker)?;
+            Some(Box::pin(async move {
+                let call = Call::from_command(&command)
+                    .ok_or(Refusal::invalid_parameter("this release knows no such operation"))?;
+                Ok(json!(member.execute(call).await).to_string().into_bytes())
+            }))
+        })
+    }
+
+    pub(crate) async fn execute(&self, request: Request, caller: &Caller) -> Result<Value, Problem> {
+        let fan_out = FanOut::new(&self.brokers, request.effect().is_some()).await;
+        let broker = request.parameters().get("broker").and_then(Value::as_str).map(str::to_owned);
+        let operation = Execution { fan_out: &fan_out, broker: broker.as_deref(), request: &request };
+        let mut result = match &request {
+            Request::GetOverview(_) => json!(self.reports.overview(&fan_out).await),
+            Request::ListBrokers(_) => json!(Page::whole(self.reports.brokers(&fan_out, None).await?)),
+            Request::GetBroker(get) => json!(self.reports.brokers(&fan_out, Some(&get.broker)).await?.pop()),
+            Request::ListAudit(list) => json!(self.reports.audit_log(&fan_out, list).await?),
+            Request::ListTopics(list) => operation.page(list.limit, TopicSummary::key, Merge::absorb).await?,
+            Request::ListGroups(list) => operation.page(list.limit, GroupSummary::key, Merge::absorb).await?,
+            Request::ListClients(list) => operation.page(list.limit, Client::key, Merge::absorb).await?,
+            Request::ListUsers(list) => operation.page(list.limit, User::key, Merge::absorb).await?,
+            Request::ListTransactions(list) => {
+                operation.page(list.limit, Transaction::key, |_, _| {}).await?
+            }
+            Request::ListDelayed(ListDelayed { limit, .. })
+            | Request::ListRetries(ListRetries { limit, .. }) => {
+                operation.page(*limit, DelayedMessage::key, |_, _| {}).await?
+            }
+            Request::ListMessages(list) => {
+                operation.page(list.limit, |one| message_key(one, direction_of(list)), |_, _| {}).await?
+            }
+            Request::ListDeadLetters(list) => {
+                operation.page(list.limit, |one| message_key(one, Direction::NewestFirst), |_, _| {}).await?
+            }
+            Request::SearchMessages(search) => json!(operation.search(search, caller).await?),
+            Request::ListSettings(list) => json!(operation.settings(list, self.node()).await?),
+            Request::GetTopic(_) => json!(operation.merged::<Topic>().await?),
+            Request::GetUser(_) => json!(operation.merged::<User>().await?),
+            Request::GetGroup(_) => {
+                json!(findings::diagnosed(operation.merged().await?, self.node().world.clock.now_ms()))
+            }
+            Request::GetMessage(_) => json!(operation.message().await?),
+            Request::ResetOffsets(_) => json!(operation.merged::<Reset>().await?),
+            Request::SendMessage(send) => json!(Box::pin(self.sender.send(&fan_out, send)).await?),
+            Request::ResendDeadLetters(resend) => json!(operation.resend(resend).await?),
+            _ => json!(operation.change().await?),
+        };
+        let warnings = fan_out.into_warnings();
+        if !warnings.is_empty() {
+            result["warnings"] = json!(warnings);
+        }
+        Ok(result)
+    }
+}
+
+/// An operation that is being executed.
+struct Execution<'a> {
+    fan_out: &'a FanOut<'a>,
+    /// The only broker that the operation concerns.
+    broker: Option<&'a str>,
+    request: &'a Request,
+}
+
+impl Execution<'_> {
+    async fn parts<T: DeserializeOwned>(&self) -> Result<Vec<T>, Problem> {
+        let parts = self.fan_out.execute(self.broker, Call::of(self.request.clone())).await?;
+        Ok(parts.into_iter().map(|(_, part)| part).collect())
+    }
+
+    async fn merged<T: DeserializeOwned + Default + Merge>(&self) -> Result<T, Problem> {
+        Ok(combined(self.parts().await?, |_| (), T::absorb).pop().unwrap_or_default())
+    }
+
+    async fn page<T: DeserializeOwned + Serialize>(
+        &self,
+        limit: Option<u32>,
+        key: impl Fn(&T) -> String,
+        absorb: impl Fn(&mut T, T),
+    ) -> Result<Value, Problem> {
+        let size = page_size(limit)?;
+        Ok(json!(merge_pages(self.parts().await?, size, key, absorb)))
+    }
+
+    async fn change(&self) -> Result<Done, Problem> {
+        let done = self.fan_out.execute::<IgnoredAny>(self.broker, Call::of(self.request.clone())).await?;
+        let brokers: Vec<_> = done.into_iter().map(|(name, _)| name).collect();
+        Ok(Done { message: self.request.outcome(&brokers.join(", ")), brokers })
+    }
+
+    async fn search(&self, search: &SearchMessages, caller: &Caller) -> Result<Page<Message>, Problem> {
+        let size = page_size(search.limit)?;
+        // Messages that the caller may not read must not take the places of the others.
+        let limit =
+            if search.topic.is_none() && !caller.may_read("") { Some(PAGE_ITEMS_MAX) } else { search.limit };
+        let parts =
+            self.fan_out.execute::<Found>(None, Call::of(SearchMessages { limit, ..search.clone() })).await?;
+        let is_complete = parts.iter().all(|(_, part)| part.is_complete);
+        let readable = parts
+            .into_iter()
+            .flat_map(|(_, part)| part.messages)
+            .filter(|message| caller.may_read(&message.topic));
+        let mut sorted =
+            combined(readable, |message| message_key(message, Direction::NewestFirst), |_, _| {});
+        if !is_complete || sorted.len() > size {
+            self.fan_out.warn(
+                "Older messages may match too: name a topic, an earlier time in until, or a higher limit."
+                    .to_owned(),
+            );
+        }
+        sorted.truncate(size);
+        Ok(Page::whole(sorted))
+    }
+
+    /// Adds what traces record to a message's consumptions. A trace can be on any broker.
+    async fn message(&self) -> Result<Option<MessageDetails>, Problem> {
+        let Some(mut details) = self.parts::<MessageDetails>().await?.pop() else { return Ok(None) };
+        let traces = self
+            .fan_out
+            .execute::<Vec<Consumption>>(None, Call::Traces { id: details.message.id.clone() })
+            .await;
+        let mut traced: Vec<_> =
+            traces.unwrap_or_default().into_iter().flat_map(|(_, traced)| traced).collect();
+        traced.sort_by_key(|trace| trace.consumed_ms);
+        for trace in traced {
+            if let Some(known) = details.consumption.iter_mut().find(|known| known.group == trace.group) {
+                let state = if known.state == ConsumptionState::Waiting { known.state } else { trace.state };
+                *known = Consumption { state, ..trace };
+            }
+        }
+        Ok(Some(details))
+    }
+
+    async fn settings(&self, list: &ListSettings, node: &NodeParts) -> Result<Page<Setting>, Problem> {
+        let of_brokers = self.parts::<Page<Setting>>().await?.into_iter().flat_map(|page| page.items);
+        let key = |setting: &Setting| {
+            (setting.brokers.is_empty(), setting.key.clone(), setting.value.clone(), setting.origin.clone())
+        };
+        let mut settings = combined(of_brokers.chain(node.settings.of_node()), key, |all, one| {
+            all.brokers.extend(one.brokers)
+        });
+        let search = list.search.as_deref().unwrap_or_default().to_lowercase();
+        settings.retain(|setting| {
+            let names = format!("{} {}", setting.key, setting.rocketmq_name.as_deref().unwrap_or_default());
+            names.to_lowercase().contains(&search) && !(list.changed && setting.value == setting.default)
+        });
+        Ok(Page::whole(settings))
+    }
+
+    /// Resends on one broker after the other, so that one position says where to go on.
+    async fn resend(&self, resend: &ResendDeadLetters) -> Result<Resent, Problem> {
+        if resend.all != resend.positions.is_empty() || resend.positions.len() > PAGE_ITEMS_MAX as usize {
+            return Err(
+                ProblemKind::Invalid.with(format!("choose 1 to {PAGE_ITEMS_MAX} dead letters, or all"))
+            );
+        }
+        let named = resend
+            .positions
+            .iter()
+            .map(|position| Ok(self.fan_out.directory.select(Some(parse_position(position)?.0))?[0]));
+        let named = named.collect::<Result<BTreeSet<_>, Problem>>()?;
+        let mut brokers =
+            if resend.all { self.fan_out.directory.select(None)? } else { named.into_iter().collect() };
+        brokers.sort_by(|one, other| compare_brokers(one, other));
+        let (mut total, mut missing, count) = (Resent::default(), Vec::new(), brokers.len());
+        for broker in brokers {
+            match self
+                .fan_out
+                .execute::<Resent>(Some(broker), Call::of(resend.clone()))
+                .await
+                .map(|mut parts| parts.remove(0).1)
+            {
+                Ok(part) => total.add(part),
+                Err(problem) if resend.all && problem.kind == ProblemKind::NotFound => missing.push(problem),
+                Err(problem) if total.resent == 0 => return Err(problem),
+                Err(problem) => {
+                    return Err(ProblemKind::OutcomeUnknown
+                        .with(format!("{problem}; other brokers have resent {}", total.resent)));
+                }
+            }
+            if total.after.is_some() {
+                break;
+            }
+        }
+        if missing.len() == count { Err(missing.remove(0)) } else { Ok(total) }
+    }
+}

@@ -1,0 +1,108 @@
+//! Executes one call on several brokers, and decides what their failures mean for the whole.
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use raftmq_api::{Problem, ProblemKind, split_answer};
+use serde::de::DeserializeOwned;
+
+use crate::brokers::{Brokers, Directory};
+use crate::call::Call;
+
+/// The state of one operation.
+pub(crate) struct FanOut<'a> {
+    pub(crate) brokers: &'a Brokers,
+    pub(crate) directory: Directory,
+    /// Say which parts of a query's result are missing or may be outdated.
+    warnings: Mutex<Vec<String>>,
+}
+
+impl<'a> FanOut<'a> {
+    pub(crate) async fn new(brokers: &'a Brokers, is_action: bool) -> Self {
+        let fan_out =
+            Self { brokers, directory: brokers.directory(is_action).await, warnings: Mutex::default() };
+        if !fan_out.directory.is_complete {
+            fan_out.warn("No name server has answered, so brokers on other nodes are missing.".to_owned());
+        }
+        fan_out
+    }
+
+    pub(crate) fn warn(&self, warning: String) {
+        let mut warnings = self.warnings.lock();
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
+
+    pub(crate) fn into_warnings(self) -> Vec<String> {
+        self.warnings.into_inner()
+    }
+
+    /// Executes a call on all brokers, or on the named one. Returns the name and the result of each that had something to do,
+    /// which is at least one.
+    pub(crate) async fn execute<T: DeserializeOwned>(
+        &self,
+        only: Option<&str>,
+        call: Call,
+    ) -> Result<Vec<(String, T)>, Problem> {
+        let names = self.directory.select(only)?;
+        let results =
+            join_all(names.iter().map(|name| self.brokers.execute(&self.directory, name, &call))).await;
+        let (mut parts, mut skipped, mut failures) = (Vec::new(), None, Vec::new());
+        for (name, result) in names.into_iter().zip(results) {
+            match result.and_then(|part| split_answer(&part)) {
+                Ok((part, _)) => parts.push((name.to_owned(), part)),
+                Err(problem) if matches!(problem.kind, ProblemKind::NotFound | ProblemKind::Exists) => {
+                    skipped = skipped.or(Some(problem))
+                }
+                Err(problem) => failures.push((name, problem)),
+            }
+            if !call.is_action()
+                && self.brokers.members.running(name).is_some_and(|member| !member.status().ready)
+            {
+                self.warn(format!("The figures of {name} may be outdated, as this node hears no leader or still copies the log."));
+            }
+        }
+        let is_fatal = |(_, problem): &(&str, Problem)| {
+            call.is_action() || parts.is_empty() || problem.kind == ProblemKind::Invalid
+        };
+        if failures.iter().any(is_fatal) {
+            let done = parts.iter().map(|(name, _)| name.as_str()).filter(|_| call.is_action());
+            return Err(failure_of(&failures, &done.collect::<Vec<_>>()));
+        }
+        for (name, problem) in failures {
+            self.warn(format!("The part of {name} is missing: {problem}"));
+        }
+        skipped.filter(|_| parts.is_empty()).map_or(Ok(parts), Err)
+    }
+}
+
+/// Combines the failures of brokers. `done` names the brokers that have made the change nevertheless.
+fn failure_of(failures: &[(&str, Problem)], done: &[&str]) -> Problem {
+    let (_, first) = &failures[0];
+    if first.kind == ProblemKind::Invalid && done.is_empty() {
+        return first.clone();
+    }
+    let mut details: Vec<_> = failures.iter().map(|(name, problem)| format!("{name}: {problem}")).collect();
+    details.extend((!done.is_empty()).then(|| format!("the change is made on {}", done.join(", "))));
+    let is_unknown = |(_, problem): &(&str, Problem)| problem.kind == ProblemKind::OutcomeUnknown;
+    // `Unavailable` promises that nothing was changed.
+    let is_partial = !done.is_empty() && first.kind == ProblemKind::Unavailable;
+    let kind =
+        if is_partial || failures.iter().any(is_unknown) { ProblemKind::OutcomeUnknown } else { first.kind };
+    kind.with(details.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_change_names_both_sides_and_is_not_safe_to_repeat() {
+        let failures = [("b", ProblemKind::Unavailable.with("no leader"))];
+        assert_eq!(failure_of(&failures, &[]), ProblemKind::Unavailable.with("b: no leader"));
+        assert_eq!(
+            failure_of(&failures, &["a", "c"]),
+            ProblemKind::OutcomeUnknown.with("b: no leader; the change is made on a, c")
+        );
+    }
+}

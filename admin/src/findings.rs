@@ -1,0 +1,425 @@
+//! Says in words what needs attention, and what to do about it.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use raftmq_api::Severity::{Critical, Info, Warning};
+use raftmq_api::text::{counted, format_number, format_rate};
+use raftmq_api::time::format_duration;
+use raftmq_api::*;
+use raftmq_message::topic::RETRY_PREFIX;
+
+use crate::call::MemberReport;
+use crate::node::NodeParts;
+
+/// The overview names this many consumer groups.
+pub(crate) const OVERVIEW_GROUPS_MAX: usize = 10;
+/// A group lags if its oldest unconsumed message has this age. Clients commit their offsets every 5 s.
+const LAG_MS_MIN: u64 = 30_000;
+/// A dead letter is reported for this long.
+const DEAD_LETTER_REPORT_MS: i64 = 86_400_000;
+const DISK_WARNING_PERCENT: u64 = 85;
+const CLOCK_WARNING_MS: u64 = 1000;
+const MEMBER_LAG_MIN: u64 = 1000;
+
+fn finding(severity: Severity, text: impl ToString, remedy: impl ToString) -> Finding {
+    Finding { severity, text: text.to_string(), remedy: remedy.to_string(), broker: None, group: None }
+}
+
+pub(crate) fn of_node(node: &NodeParts) -> Vec<Finding> {
+    let stopped = node.members.iter().filter_map(|member| {
+        let text = format!("This node does not serve {}: {}", member.broker_name(), member.server().err()?);
+        Some(finding(
+            Critical,
+            text,
+            "Read the node's log. The member starts again by itself once the cause is gone.",
+        ))
+    });
+    let remedy = "Turn on TLS and access control, as docs/security.md describes, or keep strangers away with a firewall.";
+    stopped
+        .chain(
+            node.exposure
+                .iter()
+                .map(|exposure| finding(Warning, format!("This node is not secured: {exposure}"), remedy)),
+        )
+        .collect()
+}
+
+/// A node often has members of several brokers, so equal findings are reported once with the names of their brokers.
+pub(crate) fn of_brokers<'a>(
+    brokers: impl Iterator<Item = (&'a Broker, &'a [Arc<MemberReport>])>,
+) -> Vec<Finding> {
+    let mut found: Vec<(Finding, Vec<&str>)> = Vec::new();
+    for (broker, reports) in brokers {
+        for new in of_broker(broker, reports) {
+            match found.iter_mut().find(|(known, _)| known.text == new.text) {
+                Some((_, names)) => names.push(&broker.name),
+                None => {
+                    found.push((Finding { broker: Some(broker.name.clone()), ..new }, vec![&broker.name]))
+                }
+            }
+        }
+    }
+    found
+        .into_iter()
+        .map(|(finding, names)| Finding {
+            text: format!("{}: {}", names.join(", "), finding.text),
+            ..finding
+        })
+        .collect()
+}
+
+fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if reports.is_empty() {
+        let remedy = "Start its nodes, and check that this node can reach their client ports. RocketMQ and earlier releases do not report.";
+        return vec![finding(Critical, "No member reports.", remedy)];
+    }
+    if broker.members.is_empty() {
+        let text = format!(
+            "It has not been founded yet: {}",
+            reports[0].waits.as_deref().unwrap_or("its nodes are starting")
+        );
+        return vec![finding(Critical, text, "Start all its nodes, as docs/deployment.md describes.")];
+    }
+    if broker.leader.is_none() {
+        let remedy = "An election takes less than a second. If this stays, start the absent nodes or repair the network between them. \
+                      If a majority is lost for good, follow docs/recovery.md.";
+        found.push(finding(Critical, "There is no leader, so no message is stored or delivered.", remedy));
+    }
+    found.extend(
+        broker
+            .members
+            .iter()
+            .flat_map(|member| of_member(broker, member, reports.iter().find(|own| own.node == member.node))),
+    );
+    let leader = reports.iter().find(|report| broker.leader == Some(report.node));
+    if let Some(busy) = leader.and_then(|leader| leader.busy.as_ref()) {
+        found.push(finding(
+            Critical,
+            format!("Sends are rejected: {busy}"),
+            "Remove the cause that is named, or send less.",
+        ));
+    } else if broker.throughput.rejected > 0.0 {
+        let text = format!("{} sends a second are rejected.", format_rate(broker.throughput.rejected));
+        found.push(finding(
+            Warning,
+            text,
+            "The broker's page counts them by reason, and the log of its leader has examples.",
+        ));
+    }
+    if let Some(hold) = leader.and_then(|leader| leader.retention_hold.as_ref()) {
+        found.push(finding(
+            Info,
+            format!("Expired messages are kept, as their segment contains {hold}."),
+            "Nothing is needed while the disks have space.",
+        ));
+    }
+    for (group, messages) in leader.iter().flat_map(|leader| &leader.losses) {
+        let text =
+            format!("{} expired before the consumer group {group} got them.", counted(*messages, "message"));
+        let loss =
+            finding(Warning, text, "Raise retention_hours or retain_unconsumed_hours, or consume faster.");
+        found.push(Finding { group: Some(group.clone()), ..loss });
+    }
+    if reports.iter().map(|report| &report.version).collect::<BTreeSet<_>>().len() > 1 {
+        found.push(finding(
+            Info,
+            "The members run different releases.",
+            "Complete the upgrade, as docs/upgrades.md describes.",
+        ));
+    }
+    found.extend(
+        broker
+            .pending_changes
+            .iter()
+            .map(|change| finding(Info, change, "The change completes by itself once the nodes run.")),
+    );
+    found
+}
+
+fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>>) -> Vec<Finding> {
+    let (node, mut found) = (member.node, Vec::new());
+    let more_space = "Free or add disk space, or shorten retention_hours.";
+    match &member.disk {
+        Some(disk) if disk.is_full => {
+            found.push(finding(Critical, format!("The disk of node {node} is full."), more_space))
+        }
+        Some(disk) if disk.used_percent() >= DISK_WARNING_PERCENT => {
+            found.push(finding(
+                Warning,
+                format!("The disk of node {node} is {} % full.", disk.used_percent()),
+                more_space,
+            ));
+        }
+        _ => {}
+    }
+    if member.state == MemberState::Absent {
+        let remedy = "Start the node, or check its network. If it is lost for good, replace it.";
+        found.push(finding(
+            if broker.leader.is_some() { Warning } else { Critical },
+            format!("Node {node} does not answer."),
+            remedy,
+        ));
+    } else if let Some(waits) =
+        report.and_then(|report| report.waits.as_ref()).filter(|_| broker.leader.is_some())
+    {
+        found.push(finding(
+            Warning,
+            format!("Node {node} is not ready: {waits}"),
+            "Wait. If this stays, read the node's log.",
+        ));
+    } else if let Some(lag) = member.lag.filter(|lag| *lag >= MEMBER_LAG_MIN) {
+        let text = format!("Node {node} is {} log entries behind.", format_number(lag));
+        found.push(finding(
+            Warning,
+            text,
+            "It catches up by itself. If it does not, check its disk and its network.",
+        ));
+    }
+    if let Some(ahead_ms) = member.clock_ahead_ms.filter(|ms| ms.unsigned_abs() >= CLOCK_WARNING_MS) {
+        let text = format!(
+            "The clocks of node {node} and the leader differ by {}.",
+            format_duration(ahead_ms.unsigned_abs())
+        );
+        found.push(finding(
+            Warning,
+            text,
+            "Synchronise the clocks, for example with NTP. Delays and retention depend on them.",
+        ));
+    }
+    if let Some(parts) = report.map(|report| report.corrupt_parts).filter(|parts| *parts > 0) {
+        let text = format!("The log of node {node} has {}.", counted(parts, "corrupt part"));
+        found.push(finding(Warning, text, "Other members repair it while they run. Check the node's disk."));
+    }
+    found
+}
+
+fn has_new_dead_letter(group: &GroupSummary, now_ms: i64) -> bool {
+    group.last_dead_letter_ms.is_some_and(|stored_ms| now_ms - stored_ms < DEAD_LETTER_REPORT_MS)
+}
+
+pub(crate) fn needs_attention(group: &GroupSummary, now_ms: i64) -> bool {
+    group.lag_ms >= LAG_MS_MIN || group.has_conflicts || has_new_dead_letter(group, now_ms)
+}
+
+/// Returns the findings of the overview about consumer groups.
+pub(crate) fn of_groups(mut groups: Vec<GroupSummary>, now_ms: i64) -> Vec<Finding> {
+    groups.sort_by_key(|group| (group.consumers == 0, Reverse(group.lag_ms)));
+    let of_group = |group: GroupSummary| {
+        let mut found = evident_findings(&group, now_ms);
+        if group.lag_ms >= LAG_MS_MIN && is_consuming(&group) {
+            found.insert(
+                0,
+                finding(
+                    Warning,
+                    format!("It is {} behind.", format_duration(group.lag_ms)),
+                    "The group's details name the cause.",
+                ),
+            );
+        }
+        let name = group.name;
+        found.into_iter().map(move |one| Finding {
+            text: format!("Consumer group {name}: {}", one.text),
+            group: Some(name.clone()),
+            ..one
+        })
+    };
+    groups.into_iter().take(OVERVIEW_GROUPS_MAX).flat_map(of_group).collect()
+}
+
+fn is_consuming(group: &GroupSummary) -> bool {
+    group.is_enabled && group.consumers > 0 && !group.has_conflicts
+}
+
+/// Returns the findings that need no details of a group.
+fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
+    let (mut found, behind) = (Vec::new(), format_duration(group.lag_ms));
+    let backlog = if group.lag > 0 { format!("It is {behind} behind, because it") } else { "It".to_owned() };
+    if !group.is_enabled {
+        found.push(finding(
+            Warning,
+            format!("{backlog} is disabled and gets no messages."),
+            "Enable it in the group's settings.",
+        ));
+    } else if group.consumers == 0 && group.lag > 0 {
+        let remedy = "Start its consumers. If the group is no longer needed, delete it.";
+        found.push(finding(Warning, format!("{backlog} has no connected consumer."), remedy));
+    }
+    if group.has_conflicts {
+        let remedy =
+            "Give all consumers of the group the same topics and filters, or give them separate groups.";
+        found.push(finding(
+            Warning,
+            "Its consumers have different subscriptions, so messages are skipped or stay unconsumed.",
+            remedy,
+        ));
+    }
+    if has_new_dead_letter(group, now_ms) {
+        let remedy = "Find out from the consumers' logs why they failed, and then resend them.";
+        found.push(finding(
+            Warning,
+            format!(
+                "Messages have failed too often, and it has {}.",
+                counted(group.dead_letters, "dead letter")
+            ),
+            remedy,
+        ));
+    }
+    found
+}
+
+/// Adds the present lag to a group's history, and says why the group lags.
+pub(crate) fn diagnosed(mut group: Group, now_ms: i64) -> Group {
+    group.history.retain(|sample| sample.time_ms < now_ms);
+    group.history.push(LagSample { time_ms: now_ms, lag: group.summary.lag });
+    let mut found = evident_findings(&group.summary, now_ms);
+    for topic in &group.unreadable_topics {
+        found.push(finding(
+            Warning,
+            format!("The permission of the topic {topic} does not allow reading."),
+            "Change the permission of the topic or of its broker.",
+        ));
+    }
+    if group.summary.lag_ms >= LAG_MS_MIN
+        && is_consuming(&group.summary)
+        && group.unreadable_topics.is_empty()
+    {
+        found.insert(0, cause_of_lag(&group));
+    }
+    let mut queues = BTreeMap::new();
+    group.queues.iter().for_each(|queue| *queues.entry(&queue.topic).or_insert(0) += 1);
+    if let Some(most) = queues.into_values().max().filter(|most| *most < group.summary.consumers) {
+        let text = format!(
+            "Some of its {} consumers are idle, as its topics have at most {}.",
+            group.summary.consumers,
+            counted(most, "queue")
+        );
+        found.push(finding(Info, text, "Add queues. Each queue is consumed by one consumer."));
+    }
+    Group { findings: found, ..group }
+}
+
+/// Explains the lag of a group whose consumers are connected and allowed to consume.
+fn cause_of_lag(group: &Group) -> Finding {
+    let behind = format_duration(group.summary.lag_ms);
+    let used: Vec<_> = group
+        .queues
+        .iter()
+        .filter(|queue| queue.max_offset > 0 && !queue.topic.starts_with(RETRY_PREFIX))
+        .collect();
+    let lagging: Vec<_> = used.iter().filter(|queue| queue.lag_ms >= LAG_MS_MIN).collect();
+    match lagging.iter().max_by_key(|queue| queue.lag_ms) {
+        None => finding(
+            Warning,
+            format!("It is {behind} behind with its retries."),
+            "Find out from the consumers' logs why messages fail.",
+        ),
+        Some(worst) if lagging.len() * 2 <= used.len() => {
+            let holder =
+                worst.locked_by.as_ref().map(|id| format!(", which {id} has locked,")).unwrap_or_default();
+            let text = format!(
+                "It is {behind} behind in {} of {} queues. The queue {}/{} of {}{holder} waits at offset {}.",
+                lagging.len(),
+                used.len(),
+                worst.broker,
+                worst.queue,
+                worst.topic,
+                worst.max_offset - worst.lag
+            );
+            finding(
+                Warning,
+                text,
+                "One consumer hangs, a message blocks its queue, or this queue gets most messages. Look at that message and its consumer.",
+            )
+        }
+        Some(_) => {
+            let minute_ago = group
+                .history
+                .iter()
+                .rev()
+                .find(|sample| sample.time_ms + 60_000 <= group.history[group.history.len() - 1].time_ms);
+            match minute_ago.or(group.history.first()).is_some_and(|before| before.lag > group.summary.lag) {
+                true => finding(
+                    Info,
+                    format!("It is {behind} behind, and is catching up."),
+                    "Wait, or add consumers.",
+                ),
+                false => finding(
+                    Warning,
+                    format!("It is {behind} behind in most queues, as its consumers are too slow or hang."),
+                    "Look for blocked threads in the consumers. Otherwise add consumers or threads, or skip messages with a reset.",
+                ),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the first finding of a group with one consumer, whose queues have these lags in minutes.
+    fn cause(minutes: &[u64], change: impl FnOnce(&mut Group)) -> String {
+        let queue = |(minutes, queue): (&u64, u32)| {
+            let (topic, broker, lag) = ("T".to_owned(), "a".to_owned(), *minutes);
+            QueueProgress {
+                topic,
+                broker,
+                queue,
+                max_offset: 100,
+                lag,
+                lag_ms: lag * 60_000,
+                ..Default::default()
+            }
+        };
+        let (lag, lag_ms) = (minutes.iter().sum(), minutes.iter().max().unwrap() * 60_000);
+        let summary = GroupSummary { consumers: 1, lag, lag_ms, is_enabled: true, ..Default::default() };
+        let mut group =
+            Group { summary, queues: minutes.iter().zip(0..).map(queue).collect(), ..Default::default() };
+        change(&mut group);
+        diagnosed(group, 1_000_000).findings.first().map(|finding| finding.text.clone()).unwrap_or_default()
+    }
+
+    #[test]
+    fn each_cause_of_lag_is_named() {
+        assert_eq!(cause(&[0, 0], |_| {}), "");
+        assert_eq!(
+            cause(&[5, 5], |group| group.summary.consumers = 0),
+            "It is 5m behind, because it has no connected consumer."
+        );
+        assert!(cause(&[5, 5], |group| group.summary.is_enabled = false).contains("because it is disabled"));
+        assert!(
+            cause(&[5, 0], |group| group.summary.has_conflicts = true).contains("different subscriptions")
+        );
+        assert!(
+            cause(&[5, 5], |group| group.unreadable_topics.push("T".into()))
+                .contains("does not allow reading")
+        );
+        assert!(cause(&[0, 5, 0], |_| {}).ends_with("1 of 3 queues. The queue a/1 of T waits at offset 95."));
+        assert!(cause(&[5, 5], |_| {}).contains("too slow"));
+        assert!(
+            cause(&[5, 5], |group| group.history.push(LagSample { time_ms: 0, lag: 11 }))
+                .contains("catching up")
+        );
+        assert!(cause(&[0], |group| group.summary.consumers = 2).contains("consumers are idle"));
+    }
+
+    #[test]
+    fn finding_about_a_node_names_all_its_brokers_once() {
+        let member = Member { node: 3, state: MemberState::Absent, ..Member::default() };
+        let brokers = ["a", "b"].map(|name| Broker {
+            name: name.into(),
+            leader: Some(1),
+            members: vec![member.clone()],
+            ..Broker::default()
+        });
+        let reports = [Arc::default()];
+        let found = of_brokers(brokers.iter().map(|broker| (broker, &reports[..])));
+        assert_eq!(
+            found.iter().map(|finding| &*finding.text).collect::<Vec<_>>(),
+            ["a, b: Node 3 does not answer."]
+        );
+    }
+}

@@ -1,0 +1,83 @@
+//! The lag of consumer groups and the throughput over the last hour. Each member keeps its own history in memory.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_api::{GroupSummary, LagSample, Throughput};
+
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
+const HISTORY_MS: i64 = 3_600_000;
+/// A sample has the groups with the largest lag, and counts the others as 0. This limits the history to 4 MiB.
+const SAMPLED_GROUPS_MAX: usize = 500;
+
+#[derive(Default)]
+pub(crate) struct History {
+    throughput: VecDeque<Throughput>,
+    lags: VecDeque<(i64, BTreeMap<Arc<str>, u64>)>,
+    /// The groups that needed attention at the last sample.
+    pub(crate) troubled_groups: Vec<String>,
+}
+
+/// Rounds a time to that of a sample, so that the samples of all members coincide.
+pub(crate) fn sample_time(now_ms: i64) -> i64 {
+    now_ms - now_ms.rem_euclid(SAMPLE_INTERVAL.as_millis() as i64)
+}
+
+impl History {
+    pub(crate) fn add_throughput(&mut self, sample: Throughput) {
+        self.throughput.retain(|old| is_kept(old.time_ms, sample.time_ms));
+        self.throughput.push_back(sample);
+    }
+
+    pub(crate) fn add_lags(&mut self, time_ms: i64, mut groups: Vec<GroupSummary>) {
+        groups.retain(|group| group.lag > 0);
+        groups.sort_by_key(|group| Reverse(group.lag));
+        let known = |name: &str| self.lags.back()?.1.get_key_value(name).map(|(name, _)| name.clone());
+        let lags = groups.iter().take(SAMPLED_GROUPS_MAX);
+        let lags = lags
+            .map(|group| (known(&group.name).unwrap_or_else(|| group.name.as_str().into()), group.lag))
+            .collect();
+        self.lags.retain(|(old_ms, _)| is_kept(*old_ms, time_ms));
+        self.lags.push_back((time_ms, lags));
+    }
+
+    pub(crate) fn throughput(&self) -> Vec<Throughput> {
+        self.throughput.iter().cloned().collect()
+    }
+
+    pub(crate) fn lag_of(&self, group: &str) -> Vec<LagSample> {
+        self.lags
+            .iter()
+            .map(|(time_ms, lags)| LagSample {
+                time_ms: *time_ms,
+                lag: lags.get(group).copied().unwrap_or(0),
+            })
+            .collect()
+    }
+}
+
+/// Samples from the future are dropped too, as a clock may be set back.
+fn is_kept(time_ms: i64, now_ms: i64) -> bool {
+    (now_ms - HISTORY_MS..now_ms).contains(&time_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_keeps_one_hour_in_order() {
+        let mut history = History::default();
+        let mut add = |minute: i64| {
+            history.add_lags(
+                minute * 60_000,
+                vec![GroupSummary { name: "g".into(), lag: minute as u64, ..Default::default() }],
+            );
+            history.lag_of("g").iter().map(|sample| sample.lag).collect::<Vec<_>>()
+        };
+        assert_eq!([0, 30, 60, 61].map(&mut add)[3], [30, 60, 61]);
+        assert_eq!(add(45), [30, 45]);
+    }
+}

@@ -1,0 +1,38 @@
+//! Executes the operations of `raftmq-api` on all brokers of a cluster. The HTTP API, the web UI and the command line all end here.
+//!
+//! The node that gets an operation checks the caller's permission, has each broker execute its part, and merges the parts. A query
+//! is answered by this node's own member if it has one, so it needs neither a leader nor another node. An action goes to the leader.
+//!
+//! | module | content |
+//! |---|---|
+//! | `node` | the parts of this process that operations use |
+//! | `session`, `permissions` | the caller's permissions, and the audit log |
+//! | `cluster`, `fan_out` | execute an operation on all brokers that it concerns |
+//! | `sender` | sends a message |
+//! | `brokers`, `polling` | find and call the members of brokers; answers that a silent peer cannot delay |
+//! | `call` | the requests and answers between nodes |
+//! | `merge`, `cursor` | combine the brokers' parts; positions in lists that span brokers |
+//! | `overview`, `findings` | the state of the cluster; what needs attention, and its remedy |
+//! | `member` | one member's part of each operation |
+//! | `history` | lag and throughput of the last hour |
+
+mod brokers;
+mod call;
+mod cluster;
+mod cursor;
+mod fan_out;
+mod findings;
+mod history;
+mod member;
+mod merge;
+mod node;
+mod overview;
+mod permissions;
+mod polling;
+mod sender;
+mod session;
+
+pub use cluster::Admin;
+pub use member::edit_user;
+pub use node::{NodeMember, NodeParts, SettingCatalog};
+pub use permissions::Caller;

@@ -1,0 +1,179 @@
+//! Lists and resends the dead letters of one broker.
+//!
+//! A dead letter stays in its topic when it is resent. Its copy in the retry topic names it, so the index tells whether it was resent,
+//! and no table has to. The copy is newer, and so does not expire before the dead letter.
+
+use std::collections::BTreeSet;
+
+use raftmq_api::*;
+use raftmq_broker::send::{RecordBuffer, SendError};
+use raftmq_message::RecordView;
+use raftmq_message::id::OffsetMessageId;
+use raftmq_message::properties::names;
+use raftmq_message::topic::{dlq_topic, retry_topic};
+
+use super::local::{LocalMember, problem_of};
+use super::messages::unreadable;
+use crate::cursor::{first_offset_after, offset_key};
+
+/// One action with `all` looks at this many dead letters of a broker, and its caller then goes on.
+const BATCH_MESSAGES_MAX: u64 = 1000;
+/// A log entry with copies is closed at this size.
+const ENTRY_BYTES: usize = 256 << 10;
+/// One action with `all` copies about this many bytes.
+const BATCH_BYTES_MAX: usize = 16 << 20;
+/// The search for a copy looks at this many later messages with the dead letter's id, which are its copies and their retries.
+const COPIES_MAX: usize = 1024;
+
+/// The copies of one action, in log entries with their counts.
+#[derive(Default)]
+struct Copies {
+    entries: Vec<(RecordBuffer, u32)>,
+    bytes: usize,
+    report: Resent,
+}
+
+impl LocalMember {
+    pub(super) fn list_dead_letters(&self, list: &ListDeadLetters) -> Result<Page<Message>, Problem> {
+        let topic = dlq_topic(&list.group);
+        if !self.state().topics.has(&topic) {
+            return self.existing_group(&list.group).map(|_| Page::whole(Vec::new()));
+        }
+        let ListDeadLetters { contains, limit, after, .. } = list.clone();
+        let mut page =
+            self.list_messages(&ListMessages { topic, contains, limit, after, ..Default::default() })?;
+        for message in &mut page.items {
+            let record = self.broker().replica.store().record_at(message.physical_offset);
+            message.resent_ms = record
+                .and_then(|record| self.resent_ms(&list.group, &RecordView::parse(&record).ok()?).ok()?);
+        }
+        Ok(page)
+    }
+
+    /// Returns the time at which a dead letter was last resent.
+    ///
+    /// # Errors
+    /// It is unknown whether it was resent.
+    fn resent_ms(&self, group: &str, dead_letter: &RecordView<'_>) -> Result<Option<i64>, Problem> {
+        let (store_host, physical_offset) =
+            (dead_letter.store_host(), dead_letter.physical_offset().cast_unsigned());
+        let own_id = OffsetMessageId { store_host, physical_offset }.format();
+        let id = dead_letter
+            .property(names::UNIQ_KEY)
+            .or(dead_letter.property(names::ORIGIN_MESSAGE_ID))
+            .unwrap_or(own_id.as_str());
+        let (store, topic, since) =
+            (self.broker().replica.store(), retry_topic(group), (dead_letter.store_timestamp_ms(), i64::MAX));
+        let newest = self
+            .broker()
+            .views
+            .index
+            .query_with_repair(store, (&topic, id), since, COPIES_MAX)
+            .map_err(unreadable)?;
+        let position = physical_offset.to_string();
+        let copy_time = |at: &u64| {
+            let slice = store.record_at(*at)?;
+            let copy = RecordView::parse(&slice).ok()?;
+            // The retries of a copy inherit its properties.
+            let is_copy = copy.reconsume_times() == 0
+                && copy.topic() == topic
+                && copy.property(names::RESENT_FROM) == Some(&position);
+            is_copy.then(|| copy.store_timestamp_ms())
+        };
+        match newest.iter().find_map(copy_time) {
+            None if newest.len() == COPIES_MAX => {
+                Err(ProblemKind::Failed.with("too many messages have its id to tell whether it was resent"))
+            }
+            time_ms => Ok(time_ms),
+        }
+    }
+
+    /// Returns the store time of a group's newest dead letter, unless it was resent.
+    pub(super) fn last_dead_letter_ms(&self, group: &str) -> Option<i64> {
+        let topic = dlq_topic(group);
+        let record =
+            self.record(&topic, 0, self.broker().queues.offset_bounds(&topic, 0).1.checked_sub(1)?).ok()?;
+        let record = RecordView::parse(&record).ok()?;
+        (!matches!(self.resent_ms(group, &record), Ok(Some(_)))).then(|| record.store_timestamp_ms())
+    }
+
+    pub(super) async fn resend_dead_letters(&self, resend: ResendDeadLetters) -> Result<Resent, Problem> {
+        let (group, broker) = (self.existing_group(&resend.group)?, self.broker());
+        broker.config_manager.create_retry_topic(&group.name).await.map_err(problem_of)?;
+        // An action has to find the copies of all earlier ones in the index.
+        let _turn = self.resend_lock.lock().await;
+        if !broker.replica.wait_until_visible().await {
+            return Err(ProblemKind::Unavailable.with("the broker is behind with its index"));
+        }
+        let Copies { entries, report, .. } =
+            self.on_thread(move |member| member.copy_dead_letters(&resend)).await?;
+        for (done, (records, count)) in entries.into_iter().filter(|(_, count)| *count > 0).enumerate() {
+            broker.replica.store_messages(records.bytes, count).await.map_err(|error| match done {
+                0 => problem_of(error),
+                // Any other kind would let the caller repeat the whole action.
+                _ => ProblemKind::OutcomeUnknown.with(format!("only some dead letters were resent: {error}")),
+            })?;
+        }
+        broker.replica.wait_until_visible().await;
+        Ok(report)
+    }
+
+    fn copy_dead_letters(&self, resend: &ResendDeadLetters) -> Result<Copies, Problem> {
+        let mut copies = Copies::default();
+        let named = resend.positions.iter().filter_map(|position| parse_position(position).ok());
+        for (_, queue, offset) in named.filter(|(broker, ..)| *broker == self.name()).collect::<BTreeSet<_>>()
+        {
+            self.copy_dead_letter(resend, (queue, offset), &mut copies)?;
+            if copies.bytes > BATCH_BYTES_MAX {
+                return Err(ProblemKind::Invalid
+                    .with("these dead letters are too large for one action: choose fewer"));
+            }
+        }
+        if !resend.all {
+            return Ok(copies);
+        }
+        // Dead letters are always stored in queue 0.
+        let (min, max) = self.broker().queues.offset_bounds(&dlq_topic(&resend.group), 0);
+        let first = first_offset_after(resend.after.as_deref(), self.name())?.max(min);
+        for offset in first..max.min(first.saturating_add(BATCH_MESSAGES_MAX)) {
+            if let Err(problem) = self.copy_dead_letter(resend, (0, offset), &mut copies) {
+                copies.report.add(Resent {
+                    failed: 1,
+                    first_failure: Some(format!("{}/0/{offset}: {problem}", self.name())),
+                    ..Resent::default()
+                });
+            }
+            copies.report.after = (offset + 1 < max).then(|| offset_key(self.name(), offset));
+            if copies.bytes > BATCH_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(copies)
+    }
+
+    fn copy_dead_letter(
+        &self,
+        resend: &ResendDeadLetters,
+        (queue, offset): (u32, u64),
+        copies: &mut Copies,
+    ) -> Result<(), Problem> {
+        let slice = self.record(&dlq_topic(&resend.group), queue, offset)?;
+        let record = RecordView::parse(&slice).map_err(|error| ProblemKind::Failed.with(error))?;
+        if resend.all && self.resent_ms(&resend.group, &record)?.is_some() {
+            copies.report.skipped += 1;
+            return Ok(());
+        }
+        if copies.entries.last().is_none_or(|(records, _)| records.bytes.len() + slice.len() > ENTRY_BYTES) {
+            copies.entries.push(Default::default());
+        }
+        let Some((records, count)) = copies.entries.last_mut() else { return Ok(()) };
+        self.broker().send_encoder.resend(&resend.group, &record, records).map_err(|error| match error {
+            SendError::Refused(error) => problem_of(error),
+            SendError::Missing(_) => ProblemKind::NotFound.with("the consumer group was deleted meanwhile"),
+        })?;
+        *count += 1;
+        copies.bytes += slice.len();
+        copies.report.resent += 1;
+        Ok(())
+    }
+}

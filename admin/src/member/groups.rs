@@ -1,0 +1,168 @@
+//! Lists, shows and changes the consumer groups of one broker.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use raftmq_api::text::quoted;
+use raftmq_api::*;
+use raftmq_broker::names::check_group_name;
+use raftmq_broker::perm;
+use raftmq_broker::state::SubscriptionGroup;
+use raftmq_broker::traffic::TrafficKind;
+use raftmq_message::topic::dlq_topic;
+
+use super::backlog::Backlog;
+use super::local::{LocalMember, matcher, problem_of, problem_of_refusal};
+use crate::findings::{OVERVIEW_GROUPS_MAX, needs_attention};
+use crate::merge::Listed;
+
+const LISTED_QUEUES_MAX: usize = 2048;
+/// With up to this many groups, the overview looks at all of them. With more, it looks at those that the last sample has found.
+const LIVE_GROUPS_MAX: usize = 100;
+
+impl LocalMember {
+    pub(super) fn list_groups(&self, list: &ListGroups) -> Result<Page<GroupSummary>, Problem> {
+        let (groups, matches) = (self.state().groups.all(), matcher(list.search.as_deref()));
+        let first = groups.partition_point(|group| Some(&group.name) <= list.after.as_ref());
+        let listed = groups[first..]
+            .iter()
+            .filter(|group| matches(&[&group.name]))
+            .map(|group| self.group_summary(group));
+        Ok(Page::first_of(
+            listed.filter(|group| !list.lagging || group.lag > 0),
+            page_size(list.limit)?,
+            Listed::key,
+        ))
+    }
+
+    pub(super) fn group_summary(&self, group: &SubscriptionGroup) -> GroupSummary {
+        let (name, broker) = (&group.name, self.broker());
+        let topics = broker.consume_progress.consumed_topics(name);
+        let backlogs: Vec<_> = topics.iter().flat_map(|topic| self.backlogs(name, topic)).collect();
+        // Store times never decrease along the log (invariant 6), so only the first unconsumed message has to be read.
+        let oldest = backlogs.iter().filter_map(Backlog::first_unit).min_by_key(|unit| unit.physical_offset);
+        GroupSummary {
+            name: name.clone(),
+            brokers: vec![self.name().to_owned()],
+            consumers: broker.clients.consumer_clients(name).len() as u64,
+            lag: backlogs.iter().map(Backlog::lag).sum(),
+            lag_ms: self.age_ms(oldest),
+            dead_letters: self
+                .state()
+                .topics
+                .get(&dlq_topic(name))
+                .map_or(0, |topic| self.message_count(&topic)),
+            last_dead_letter_ms: self.last_dead_letter_ms(name),
+            is_enabled: group.consume_enable,
+            is_broadcasting: self.is_broadcasting(name),
+            has_conflicts: !broker.clients.subscription_conflicts(name).is_empty(),
+        }
+    }
+
+    pub(super) fn all_group_summaries(&self) -> Vec<GroupSummary> {
+        self.state().groups.all().iter().map(|group| self.group_summary(group)).collect()
+    }
+
+    /// Returns those of `groups` that need attention most.
+    pub(super) fn most_troubled(&self, groups: &[GroupSummary]) -> Vec<GroupSummary> {
+        let mut troubled: Vec<_> =
+            groups.iter().filter(|group| needs_attention(group, self.now_ms())).cloned().collect();
+        troubled.sort_by_key(|group| (group.consumers == 0, Reverse(group.lag_ms)));
+        troubled.truncate(OVERVIEW_GROUPS_MAX);
+        troubled
+    }
+
+    pub(super) fn troubled_groups(&self) -> Vec<GroupSummary> {
+        if self.state().groups.count() <= LIVE_GROUPS_MAX {
+            return self.most_troubled(&self.all_group_summaries());
+        }
+        let names = self.history.lock().troubled_groups.clone();
+        let groups = names.iter().filter_map(|name| self.state().groups.get(name));
+        self.most_troubled(&groups.map(|group| self.group_summary(&group)).collect::<Vec<_>>())
+    }
+
+    pub(super) fn group(&self, name: &str) -> Result<Group, Problem> {
+        let (group, broker) = (self.existing_group(name)?, self.broker());
+        let topics = broker.consume_progress.consumed_topics(name);
+        let of_topic =
+            |at: usize| self.backlogs(name, &topics[at]).into_iter().map(move |backlog| (at, backlog));
+        let mut backlogs: Vec<_> = (0..topics.len()).flat_map(of_topic).collect();
+        backlogs.sort_by_key(|(_, backlog)| Reverse(backlog.lag()));
+        let locks = self.state().locks.of_group(name);
+        let locks: BTreeMap<_, _> =
+            locks.iter().map(|lock| ((&lock.topic, lock.queue_id), &lock.client_id)).collect();
+        let progress = |(at, backlog): &(usize, Backlog)| QueueProgress {
+            topic: topics[*at].name.clone(),
+            broker: self.name().to_owned(),
+            queue: backlog.queue_id,
+            max_offset: backlog.max_offset,
+            committed: backlog.committed,
+            lag: backlog.lag(),
+            lag_ms: self.age_ms(backlog.first_unit()),
+            locked_by: locks.get(&(&topics[*at].name, backlog.queue_id)).map(|id| (*id).clone()),
+        };
+        let subscriptions =
+            broker.clients.consumer_group(name).into_iter().flat_map(|info| info.subscriptions);
+        let is_readable = |bits: u32| bits & self.server.settings().permission & perm::READ != 0;
+        let history = self.history.lock().lag_of(name);
+        Ok(Group {
+            summary: self.group_summary(&group),
+            findings: Vec::new(),
+            max_retries: group.retry_max_times,
+            may_broadcast: group.consume_broadcast_enable,
+            stored_per_second: topics
+                .iter()
+                .map(|topic| broker.traffic.messages_per_second(&topic.name, TrafficKind::Put))
+                .sum(),
+            clients: self.consumers_of(name),
+            subscriptions: subscriptions
+                .map(|own| Subscription {
+                    topic: own.topic,
+                    kind: own.expression_type,
+                    expression: own.expression,
+                })
+                .collect(),
+            conflicts: broker.clients.subscription_conflicts(name),
+            unreadable_topics: topics
+                .iter()
+                .filter(|topic| !is_readable(topic.perm))
+                .map(|topic| topic.name.clone())
+                .collect(),
+            queues: backlogs.iter().take(LISTED_QUEUES_MAX).map(progress).collect(),
+            history,
+        })
+    }
+
+    pub(super) async fn create_group(&self, new: &CreateGroup) -> Result<(), Problem> {
+        if self.state().groups.has(&new.group) {
+            let detail =
+                format!("the consumer group {} exists already: change it instead", quoted(&new.group));
+            return Err(ProblemKind::Exists.with(detail));
+        }
+        check_group_name(&new.group).map_err(|error| ProblemKind::Invalid.with(error))?;
+        let change = ChangeGroup { max_retries: new.max_retries, ..ChangeGroup::default() };
+        self.put_group(SubscriptionGroup::new(&new.group), &change).await
+    }
+
+    pub(super) async fn change_group(&self, change: &ChangeGroup) -> Result<(), Problem> {
+        self.put_group((*self.existing_group(&change.group)?).clone(), change).await
+    }
+
+    async fn put_group(&self, before: SubscriptionGroup, change: &ChangeGroup) -> Result<(), Problem> {
+        let group = SubscriptionGroup {
+            consume_enable: change.enabled.unwrap_or(before.consume_enable),
+            consume_broadcast_enable: change.may_broadcast.unwrap_or(before.consume_broadcast_enable),
+            retry_max_times: change
+                .max_retries
+                .map_or(before.retry_max_times, |times| times.try_into().unwrap_or(i32::MAX)),
+            ..before
+        };
+        tracing::info!(group = group.name, "creating or changing a subscription group");
+        self.broker().config_manager.put_group(group).await.map_err(problem_of)
+    }
+
+    pub(super) async fn delete_group(&self, name: &str) -> Result<(), Problem> {
+        self.existing_group(name)?;
+        self.server.delete_group(name).await.map_err(problem_of_refusal)
+    }
+}

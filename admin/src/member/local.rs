@@ -1,0 +1,146 @@
+//! The members that run in this process, and the conversion of their errors.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raftmq_api::text::quoted;
+use raftmq_api::{Problem, ProblemKind};
+use raftmq_broker::clients::Connection;
+use raftmq_broker::state::{State, SubscriptionGroup, Topic};
+use raftmq_broker::{Broker, Error, LimitReached};
+use raftmq_front::{BrokerServer, Refusal, RefusalReason};
+use raftmq_raft::GroupStatus;
+use tokio::sync::{Mutex as AsyncMutex, Semaphore};
+
+use crate::history::History;
+use crate::node::NodeParts;
+
+/// At most this many queries of a process read from the disk at a time.
+const CONCURRENT_QUERIES_MAX: usize = 4;
+
+/// The history and the lock for resending, which outlast the restart of a member.
+type LastingParts = (Arc<Mutex<History>>, Arc<AsyncMutex<()>>);
+
+pub(crate) struct Members {
+    pub(crate) node: Arc<NodeParts>,
+    /// By broker name.
+    lasting: BTreeMap<String, LastingParts>,
+    queries: Arc<Semaphore>,
+}
+
+impl Members {
+    pub(crate) fn new(node: NodeParts) -> Self {
+        let lasting =
+            node.members.iter().map(|member| (member.broker_name().to_owned(), Default::default())).collect();
+        Self { node: Arc::new(node), lasting, queries: Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX)) }
+    }
+
+    /// Returns this node's member of a broker, if it has one that runs.
+    pub(crate) fn running(&self, broker: &str) -> Option<LocalMember> {
+        let server = self.node.members.iter().find(|member| member.broker_name() == broker)?.server().ok()?;
+        let (history, resend_lock) = self.lasting.get(broker)?.clone();
+        Some(LocalMember {
+            node: self.node.clone(),
+            server,
+            history,
+            resend_lock,
+            queries: self.queries.clone(),
+        })
+    }
+}
+
+/// A running member in this process.
+#[derive(Clone)]
+pub(crate) struct LocalMember {
+    pub(super) node: Arc<NodeParts>,
+    pub(crate) server: BrokerServer,
+    pub(super) history: Arc<Mutex<History>>,
+    pub(super) resend_lock: Arc<AsyncMutex<()>>,
+    queries: Arc<Semaphore>,
+}
+
+impl LocalMember {
+    pub(super) fn name(&self) -> &str {
+        &self.server.config().broker_name
+    }
+
+    pub(super) fn broker(&self) -> &Broker<impl Connection + use<>> {
+        self.server.broker()
+    }
+
+    pub(super) fn state(&self) -> &State {
+        self.server.state()
+    }
+
+    pub(crate) fn status(&self) -> GroupStatus {
+        self.broker().replica.group().status()
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.broker().replica.is_serving_leader()
+    }
+
+    pub(super) fn leader_term(&self) -> Result<u64, Problem> {
+        self.broker().replica.leader_term().map_err(|error| problem_of(error.into()))
+    }
+
+    /// Returns the time on the clock that stamps messages.
+    pub(super) fn now_ms(&self) -> i64 {
+        self.broker().replica.group().clock().now_ms()
+    }
+
+    /// Runs `query` on a thread that may block.
+    pub(super) async fn on_thread<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Self) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<T, Problem> {
+        // The thread holds the permit, as it goes on when its caller is gone.
+        let (permit, member) = (self.queries.clone().acquire_owned().await, self.clone());
+        let outcome = self.node.world.threads.run(move || {
+            let _permit = permit;
+            query(&member)
+        });
+        outcome.await.unwrap_or_else(|| Err(ProblemKind::Failed.with("the thread of the query has failed")))
+    }
+
+    pub(super) fn existing_topic(&self, name: &str) -> Result<Arc<Topic>, Problem> {
+        self.state().topics.get(name).ok_or_else(|| not_found("topic", name))
+    }
+
+    pub(super) fn existing_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Problem> {
+        self.state().groups.get(name).ok_or_else(|| not_found("consumer group", name))
+    }
+}
+
+pub(super) fn not_found(kind: &str, name: &str) -> Problem {
+    ProblemKind::NotFound.with(format!("there is no {kind} {}", quoted(name)))
+}
+
+/// Returns a test whether one of some texts contains `search`, in any case. Without a search, all texts pass.
+pub(super) fn matcher(search: Option<&str>) -> impl Fn(&[&str]) -> bool + use<> {
+    let search = search.map(str::to_lowercase);
+    move |texts| {
+        search.as_ref().is_none_or(|search| texts.iter().any(|text| text.to_lowercase().contains(search)))
+    }
+}
+
+pub(super) fn problem_of(error: Error) -> Problem {
+    match error {
+        Error::Store(_) => ProblemKind::Failed.with(error),
+        Error::ChangeRejected(_) => ProblemKind::Refused.with(error),
+        Error::LimitReached(LimitReached::Log(_)) => ProblemKind::Unavailable.with(error),
+        other => problem_of_refusal(other.into()),
+    }
+}
+
+pub(super) fn problem_of_refusal(refusal: Refusal) -> Problem {
+    let kind = match refusal.reason {
+        RefusalReason::Unavailable | RefusalReason::Corrupt => ProblemKind::Unavailable,
+        RefusalReason::OutcomeUnknown => ProblemKind::OutcomeUnknown,
+        RefusalReason::DiskFull | RefusalReason::Busy | RefusalReason::NoPermission => ProblemKind::Refused,
+        RefusalReason::NoTopic => ProblemKind::NotFound,
+        RefusalReason::Invalid | RefusalReason::Unsupported | RefusalReason::Other => ProblemKind::Invalid,
+    };
+    kind.with(refusal.remark.trim_start_matches("[BUSY]"))
+}

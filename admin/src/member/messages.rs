@@ -1,0 +1,333 @@
+//! Lists, finds and shows the messages of one broker.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::BinaryHeap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftmq_api::time::{Position, parse_time};
+use raftmq_api::*;
+use raftmq_broker::Error;
+use raftmq_broker::filter::Filter;
+use raftmq_broker::limits::QUERY_BYTES_MAX;
+use raftmq_broker::message_search::KeyQuery;
+use raftmq_client::MessageExt;
+use raftmq_message::id::OffsetMessageId;
+use raftmq_message::properties::{self, split_keys};
+use raftmq_message::record::{store_timestamp_ms, sys_flag};
+use raftmq_message::topic::TRACE_TOPIC;
+use raftmq_store::{Boundary, ConsumeQueue, LogSlice, StoreError};
+
+use super::local::{LocalMember, not_found, problem_of};
+use crate::call::Found;
+use crate::cursor::{Cursor, Direction};
+
+const LISTED_BODY_BYTES_MAX: usize = 1024;
+const BODY_BYTES_MAX: usize = 4 << 20;
+/// A page ends after this much work, even if a filter has left it empty. A unit is about 4 ns, as in [`Filter::matches`].
+pub(super) const PAGE_WORK_MAX: usize = 10_000_000;
+/// The work of reading a record, and that of copying and decompressing a byte of a body.
+const RECORD_WORK: usize = 500;
+const BODY_BYTES_PER_WORK: usize = 4;
+/// A page also ends at this size, as properties can be large and the answer has to fit into a frame.
+const PAGE_PROPERTY_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) fn direction_of(list: &ListMessages) -> Direction {
+    if list.from.as_deref().is_none_or(|from| Position::parse(from) == Ok(Position::Last)) {
+        Direction::NewestFirst
+    } else {
+        Direction::OldestFirst
+    }
+}
+
+pub(super) fn unreadable(error: StoreError) -> Problem {
+    problem_of(Error::Store(error.to_string()))
+}
+
+fn property_bytes_of(message: &Message) -> usize {
+    message.properties.iter().map(|(name, value)| name.len() + value.len()).sum()
+}
+
+fn contains(message: &Message, text: &str) -> bool {
+    message.keys.iter().any(|key| key.contains(text))
+        || String::from_utf8_lossy(&message.body.bytes()).contains(text)
+}
+
+/// The offsets of a queue that a list has not reached yet.
+struct QueueScan {
+    queue: Arc<ConsumeQueue>,
+    offsets: Range<u64>,
+}
+
+impl QueueScan {
+    /// Returns the rank of the next message in the list, which is higher for an earlier one, with its physical offset and size.
+    fn next(&mut self, direction: Direction) -> Result<Option<(u64, u64, u32)>, Problem> {
+        let is_forward = direction == Direction::OldestFirst;
+        let Some(offset) = (if is_forward { self.offsets.next() } else { self.offsets.next_back() }) else {
+            return Ok(None);
+        };
+        let unit = self.queue.try_read(offset, 1).map_err(unreadable)?.pop();
+        Ok(unit.map(|unit| {
+            (
+                if is_forward { !unit.physical_offset } else { unit.physical_offset },
+                unit.physical_offset,
+                unit.size,
+            )
+        }))
+    }
+}
+
+impl LocalMember {
+    /// Returns the offset of the first message in a queue that was stored at a time or later.
+    fn offset_at(&self, topic: &str, queue: u32, time_ms: i64) -> Result<u64, Problem> {
+        self.broker().queues.offset_at_time(topic, queue, time_ms, Boundary::Lower).map_err(problem_of)
+    }
+
+    /// Returns the offset that separates the messages of a queue before a cursor from those after it.
+    pub(super) fn offset_of_cursor(
+        &self,
+        topic: &str,
+        queue_id: u32,
+        cursor: Cursor<'_>,
+        direction: Direction,
+    ) -> Result<u64, Problem> {
+        let Some(queue) = self.broker().replica.store().queue(topic, queue_id) else { return Ok(0) };
+        let (first, end) = (
+            self.offset_at(topic, queue_id, cursor.time_ms)?,
+            self.offset_at(topic, queue_id, cursor.time_ms.saturating_add(1))?,
+        );
+        let is_forward = direction == Direction::OldestFirst;
+        Ok(match cursor.order_of(self.name()) {
+            Ordering::Equal => {
+                let own = queue
+                    .offset_from(cursor.physical_offset.saturating_add(is_forward.into()))
+                    .map_err(unreadable)?;
+                own.max(first).min(end)
+            }
+            order if (order == Ordering::Greater) == is_forward => first,
+            _ => end,
+        })
+    }
+
+    fn scan_of(&self, list: &ListMessages, queue_id: u32) -> Result<Option<QueueScan>, Problem> {
+        let (topic, direction) = (&list.topic, direction_of(list));
+        let from = list.from.as_deref().map(Position::parse).transpose()?;
+        let until_ms = list.until.as_deref().map(parse_time).transpose()?;
+        let cursor = list.after.as_deref().map(|after| Cursor::parse(after, direction)).transpose()?;
+        let mut start = match from {
+            Some(Position::Offset(_)) if list.queue.is_none() => {
+                return Err(ProblemKind::Invalid.with("an offset belongs to one queue: name the queue too"));
+            }
+            Some(Position::Offset(offset)) => offset,
+            Some(Position::Time(time_ms)) => self.offset_at(topic, queue_id, time_ms)?,
+            _ => 0,
+        };
+        let mut end =
+            until_ms.map_or(Ok(u64::MAX), |until_ms| self.offset_at(topic, queue_id, until_ms + 1))?;
+        match (
+            cursor.map(|cursor| self.offset_of_cursor(topic, queue_id, cursor, direction)).transpose()?,
+            direction,
+        ) {
+            (Some(offset), Direction::OldestFirst) => start = start.max(offset),
+            (Some(offset), Direction::NewestFirst) => end = end.min(offset),
+            (None, _) => {}
+        }
+        let queue = self.broker().replica.store().queue(topic, queue_id);
+        Ok(queue.map(|queue| QueueScan {
+            offsets: start.max(queue.min_offset())..end.min(queue.max_offset()),
+            queue,
+        }))
+    }
+
+    pub(super) fn list_messages(&self, list: &ListMessages) -> Result<Page<Message>, Problem> {
+        let (topic, size, direction) =
+            (self.existing_topic(&list.topic)?, page_size(list.limit)?, direction_of(list));
+        let given = [(&list.tag, "TAG"), (&list.sql, "SQL92")].into_iter();
+        let filters =
+            given.filter_map(|(expression, kind)| Some(Filter::parse(expression.as_deref()?, Some(kind))));
+        let filters =
+            filters.collect::<Result<Vec<_>, _>>().map_err(|error| ProblemKind::Invalid.with(error))?;
+        let queue_ids = match list.queue {
+            Some(queue)
+                if self.broker().queues.existing_queue_id(&topic.name, queue.cast_signed()).is_none() =>
+            {
+                return Err(not_found("queue", &format!("{}/{queue}", self.name())));
+            }
+            Some(queue) => queue..queue + 1,
+            None => 0..topic.queues(),
+        };
+        let mut scans =
+            queue_ids.filter_map(|id| self.scan_of(list, id).transpose()).collect::<Result<Vec<_>, _>>()?;
+        let mut next = BinaryHeap::new();
+        for (at, scan) in scans.iter_mut().enumerate() {
+            next.extend(scan.next(direction)?.map(|unit| (unit, at)));
+        }
+        let (mut items, mut work, mut property_bytes) = (Vec::new(), 0, 0);
+        while let Some(((_, physical_offset, bytes), at)) = next.pop() {
+            next.extend(scans[at].next(direction)?.map(|unit| (unit, at)));
+            let Some(record) =
+                self.broker().replica.store().record(physical_offset, bytes).map_err(unreadable)?
+            else {
+                continue;
+            };
+            work += RECORD_WORK;
+            if filters.iter().all(|filter| filter.matches(&record, &mut work)) {
+                let message = self.decode(&record, LISTED_BODY_BYTES_MAX, &mut work)?;
+                if list.contains.as_deref().is_none_or(|text| contains(&message, text)) {
+                    property_bytes += property_bytes_of(&message);
+                    items.push(message);
+                }
+            }
+            if !next.is_empty()
+                && (items.len() == size || work > PAGE_WORK_MAX || property_bytes > PAGE_PROPERTY_BYTES_MAX)
+            {
+                let time_ms = store_timestamp_ms(&record).unwrap_or_default();
+                return Ok(Page {
+                    items,
+                    after: Some(Cursor { time_ms, broker: self.name(), physical_offset }.key(direction)),
+                });
+            }
+        }
+        Ok(Page::whole(items))
+    }
+
+    /// Adds its cost to `work`.
+    pub(super) fn decode(
+        &self,
+        record: &[u8],
+        body_bytes_max: usize,
+        work: &mut usize,
+    ) -> Result<Message, Problem> {
+        let decoded = MessageExt::decode_records(&Bytes::copy_from_slice(record), self.name())
+            .ok()
+            .and_then(|mut all| all.pop());
+        let message =
+            decoded.ok_or_else(|| ProblemKind::Failed.with("a stored message cannot be decoded"))?;
+        // A failed decompression may have produced any number of bytes.
+        let has_failed = message.sys_flag & sys_flag::COMPRESSED != 0;
+        *work += if has_failed {
+            PAGE_WORK_MAX
+        } else {
+            RECORD_WORK + (record.len() + message.body.len()) / BODY_BYTES_PER_WORK
+        };
+        let offset_id = message.offset_message_id();
+        Ok(Message {
+            broker: self.name().to_owned(),
+            queue: message.queue_id.cast_unsigned(),
+            offset: message.queue_offset.cast_unsigned(),
+            physical_offset: message.physical_offset.cast_unsigned(),
+            id: message.message_id.clone().unwrap_or(offset_id.clone()),
+            offset_id,
+            tag: message.tags().map(str::to_owned),
+            keys: message.keys().into_iter().flat_map(split_keys).map(str::to_owned).collect(),
+            stored_ms: message.store_timestamp_ms,
+            born_ms: message.born_timestamp_ms,
+            born_host: message.born_host.to_string(),
+            reconsume_times: message.reconsume_times,
+            properties: properties::iter(&message.properties)
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+            body: Body::new(&message.body, body_bytes_max),
+            resent_ms: None,
+            topic: message.topic,
+        })
+    }
+
+    /// Returns the newest records of a topic with a key or a unique key, in the order of the log.
+    pub(super) fn find(
+        &self,
+        topic: &str,
+        key: &str,
+        stored_ms: (i64, i64),
+        max: usize,
+    ) -> Result<Vec<LogSlice>, Problem> {
+        let query = KeyQuery { topic: topic.to_owned(), key: key.to_owned(), stored_ms, max };
+        self.broker().message_search.find(&query).map_err(problem_of)
+    }
+
+    pub(super) fn search_messages(&self, search: &SearchMessages) -> Result<Found, Problem> {
+        let ((Some(key), None) | (None, Some(key))) = (&search.key, &search.id) else {
+            return Err(ProblemKind::Invalid.with("give either a key or an id"));
+        };
+        let time = |text: &Option<String>, default| text.as_deref().map_or(Ok(default), parse_time);
+        let (stored_ms, size) =
+            ((time(&search.since, 0)?, time(&search.until, i64::MAX)?), page_size(search.limit)?);
+        let topics = match &search.topic {
+            Some(topic) => vec![self.existing_topic(topic)?],
+            // Traces have the keys of the messages that they are about.
+            None => self.state().topics.all().into_iter().filter(|topic| topic.name != TRACE_TOPIC).collect(),
+        };
+        let mut records = Vec::from_iter(self.record_with_offset_id(key).filter(|_| search.id.is_some()));
+        let mut is_complete = true;
+        for topic in &topics {
+            let found = self.find(&topic.name, key, stored_ms, size + 1)?;
+            // The search stops at the message that would exceed its limit of bytes.
+            is_complete &= found.iter().map(|record| record.len()).sum::<usize>() < QUERY_BYTES_MAX / 3;
+            records.extend(found);
+        }
+        records.sort_by_key(|record| Reverse(store_timestamp_ms(record)));
+        let (mut messages, mut work, mut bytes) = (Vec::new(), 0, 0);
+        for record in &records {
+            if messages.len() == size || work >= PAGE_WORK_MAX || bytes > PAGE_PROPERTY_BYTES_MAX {
+                return Ok(Found { messages, is_complete: false });
+            }
+            let message = self.decode(record, LISTED_BODY_BYTES_MAX, &mut work)?;
+            bytes += property_bytes_of(&message);
+            messages.extend(
+                Some(message)
+                    .filter(|message| search.topic.as_ref().is_none_or(|topic| *topic == message.topic)),
+            );
+        }
+        Ok(Found { messages, is_complete })
+    }
+
+    /// An offset message id names the member that stored the message, so no other broker mistakes it for one of its own.
+    fn record_with_offset_id(&self, id: &str) -> Option<LogSlice> {
+        let OffsetMessageId { store_host, physical_offset } = OffsetMessageId::parse(id).ok()?;
+        let store = self.broker().replica.store();
+        let slice = store.record_at(physical_offset)?;
+        let record = raftmq_message::RecordView::parse(&slice).ok()?;
+        (record.store_host() == store_host && store.is_in_queue(&record).unwrap_or(true)).then_some(slice)
+    }
+
+    /// Returns the record at an offset of a queue.
+    pub(super) fn record(&self, topic: &str, queue: u32, offset: u64) -> Result<LogSlice, Problem> {
+        let store = self.broker().replica.store();
+        let missing = || {
+            ProblemKind::NotFound.with(format!(
+                "{topic} has no message at {}/{queue}/{offset}: it may have expired",
+                self.name()
+            ))
+        };
+        let queue = store
+            .queue(topic, queue)
+            .filter(|queue| (queue.min_offset()..queue.max_offset()).contains(&offset));
+        let unit =
+            queue.ok_or_else(missing)?.try_read(offset, 1).map_err(unreadable)?.pop().ok_or_else(missing)?;
+        store.record(unit.physical_offset, unit.size).map_err(unreadable)?.ok_or_else(missing)
+    }
+
+    pub(super) fn message(&self, get: &GetMessage) -> Result<MessageDetails, Problem> {
+        let topic = &self.existing_topic(&get.topic)?.name;
+        let record = self.record(topic, get.queue, get.offset)?;
+        let consumption = |group: String| {
+            let filter =
+                self.broker().clients.topic_filter(&group, topic).and_then(|known| known.subscription);
+            let state = match self.broker().offsets.get(&group, topic, get.queue) {
+                _ if filter.is_some_and(|(_, filter)| {
+                    filter.is_ok_and(|filter| !filter.matches(&record, &mut 0))
+                }) =>
+                {
+                    ConsumptionState::Filtered
+                }
+                _ if self.is_broadcasting(&group) => ConsumptionState::Unknown,
+                Some(committed) if committed > get.offset => ConsumptionState::Consumed,
+                _ => ConsumptionState::Waiting,
+            };
+            Consumption { group, state, ..Consumption::default() }
+        };
+        let consumption = self.groups_of_topic(topic).into_iter().map(consumption).collect();
+        Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption })
+    }
+}

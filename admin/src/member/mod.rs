@@ -1,0 +1,108 @@
+//! One member's part of each operation. Queries read the member's own state, and actions need it to lead.
+//!
+//! | module | content |
+//! |---|---|
+//! | `local` | the member, and the errors that all parts share |
+//! | `topics`, `groups`, `clients`, `users` | lists, details and changes |
+//! | `backlog`, `offsets` | unconsumed messages; resets |
+//! | `messages`, `dead_letters`, `traces` | stored messages |
+//! | `pending` | delayed messages and transactions |
+//! | `report` | the member's state, its settings, leadership and membership |
+
+mod backlog;
+mod clients;
+mod dead_letters;
+mod groups;
+mod local;
+mod messages;
+mod offsets;
+mod pending;
+mod report;
+mod topics;
+mod traces;
+mod users;
+
+use raftmq_api::{Problem, ProblemKind, Request};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::call::{Answer, Call};
+pub(crate) use local::{LocalMember, Members};
+pub(crate) use messages::direction_of;
+pub use users::edit_user;
+
+fn json_of(result: Result<impl Serialize, Problem>) -> Result<Value, Problem> {
+    result.map(|output| json!(output))
+}
+
+impl LocalMember {
+    pub(crate) async fn execute(self, call: Call) -> Answer {
+        let result = match call {
+            Call::Operation(request) if request.effect().is_some() => Box::pin(self.act(*request)).await,
+            // A report reads only memory, and must not wait for slow queries.
+            Call::Report => Ok(json!(self.report())),
+            query => self.on_thread(move |member| member.query(query)).await,
+        };
+        Answer { result, applied_index: self.status().applied_index }
+    }
+
+    /// May block on disk reads.
+    fn query(&self, call: Call) -> Result<Value, Problem> {
+        let request = match call {
+            Call::Report => return Ok(json!(self.report())),
+            Call::TroubledGroups => return Ok(json!(self.troubled_groups())),
+            Call::Traces { id } => return json_of(self.traced_consumptions(&id)),
+            Call::Operation(request) => *request,
+        };
+        match request {
+            Request::ListTopics(list) => json_of(self.list_topics(&list)),
+            Request::GetTopic(get) => json_of(self.topic(&get.topic)),
+            Request::ListMessages(list) => json_of(self.list_messages(&list)),
+            Request::SearchMessages(search) => json_of(self.search_messages(&search)),
+            Request::GetMessage(get) => json_of(self.message(&get)),
+            Request::ListGroups(list) => json_of(self.list_groups(&list)),
+            Request::GetGroup(get) => json_of(self.group(&get.group)),
+            Request::ResetOffsets(reset) => json_of(self.preview_reset(&reset)),
+            Request::ListDeadLetters(list) => json_of(self.list_dead_letters(&list)),
+            Request::ListRetries(list) => json_of(self.list_retries(list)),
+            Request::ListDelayed(list) => json_of(self.list_delayed(&list)),
+            Request::ListTransactions(list) => json_of(self.list_transactions(&list)),
+            Request::ListClients(list) => json_of(self.list_clients(&list)),
+            Request::ListSettings(_) => Ok(json!(self.settings())),
+            Request::ListUsers(list) => json_of(self.list_users(&list)),
+            Request::GetUser(get) => json_of(self.user(&get.name)),
+            Request::ListAudit(list) => json_of(self.audit_entries(&list)),
+            other => Err(not_of_member(&other)),
+        }
+    }
+
+    async fn act(&self, request: Request) -> Result<Value, Problem> {
+        // Only the leader knows for sure whether something exists.
+        self.leader_term()?;
+        match request {
+            Request::SetMember(change) => json_of(self.set_member(&change).await),
+            Request::TransferLeadership(to) => json_of(self.transfer_leadership(to.node).await),
+            Request::StepDown(from) => json_of(self.step_down(from.node).await),
+            Request::CreateTopic(new) => json_of(self.create_topic(new).await),
+            Request::ChangeTopic(change) => json_of(self.change_topic(change).await),
+            Request::DeleteTopic(old) => json_of(self.delete_topic(&old.topic).await),
+            Request::CreateGroup(new) => json_of(self.create_group(&new).await),
+            Request::ChangeGroup(change) => json_of(self.change_group(&change).await),
+            Request::DeleteGroup(old) => json_of(self.delete_group(&old.group).await),
+            Request::ResetOffsets(reset) => json_of(self.reset_offsets(reset).await),
+            Request::CopyOffsets(copy) => json_of(self.copy_offsets(&copy).await),
+            Request::ResendDeadLetters(resend) => json_of(self.resend_dead_letters(resend).await),
+            Request::EndTransaction(end) => json_of(self.end_transaction(&end).await),
+            Request::ChangeSetting(change) => json_of(self.change_setting(&change).await),
+            Request::PutUser(user) => json_of(self.change_users(|editor| edit_user(&user, editor)).await),
+            Request::DeleteUser(old) => {
+                json_of(self.change_users(|editor| editor.delete_user(&old.name)).await)
+            }
+            other => Err(not_of_member(&other)),
+        }
+    }
+}
+
+fn not_of_member(request: &Request) -> Problem {
+    ProblemKind::Invalid.with(format!("a single member does not execute {}", request.spec().name))
+}

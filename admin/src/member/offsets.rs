@@ -1,0 +1,90 @@
+//! Resets and copies the offsets of a consumer group on one broker.
+
+use raftmq_api::time::Position;
+use raftmq_api::*;
+use raftmq_broker::resets::OffsetTarget;
+use raftmq_broker::state::SubscriptionGroup;
+use raftmq_message::topic::retry_topic;
+
+use super::local::{LocalMember, not_found, problem_of};
+
+fn target_of(reset: &ResetOffsets) -> Result<OffsetTarget, Problem> {
+    Ok(match Position::parse(&reset.to)? {
+        Position::First => OffsetTarget::Time(0),
+        Position::Last => OffsetTarget::End,
+        Position::Time(time_ms) => OffsetTarget::Time(time_ms),
+        Position::Offset(offset) if reset.queue.is_some() && reset.broker.is_some() => {
+            OffsetTarget::Offset(offset.try_into().unwrap_or(i64::MAX))
+        }
+        Position::Offset(_) => {
+            return Err(
+                ProblemKind::Invalid.with("an offset belongs to one queue: name its broker and its queue")
+            );
+        }
+    })
+}
+
+impl LocalMember {
+    pub(super) fn preview_reset(&self, reset: &ResetOffsets) -> Result<Reset, Problem> {
+        let (target, topic) = (target_of(reset)?, self.existing_topic(&reset.topic)?);
+        self.existing_group(&reset.group)?;
+        if self.is_broadcasting(&reset.group) {
+            return Err(ProblemKind::Refused
+                .with("the group broadcasts, so its consumers keep their offsets themselves"));
+        }
+        let mut effect = Reset::default();
+        for queue in (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue)) {
+            let backlog = self.backlog(&reset.group, &topic.name, queue);
+            let after = self.broker().resets.target_offset(&topic.name, queue, target).map_err(problem_of)?;
+            effect.repeated += backlog.first.saturating_sub(after);
+            effect.skipped += after.saturating_sub(backlog.first);
+            let (broker, lag_after) = (self.name().to_owned(), backlog.max_offset.saturating_sub(after));
+            effect.queues.push(QueueReset { broker, queue, before: backlog.committed, after, lag_after });
+        }
+        match reset.queue.filter(|_| effect.queues.is_empty()) {
+            Some(queue) => Err(not_found("queue", &format!("{}/{queue}", self.name()))),
+            None => Ok(effect),
+        }
+    }
+
+    pub(super) async fn reset_offsets(&self, reset: ResetOffsets) -> Result<Reset, Problem> {
+        self.broker().replica.wait_until_visible().await;
+        let (target, topic) = (target_of(&reset)?, self.existing_topic(&reset.topic)?);
+        let (group, queue) = (reset.group.clone(), reset.queue.map(u32::cast_signed));
+        let mut effect = self.on_thread(move |member| member.preview_reset(&reset)).await?;
+        let reached = self
+            .broker()
+            .resets
+            .reset_group_offsets(&group, &topic, queue, target, true)
+            .await
+            .map_err(problem_of)?;
+        // The end of a queue may have moved since the preview.
+        for (queue, (_, after)) in effect.queues.iter_mut().zip(reached) {
+            effect.skipped += after.saturating_sub(queue.after);
+            queue.after = after;
+        }
+        Ok(effect)
+    }
+
+    pub(super) async fn copy_offsets(&self, copy: &CopyOffsets) -> Result<(), Problem> {
+        let (term, source) = (self.leader_term()?, self.existing_group(&copy.source)?);
+        copy.topic.as_deref().map(|topic| self.existing_topic(topic)).transpose()?;
+        if !self.state().groups.has(&copy.group) {
+            raftmq_broker::names::check_group_name(&copy.group)
+                .map_err(|error| ProblemKind::Invalid.with(error))?;
+            self.broker()
+                .config_manager
+                .put_group(SubscriptionGroup::new(&copy.group))
+                .await
+                .map_err(problem_of)?;
+        }
+        let retries = retry_topic(&source.name);
+        let is_selected =
+            |topic: &str| topic != retries && copy.topic.as_deref().is_none_or(|only| only == topic);
+        self.broker()
+            .resets
+            .copy_offsets(term, &source.name, &copy.group, is_selected)
+            .await
+            .map_err(problem_of)
+    }
+}

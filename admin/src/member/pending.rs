@@ -1,0 +1,145 @@
+//! Lists the delayed messages, retries and open transactions of one broker.
+
+use std::cmp::Ordering;
+
+use raftmq_api::*;
+use raftmq_message::RecordView;
+use raftmq_message::id::OffsetMessageId;
+use raftmq_message::properties::names;
+use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, retry_topic};
+
+use super::local::{LocalMember, problem_of};
+use super::messages::unreadable;
+use crate::cursor::{Cursor, Direction, first_offset_after};
+use crate::merge::{Listed, merge_pages};
+
+/// A page looks at this many messages of each delay level, and at as many timer messages.
+const SCANNED_MESSAGES_MAX: usize = 2000;
+
+impl LocalMember {
+    pub(super) fn list_retries(
+        &self,
+        ListRetries { group, limit, after }: ListRetries,
+    ) -> Result<Page<DelayedMessage>, Problem> {
+        self.existing_group(&group)?;
+        self.list_delayed(&ListDelayed { topic: Some(retry_topic(&group)), limit, after })
+    }
+
+    pub(super) fn list_delayed(&self, list: &ListDelayed) -> Result<Page<DelayedMessage>, Problem> {
+        let size = page_size(list.limit)?;
+        let cursor =
+            list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
+        let count = if list.topic.is_some() { SCANNED_MESSAGES_MAX } else { size + 1 };
+        let page = |messages: Vec<DelayedMessage>, is_complete: bool| {
+            let after = messages.last().filter(|_| !is_complete).map(Listed::key);
+            let is_listed =
+                |message: &DelayedMessage| list.topic.as_ref().is_none_or(|topic| *topic == message.topic);
+            Page { items: messages.into_iter().filter(is_listed).collect(), after }
+        };
+        let timers = self.next_timers(cursor, count)?;
+        let is_complete = timers.len() < count;
+        let mut pages = vec![page(timers, is_complete)];
+        for level in 1..=self.state().topics.get(SCHEDULE_TOPIC).map_or(0, |topic| topic.read_queues) {
+            let messages = self.next_of_level(level, cursor, count)?;
+            let is_complete = messages.len() < count;
+            pages.push(page(messages, is_complete));
+        }
+        Ok(merge_pages(pages, size, Listed::key, |_, _| {}))
+    }
+
+    fn next_of_level(
+        &self,
+        level: u32,
+        cursor: Option<Cursor<'_>>,
+        count: usize,
+    ) -> Result<Vec<DelayedMessage>, Problem> {
+        let Some(queue) = self.broker().replica.store().queue(SCHEDULE_TOPIC, level - 1) else {
+            return Ok(Vec::new());
+        };
+        let delay_ms = self.server.config().delay_levels.delay_ms(level);
+        let of_store_time =
+            cursor.map(|cursor| Cursor { time_ms: cursor.time_ms.saturating_sub(delay_ms), ..cursor });
+        let first = of_store_time.map_or(Ok(0), |cursor| {
+            self.offset_of_cursor(SCHEDULE_TOPIC, level - 1, cursor, Direction::OldestFirst)
+        })?;
+        let first = first.max(self.state().delay.next_offset_of_level(level)).max(queue.min_offset());
+        let units = queue.try_read(first, count).map_err(unreadable)?;
+        let messages = units.iter().filter_map(|unit| self.delayed_message(unit.physical_offset));
+        Ok(messages
+            .map(|message| DelayedMessage {
+                due_ms: message.stored_ms.saturating_add(delay_ms),
+                level: Some(level),
+                ..message
+            })
+            .collect())
+    }
+
+    fn next_timers(&self, cursor: Option<Cursor<'_>>, count: usize) -> Result<Vec<DelayedMessage>, Problem> {
+        let Some(queue) = self.broker().replica.store().queue(TIMER_TOPIC, 0) else { return Ok(Vec::new()) };
+        let delivered = self.state().delay.timer_progress();
+        let mut after = (delivered.due_ms, delivered.offset);
+        if let Some(cursor) = cursor {
+            let next_offset = match cursor.order_of(self.name()) {
+                Ordering::Less => u64::MAX,
+                Ordering::Equal => {
+                    queue.offset_from(cursor.physical_offset.saturating_add(1)).map_err(unreadable)?
+                }
+                Ordering::Greater => 0,
+            };
+            after = after.max(
+                next_offset
+                    .checked_sub(1)
+                    .map_or((cursor.time_ms - 1, u64::MAX), |last| (cursor.time_ms, last)),
+            );
+        }
+        let entries =
+            self.broker().views.timers.read_due(after, i64::MAX, u64::MAX, count).map_err(unreadable)?;
+        Ok(entries
+            .iter()
+            .filter_map(|entry| {
+                Some(DelayedMessage { due_ms: entry.due_ms, ..self.delayed_message(entry.physical_offset)? })
+            })
+            .collect())
+    }
+
+    /// Describes a waiting message, except for its due time.
+    fn delayed_message(&self, physical_offset: u64) -> Option<DelayedMessage> {
+        let slice = self.broker().replica.store().record_at(physical_offset)?;
+        let record = RecordView::parse(&slice).ok()?;
+        let offset_id =
+            || OffsetMessageId { store_host: record.store_host(), physical_offset }.format().to_string();
+        Some(DelayedMessage {
+            topic: record.property(names::REAL_TOPIC)?.to_owned(),
+            id: record.property(names::UNIQ_KEY).map_or_else(offset_id, |id| text::shortened(id, 256)),
+            broker: self.name().to_owned(),
+            physical_offset,
+            stored_ms: record.store_timestamp_ms(),
+            reconsume_times: record.reconsume_times(),
+            ..DelayedMessage::default()
+        })
+    }
+
+    pub(super) fn list_transactions(&self, list: &ListTransactions) -> Result<Page<Transaction>, Problem> {
+        let (size, first) = (page_size(list.limit)?, first_offset_after(list.after.as_deref(), self.name())?);
+        let pending = self.broker().transactions.pending_transactions(list.group.as_deref(), first, size + 1);
+        let transactions = pending.into_iter().map(|half| Transaction {
+            broker: self.name().to_owned(),
+            offset: half.queue_offset,
+            id: text::shortened(&half.unique_key, 256),
+            topic: half.topic,
+            has_producer: self.broker().clients.producer_group(&half.group).is_some(),
+            producer_group: half.group,
+            stored_ms: half.stored_ms,
+            checks: half.checks,
+        });
+        Ok(Page::first_of(transactions, size, Listed::key))
+    }
+
+    pub(super) async fn end_transaction(&self, end: &EndTransaction) -> Result<(), Problem> {
+        let ended = self.server.end_transaction(end.offset, end.end == TransactionEnd::Commit).await;
+        ended.map_err(|error| match problem_of(error) {
+            Problem { kind: ProblemKind::Invalid, detail } => ProblemKind::NotFound.with(detail),
+            other => other,
+        })
+    }
+}

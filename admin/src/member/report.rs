@@ -1,0 +1,198 @@
+//! The state of one member and its settings, and the changes of leadership and membership.
+
+use std::time::Duration;
+
+use raftmq_api::*;
+use raftmq_raft::{DesiredRole, GroupStatus, MemberStatus, ProposeError, Role};
+
+use super::local::{LocalMember, problem_of};
+use crate::call::MemberReport;
+use crate::history::{SAMPLE_INTERVAL, sample_time};
+
+/// The lags are left out of one sample for each this many groups and offsets, which limits their share of a processor.
+const ENTRIES_PER_SAMPLE: usize = 50_000;
+const REPORTED_LOSSES_MAX: usize = 10;
+
+impl LocalMember {
+    pub(crate) fn report(&self) -> MemberReport {
+        let (status, stats, (rejected, rejections)) =
+            (self.status(), self.server.stats(), self.server.refused_sends());
+        let retention = self.server.retention();
+        let view = Broker {
+            name: self.name().to_owned(),
+            leader: status.leader_id,
+            term: status.term,
+            topics: self.state().topics.count() as u64,
+            groups: self.state().groups.count() as u64,
+            connections: stats.connections as u64,
+            throughput: Throughput {
+                time_ms: self.now_ms(),
+                stored: stats.put_tps[0],
+                delivered: stats.get_tps[0],
+                rejected: rejected[0],
+            },
+            rejections: Vec::new(),
+            members: status.members.iter().map(member_of).collect(),
+            pending_changes: pending_changes(&status),
+        };
+        let rejections = rejections.into_iter().filter(|(_, sends)| *sends > 0);
+        let losses = retention.unconsumed_losses().into_iter().take(REPORTED_LOSSES_MAX);
+        MemberReport {
+            node: status.node_id,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            view,
+            waits: status.stopped.or(status.pending_reason),
+            corrupt_parts: status.corrupt_frames.len() as u64,
+            disk: status.disk.map(|disk| Disk {
+                total_bytes: disk.total_bytes,
+                free_bytes: disk.free_bytes,
+                log_bytes: disk.log_bytes,
+                is_full: self.broker().replica.store().check_disk_space().is_err(),
+            }),
+            busy: stats.busy,
+            rejections: rejections
+                .map(|(reason, sends)| Rejection { reason: reason.to_owned(), sends })
+                .collect(),
+            retention_hold: retention.hold().map(|hold| hold.by.to_string()),
+            losses: losses.map(|loss| (loss.group, loss.messages)).collect(),
+            history: self.history.lock().throughput(),
+        }
+    }
+
+    /// Adds a sample to the history. The time of a tick may be reached a little early, so it is rounded to the nearest one.
+    pub(crate) async fn sample(&self) {
+        let interval_ms = SAMPLE_INTERVAL.as_millis() as i64;
+        let time_ms = sample_time(self.node.world.clock.now_ms() + interval_ms / 2);
+        let stored = self.broker().traffic.totals().0[0].messages_per_second();
+        let (delivered, rejected) = (self.server.stats().get_tps[1], self.server.refused_sends().0[1]);
+        self.history.lock().add_throughput(Throughput { time_ms, stored, delivered, rejected });
+        let ticks_per_sample =
+            1 + (self.state().groups.count() + self.state().offsets.count()) / ENTRIES_PER_SAMPLE;
+        if (time_ms / interval_ms).rem_euclid(ticks_per_sample as i64) != 0 {
+            return;
+        }
+        let sampled = self.on_thread(move |member| {
+            let groups = member.all_group_summaries();
+            let troubled = member.most_troubled(&groups).into_iter().map(|group| group.name).collect();
+            let mut history = member.history.lock();
+            history.troubled_groups = troubled;
+            history.add_lags(time_ms, groups);
+            Ok(())
+        });
+        // A missing sample is only a gap in a plot.
+        let _ = sampled.await;
+    }
+
+    pub(super) fn settings(&self) -> Page<Setting> {
+        let describe = |(name, value): (&str, String)| {
+            let setting =
+                self.node.settings.of_broker(name, &value, self.state().config_overrides.has(name))?;
+            Some(Setting { brokers: vec![self.name().to_owned()], ..setting })
+        };
+        Page::whole(self.server.settings().values().filter_map(describe).collect())
+    }
+
+    pub(super) async fn change_setting(&self, change: &ChangeSetting) -> Result<(), Problem> {
+        let converted = self.node.settings.to_rocketmq(&change.key, &change.value);
+        let (name, value) = converted.map_err(|problem| ProblemKind::Invalid.with(problem))?;
+        self.server.change_settings(&[(name, &value)]).await.map_err(problem_of)
+    }
+
+    pub(super) async fn set_member(&self, change: &SetMember) -> Result<(), Problem> {
+        let role = match change.role {
+            MemberRole::Voter => DesiredRole::Voter,
+            MemberRole::Learner => DesiredRole::Learner,
+            MemberRole::Removed => DesiredRole::Removed,
+        };
+        let replaced = change.replaces.map(|old| (old, DesiredRole::UntilReplaced(change.node)));
+        let roles: Vec<_> = [(change.node, role)].into_iter().chain(replaced).collect();
+        self.broker().replica.group().set_desired_roles(&roles, change.force).await.map_err(|error| {
+            match error {
+                ProposeError::Refused(reason) => ProblemKind::Refused.with(reason),
+                other => problem_of(self.broker().replica.store_error(&other)),
+            }
+        })
+    }
+
+    pub(super) async fn transfer_leadership(&self, node: u64) -> Result<(), Problem> {
+        let status = self.status();
+        if status.node_id == node {
+            return Ok(());
+        }
+        let refused = || {
+            ProblemKind::Refused.with(format!(
+                "node {node} cannot lead: it has to be a voter that answers and has nearly the whole log"
+            ))
+        };
+        if !status.members.iter().any(|member| member.id == node && may_lead(member)) {
+            return Err(refused());
+        }
+        self.broker().replica.group().clear_preferred_leader();
+        self.server.transfer_leadership_to(node).await;
+        (self.wait_for_other_leader().await == Some(node)).then_some(()).ok_or_else(refused)
+    }
+
+    pub(super) async fn step_down(&self, node: u64) -> Result<(), Problem> {
+        let status = self.status();
+        if status.node_id != node {
+            return Err(ProblemKind::NotFound.with(format!("node {node} leads no broker")));
+        }
+        let successor = status
+            .members
+            .iter()
+            .filter(|member| member.id != node && may_lead(member))
+            .min_by_key(|member| member.lag);
+        let alone = || ProblemKind::Refused.with("no other voter answers: start one first");
+        self.transfer_leadership(successor.ok_or_else(alone)?.id).await
+    }
+
+    async fn wait_for_other_leader(&self) -> Option<u64> {
+        const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+        let (mut role, own) = (self.broker().replica.watch_role(), self.node.node_id);
+        let moved = role.wait_for(|role| role.leader.is_some_and(|leader| leader != own));
+        tokio::time::timeout(ELECTION_TIMEOUT, moved).await.ok()?.ok()?.leader
+    }
+}
+
+fn may_lead(member: &MemberStatus) -> bool {
+    member.voter && member.online == Some(true)
+}
+
+fn member_of(member: &MemberStatus) -> Member {
+    Member {
+        node: member.id,
+        state: match (member.online, member.role) {
+            (Some(false), _) | (_, Role::Stopped) => MemberState::Absent,
+            (_, Role::Leader) => MemberState::Leader,
+            (_, Role::Learner) => MemberState::Learner,
+            (_, Role::Follower | Role::Candidate) => MemberState::Follower,
+        },
+        votes: member.voter,
+        lag: member.lag,
+        clock_ahead_ms: member.clock_ahead_ms,
+        client_address: member.client.clone(),
+        raft_address: member.raft.clone(),
+        http_address: member.admin.clone(),
+        ..Member::default()
+    }
+}
+
+/// Describes the desired roles that nodes do not have yet.
+fn pending_changes(status: &GroupStatus) -> Vec<String> {
+    let pending = |(node, desired): (&u64, &DesiredRole)| {
+        let votes = status.members.iter().find(|member| member.id == *node).map(|member| member.voter);
+        Some(match (desired, votes) {
+            (DesiredRole::Voter | DesiredRole::Learner, None) => {
+                format!("Node {node} has not joined yet: start it with `raftmq broker --join`.")
+            }
+            (DesiredRole::Voter, Some(false)) => format!("Node {node} copies the log, and votes afterwards."),
+            (DesiredRole::Learner, Some(true)) => format!("Node {node} is about to stop voting."),
+            (DesiredRole::Removed, Some(_)) => format!("Node {node} is about to leave."),
+            (DesiredRole::UntilReplaced(new), Some(_)) => {
+                format!("Node {node} leaves once node {new} votes.")
+            }
+            _ => return None,
+        })
+    };
+    status.desired_roles.iter().filter_map(pending).collect()
+}

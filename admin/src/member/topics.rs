@@ -1,0 +1,167 @@
+//! Lists, shows and changes the topics of one broker.
+
+use std::collections::BTreeMap;
+
+use raftmq_api::text::quoted;
+use raftmq_api::*;
+use raftmq_broker::traffic::TrafficKind;
+use raftmq_broker::{perm, state};
+use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX};
+use raftmq_remoting::body::TopicConfig as WireConfig;
+
+use super::backlog::Backlog;
+use super::local::{LocalMember, matcher, not_found, problem_of_refusal};
+use crate::merge::Listed;
+
+const LISTED_QUEUES_MAX: u32 = 1024;
+const LISTED_GROUPS_MAX: usize = 1000;
+const PERMISSIONS: [(TopicPermission, u32); 4] = [
+    (TopicPermission::None, 0),
+    (TopicPermission::Read, perm::READ),
+    (TopicPermission::Write, perm::WRITE),
+    (TopicPermission::Both, perm::READ | perm::WRITE),
+];
+
+impl LocalMember {
+    pub(super) fn list_topics(&self, list: &ListTopics) -> Result<Page<TopicSummary>, Problem> {
+        let (topics, matches) = (self.state().topics.all(), matcher(list.search.as_deref()));
+        let is_internal = |name: &str| {
+            name.starts_with(RETRY_PREFIX)
+                || name.starts_with(DLQ_PREFIX)
+                || self.server.is_system_topic(name)
+        };
+        let first = topics.partition_point(|topic| Some(&topic.name) <= list.after.as_ref());
+        let listed = topics[first..]
+            .iter()
+            .filter(|topic| (list.all || !is_internal(&topic.name)) && matches(&[&topic.name]));
+        Ok(Page::first_of(listed.map(|topic| self.topic_summary(topic)), page_size(list.limit)?, Listed::key))
+    }
+
+    /// Counts the messages that a topic keeps.
+    pub(super) fn message_count(&self, topic: &state::Topic) -> u64 {
+        let bounds = (0..topic.queues()).map(|queue| self.broker().queues.offset_bounds(&topic.name, queue));
+        bounds.map(|(min, max)| max.saturating_sub(min)).sum()
+    }
+
+    fn topic_summary(&self, topic: &state::Topic) -> TopicSummary {
+        TopicSummary {
+            name: topic.name.clone(),
+            brokers: vec![self.name().to_owned()],
+            queues: topic.queues().into(),
+            messages: self.message_count(topic),
+            stored_per_second: self.broker().traffic.messages_per_second(&topic.name, TrafficKind::Put),
+        }
+    }
+
+    /// Returns the first groups that have offsets in a topic or subscribe to it, by name.
+    pub(super) fn groups_of_topic(&self, topic: &str) -> Vec<String> {
+        let mut groups = self.state().offsets.groups_with_offsets(topic);
+        groups.extend(self.broker().clients.groups_subscribing(topic));
+        groups.sort_unstable();
+        groups.dedup();
+        groups.truncate(LISTED_GROUPS_MAX);
+        groups
+    }
+
+    pub(super) fn topic(&self, name: &str) -> Result<Topic, Problem> {
+        let (topic, lookup) = (self.existing_topic(name)?, &self.broker().queues);
+        let queue = |queue| {
+            let (min_offset, max_offset) = lookup.offset_bounds(name, queue);
+            let last_stored_ms =
+                max_offset.checked_sub(1).and_then(|last| lookup.store_time_at(name, queue, last));
+            Queue { broker: self.name().to_owned(), queue, min_offset, max_offset, last_stored_ms }
+        };
+        let consumer = |group: String| TopicConsumer {
+            lag: self.backlogs(&group, &topic).iter().map(Backlog::lag).sum(),
+            group,
+        };
+        let bits = topic.perm & (perm::READ | perm::WRITE);
+        let config = TopicConfig {
+            broker: self.name().to_owned(),
+            read_queues: topic.read_queues,
+            write_queues: topic.write_queues,
+            permission: PERMISSIONS
+                .iter()
+                .find(|(_, own)| *own == bits)
+                .map(|(name, _)| *name)
+                .unwrap_or_default(),
+            ordered: topic.order,
+            attributes: topic.attributes.clone(),
+        };
+        Ok(Topic {
+            summary: self.topic_summary(&topic),
+            configs: vec![config],
+            queue_offsets: (0..topic.queues().min(LISTED_QUEUES_MAX)).map(queue).collect(),
+            groups: self.groups_of_topic(name).into_iter().map(consumer).collect(),
+        })
+    }
+
+    pub(super) async fn create_topic(&self, new: CreateTopic) -> Result<(), Problem> {
+        let CreateTopic { topic, queues, permission, ordered, attributes, broker } = new;
+        if self.state().topics.has(&topic) {
+            return Err(ProblemKind::Exists
+                .with(format!("the topic {} exists already: change it instead", quoted(&topic))));
+        }
+        let (queues, permission) = (queues.or(Some(DEFAULT_QUEUES)), Some(permission.unwrap_or_default()));
+        let empty = WireConfig { topic_name: topic.clone(), ..WireConfig::default() };
+        let ordered = Some(ordered);
+        self.put_topic(
+            empty,
+            ChangeTopic {
+                topic,
+                read_queues: queues,
+                write_queues: queues,
+                permission,
+                ordered,
+                attributes,
+                broker,
+            },
+        )
+        .await
+    }
+
+    pub(super) async fn change_topic(&self, change: ChangeTopic) -> Result<(), Problem> {
+        let before =
+            self.server.topic_config(&change.topic).ok_or_else(|| not_found("topic", &change.topic))?;
+        self.put_topic(before, change).await
+    }
+
+    async fn put_topic(&self, before: WireConfig, change: ChangeTopic) -> Result<(), Problem> {
+        let count = |given: Option<u32>, before| {
+            given.map_or(before, |count| i32::try_from(count).unwrap_or(i32::MAX))
+        };
+        let given_bits = PERMISSIONS
+            .iter()
+            .find(|(name, _)| Some(*name) == change.permission)
+            .map(|(_, bits)| bits.cast_signed());
+        let config = WireConfig {
+            read_queue_nums: count(change.read_queues, before.read_queue_nums),
+            write_queue_nums: count(change.write_queues, before.write_queue_nums),
+            perm: given_bits
+                .map_or(before.perm, |bits| before.perm & !(perm::READ | perm::WRITE).cast_signed() | bits),
+            order: change.ordered.unwrap_or(before.order),
+            attributes: attribute_changes(&change.attributes)?,
+            ..before
+        };
+        self.server.put_topic(config).await.map_err(problem_of_refusal)
+    }
+
+    pub(super) async fn delete_topic(&self, name: &str) -> Result<(), Problem> {
+        self.existing_topic(name)?;
+        if self.server.is_system_topic(name) {
+            return Err(ProblemKind::Refused.with(format!("{name} is a system topic, which brokers need")));
+        }
+        self.server.delete_topic(name).await.map_err(problem_of_refusal)
+    }
+}
+
+/// Converts `NAME=VALUE` and `NAME=` to RocketMQ's `+NAME` and `-NAME`.
+fn attribute_changes(texts: &[String]) -> Result<BTreeMap<String, String>, Problem> {
+    let change = |text: &String| match text.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
+        Some((name, "")) => Ok((format!("-{name}"), String::new())),
+        Some((name, value)) => Ok((format!("+{name}"), value.to_owned())),
+        None => Err(ProblemKind::Invalid
+            .with(format!("the attribute {} is not of the form NAME=VALUE", quoted(text)))),
+    };
+    texts.iter().map(change).collect()
+}

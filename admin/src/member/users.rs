@@ -1,0 +1,149 @@
+//! Lists and changes the users of one broker, and reads the audit log of its node.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use raftmq_access::{
+    self as access, Action, Actions, Edit, EditError, Editor, Principal, ResourcePattern, Rule, UserUpdate,
+};
+use raftmq_api::text::name_of;
+use raftmq_api::*;
+use raftmq_front::UserChangeError;
+
+use super::local::{LocalMember, matcher, not_found, problem_of};
+use crate::merge::Listed;
+use crate::permissions::role_of;
+
+impl LocalMember {
+    pub(super) fn list_users(&self, list: &ListUsers) -> Result<Page<User>, Problem> {
+        let directory = self.state().users.directory();
+        let users = directory.users().filter(|user| Some(&user.name) > list.after.as_ref());
+        Ok(Page::first_of(users.map(|user| self.describe_user(user)), page_size(list.limit)?, Listed::key))
+    }
+
+    pub(super) fn user(&self, name: &str) -> Result<User, Problem> {
+        self.state()
+            .users
+            .directory()
+            .user(name)
+            .map(|user| self.describe_user(user))
+            .ok_or_else(|| not_found("user", name))
+    }
+
+    fn describe_user(&self, user: &access::User) -> User {
+        let texts = |addresses: &[access::AddressPattern]| {
+            addresses.iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        let rule = |rule: &Rule| {
+            let (decision, tier) = (
+                if rule.allows { "allow" } else { "deny" },
+                if rule.is_default { " by default" } else { "" },
+            );
+            let sources = if rule.sources.is_empty() {
+                String::new()
+            } else {
+                format!(" from {}", texts(&rule.sources).join(", "))
+            };
+            format!("{decision} {}={}{sources}{tier}", rule.resource, rule.actions.names().join(","))
+        };
+        User {
+            name: user.name.clone(),
+            // This is the role at an address that no rule names.
+            role: role_of(
+                Principal::User(Arc::new(user.clone()))
+                    .role(&self.node.cluster, Ipv4Addr::UNSPECIFIED.into()),
+            ),
+            is_enabled: user.is_enabled,
+            rules: user.rules.as_slice().iter().map(rule).collect(),
+            trusted_addresses: texts(&user.trusted_addresses),
+            requests_per_second: user.limits.requests_per_second,
+            bytes_per_second: user.limits.bytes_per_second,
+            brokers: vec![self.name().to_owned()],
+        }
+    }
+
+    pub(super) async fn change_users(
+        &self,
+        edit: impl FnOnce(&Editor<'_>) -> Result<Edit, EditError>,
+    ) -> Result<(), Problem> {
+        self.server.change_users(|editor| Ok(vec![edit(editor)?])).await.map_err(|error| match error {
+            UserChangeError::Edit(EditError::NoUser(_)) => ProblemKind::NotFound.with(error),
+            UserChangeError::Edit(EditError::Invalid(_)) => ProblemKind::Invalid.with(error),
+            UserChangeError::Edit(_) | UserChangeError::NoKey => ProblemKind::Refused.with(error),
+            UserChangeError::Group(error) => problem_of(error),
+        })
+    }
+
+    /// Returns the newest entries first. An action that another node has passed on is left out, as that node lists it with its user.
+    pub(super) fn audit_entries(&self, list: &ListAudit) -> Result<Vec<AuditEntry>, Problem> {
+        let (recent, matches) = (
+            self.node.access.iter().flat_map(|access| access.audit.recent()),
+            matcher(list.search.as_deref()),
+        );
+        let own = recent.rev().filter(|entry| {
+            !(entry.user == Principal::Node.name() && entry.request.starts_with("ADMIN_ACTION"))
+        });
+        let entries = own.map(|entry| AuditEntry {
+            time_ms: entry.time_ms,
+            node: self.node.node_id,
+            user: entry.user,
+            address: entry.address.to_string(),
+            request: entry.request,
+            outcome: name_of(&entry.outcome),
+            reason: entry.reason,
+        });
+        Ok(entries
+            .filter(|entry| matches(&[&entry.user, &entry.request, &entry.outcome]))
+            .take(page_size(list.limit)?)
+            .collect())
+    }
+}
+
+fn parse_rule(text: &str, allows: bool) -> Result<Rule, String> {
+    let (resource, actions) =
+        text.split_once('=').ok_or("a rule has the form RESOURCE=ACTIONS, such as Topic:orders=Pub,Sub")?;
+    Ok(Rule {
+        allows,
+        ..Rule::allowing(ResourcePattern::parse(resource)?, Actions::parse(actions.split(','))?)
+    })
+}
+
+/// Returns the edit that creates or changes a user.
+///
+/// # Errors
+/// A value is invalid, a new user exists with other values, or another one does not exist.
+pub fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> {
+    let (name, is_super) = (&put.name, put.role.map(|role| role == UserRole::Own));
+    let update = UserUpdate { secret: put.secret.as_deref(), is_super, is_enabled: put.enabled };
+    let old = if put.create {
+        editor.directory.user(name).cloned()
+    } else {
+        Some(Arc::new(editor.existing(name)?))
+    };
+    let mut user = editor.updated_or_new(name, update)?;
+    let mut revoked =
+        put.revoke.iter().map(|text| ResourcePattern::parse(text)).collect::<Result<Vec<_>, _>>()?;
+    let given = [(&put.allow, true), (&put.deny, false)].into_iter();
+    let mut rules = given
+        .flat_map(|(texts, allows)| texts.iter().map(move |text| parse_rule(text, allows)))
+        .collect::<Result<Vec<_>, _>>()?;
+    if let Some(role) = put.role {
+        let cluster = ResourcePattern::parse("Cluster:*")?;
+        let actions: &[Action] = match role {
+            UserRole::View => &[Action::Get],
+            UserRole::Operate => &[Action::Get, Action::Update],
+            UserRole::None | UserRole::Own => &[],
+        };
+        rules.extend((!actions.is_empty()).then(|| Rule::allowing(cluster.clone(), Actions::of(actions))));
+        revoked.push(cluster);
+    }
+    user.rules.remove(|rule| revoked.contains(&rule.resource));
+    user.rules.put(rules);
+    user.limits.requests_per_second = put.requests_per_second.unwrap_or(user.limits.requests_per_second);
+    user.limits.bytes_per_second = put.bytes_per_second.unwrap_or(user.limits.bytes_per_second);
+    // A creation may be repeated, as after a lost answer.
+    if put.create && old.is_some_and(|old| *old != user) {
+        return Err(EditError::UserExists(user.name));
+    }
+    editor.put(user)
+}

@@ -1,0 +1,46 @@
+//! The parts of this process that operations use.
+
+use std::sync::Arc;
+
+use raftmq_access::AccessControl;
+use raftmq_api::Setting;
+use raftmq_front::BrokerServer;
+use raftmq_world::World;
+
+pub struct NodeParts {
+    /// Its network signs requests as a node.
+    pub world: World,
+    pub cluster: String,
+    pub node_id: u64,
+    pub name_servers: Vec<String>,
+    pub members: Vec<Arc<dyn NodeMember>>,
+    pub settings: Box<dyn SettingCatalog>,
+    /// `None` unless access control is enforced.
+    pub access: Option<Arc<AccessControl>>,
+    /// Describes what the node leaves open to strangers.
+    pub exposure: Option<String>,
+}
+
+/// This node's member of one broker, which may stop and start again.
+pub trait NodeMember: Send + Sync {
+    fn broker_name(&self) -> &str;
+
+    /// # Errors
+    /// The member does not run, for this reason.
+    fn server(&self) -> Result<BrokerServer, String>;
+}
+
+/// Knows the keys, defaults and meanings of settings.
+pub trait SettingCatalog: Send + Sync {
+    /// Returns the settings that this node has read at its start.
+    fn of_node(&self) -> Vec<Setting>;
+
+    /// Describes a broker's setting, given in RocketMQ's notation. `is_stored` is true if the value is in the broker's log.
+    fn of_broker(&self, name: &str, value: &str, is_stored: bool) -> Option<Setting>;
+
+    /// Converts a key and a value to RocketMQ's notation.
+    ///
+    /// # Errors
+    /// The key or the value is invalid, or the setting cannot change while a broker runs.
+    fn to_rocketmq(&self, key: &str, value: &str) -> Result<(&'static str, String), String>;
+}

@@ -1,0 +1,300 @@
+//! Asks every member for its report, and builds the state of the cluster from those that answer.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use raftmq_api::*;
+use tokio::time::timeout;
+
+use crate::call::{Call, MemberReport};
+use crate::fan_out::FanOut;
+use crate::findings;
+use crate::merge::{Merge, combined};
+use crate::polling::{Polled, Poller};
+
+/// The time for which an answer waits for the other members.
+const PATIENCE: Duration = Duration::from_millis(100);
+/// The last report of a member that is late is used up to this age.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
+
+pub(crate) struct Reports(Poller<MemberReport>);
+
+/// The reports of one broker's members.
+struct BrokerReports {
+    name: String,
+    reports: Vec<Arc<MemberReport>>,
+    /// The client addresses of members that have neither answered nor failed yet.
+    late: Vec<String>,
+}
+
+impl Reports {
+    pub(crate) fn new() -> Self {
+        Self(Poller::new(REPORT_AGE_MAX))
+    }
+
+    async fn of_broker(&self, fan_out: &FanOut<'_>, name: &str) -> BrokerReports {
+        let ask = async |address: String| {
+            let answer = fan_out.brokers.query_at(&address, &Call::Report);
+            let request = async move { serde_json::from_value(answer.await.ok()?.result.ok()?).ok() };
+            (self.0.poll(&address, PATIENCE, request).await, address)
+        };
+        let own = fan_out.brokers.members.running(name).map(|member| Arc::new(member.report()));
+        let mut all = BrokerReports { name: name.to_owned(), reports: Vec::from_iter(own), late: Vec::new() };
+        for (polled, address) in join_all(other_addresses(fan_out, name).into_iter().map(ask)).await {
+            match polled {
+                // Members may share an address, and another broker may have taken one over.
+                Polled::Answered(report)
+                    if report.view.name == name
+                        && all.reports.iter().all(|known| known.node != report.node) =>
+                {
+                    all.reports.push(report);
+                }
+                Polled::Late => all.late.push(address),
+                _ => {}
+            }
+        }
+        all
+    }
+
+    async fn of_brokers(&self, fan_out: &FanOut<'_>, names: Vec<&str>) -> Vec<BrokerReports> {
+        join_all(names.into_iter().map(|name| self.of_broker(fan_out, name))).await
+    }
+
+    pub(crate) async fn brokers(
+        &self,
+        fan_out: &FanOut<'_>,
+        only: Option<&str>,
+    ) -> Result<Vec<Broker>, Problem> {
+        Ok(self
+            .of_brokers(fan_out, fan_out.directory.select(only)?)
+            .await
+            .iter()
+            .map(BrokerReports::broker)
+            .collect())
+    }
+
+    pub(crate) async fn overview(&self, fan_out: &FanOut<'_>) -> Overview {
+        let node = &fan_out.brokers.members.node;
+        let (names, now_ms) = (fan_out.directory.select(None).unwrap_or_default(), node.world.clock.now_ms());
+        let groups = timeout(PATIENCE, fan_out.execute::<Vec<GroupSummary>>(None, Call::TroubledGroups));
+        let (reports, groups) = join(self.of_brokers(fan_out, names), groups).await;
+        if groups.is_err() {
+            fan_out.warn(
+                "A broker has not answered in time, so findings about consumer groups are missing."
+                    .to_owned(),
+            );
+        }
+        let groups = groups.into_iter().flatten().flatten().flat_map(|(_, groups)| groups);
+        let groups = combined(groups, |group| group.name.clone(), Merge::absorb);
+        let brokers: Vec<_> = reports.iter().map(BrokerReports::broker).collect();
+        let mut findings = findings::of_node(node);
+        findings.extend(findings::of_brokers(brokers.iter().zip(reports.iter().map(|all| &all.reports[..]))));
+        findings.extend(findings::of_groups(groups, now_ms));
+        findings.sort_by_key(|finding| finding.severity);
+        let history = reports.iter().flat_map(BrokerReports::history);
+        Overview {
+            cluster: node.cluster.clone(),
+            node: node.node_id,
+            findings,
+            throughput: total(brokers.iter().map(|broker| &broker.throughput), now_ms),
+            history: combined(
+                history,
+                |sample| sample.time_ms,
+                |all, one| *all = total([&*all, &one], one.time_ms),
+            ),
+            brokers,
+        }
+    }
+
+    pub(crate) async fn audit_log(
+        &self,
+        fan_out: &FanOut<'_>,
+        list: &ListAudit,
+    ) -> Result<Page<AuditEntry>, Problem> {
+        let (size, call) = (page_size(list.limit)?, Call::of(list.clone()));
+        let node = &fan_out.brokers.members.node;
+        if node.access.is_none() {
+            return Err(ProblemKind::Refused
+                .with("there is no audit log, as access control is off: see docs/security.md"));
+        }
+        let own =
+            node.members.iter().find_map(|member| fan_out.brokers.members.running(member.broker_name()));
+        let own = join_all(own.map(|member| member.execute(call.clone())));
+        let ask = async |address: String| {
+            let answer =
+                timeout(PATIENCE, fan_out.brokers.query_at(&address, &call)).await.ok().and_then(Result::ok);
+            if answer.is_none() {
+                fan_out.warn(format!(
+                    "The member at {address} has not answered, so the entries of its node may be missing."
+                ));
+            }
+            answer
+        };
+        let addresses: BTreeSet<_> =
+            fan_out.directory.addresses.keys().flat_map(|name| other_addresses(fan_out, name)).collect();
+        let (own, others) = join(own, join_all(addresses.into_iter().map(ask))).await;
+        let answers = own.into_iter().chain(others.into_iter().flatten());
+        let logs =
+            answers.filter_map(|answer| serde_json::from_value::<Vec<AuditEntry>>(answer.result.ok()?).ok());
+        // A node answers once for each of its brokers.
+        let key = |entry: &AuditEntry| {
+            (Reverse(entry.time_ms), entry.node, entry.address.clone(), entry.request.clone())
+        };
+        Ok(Page::whole(combined(logs.flatten(), key, |_, _| {}).into_iter().take(size).collect()))
+    }
+}
+
+/// Returns the client addresses of a broker's members on other nodes.
+fn other_addresses(fan_out: &FanOut<'_>, broker: &str) -> BTreeSet<String> {
+    match fan_out.brokers.members.running(broker).map(|member| member.status()) {
+        Some(own) => own
+            .members
+            .into_iter()
+            .filter(|member| member.id != own.node_id)
+            .filter_map(|member| member.client)
+            .collect(),
+        None => fan_out.directory.addresses.get(broker).into_iter().flatten().cloned().collect(),
+    }
+}
+
+fn total<'a>(rates: impl IntoIterator<Item = &'a Throughput>, time_ms: i64) -> Throughput {
+    rates.into_iter().fold(Throughput { time_ms, ..Throughput::default() }, |all, one| Throughput {
+        time_ms,
+        stored: all.stored + one.stored,
+        delivered: all.delivered + one.delivered,
+        rejected: all.rejected + one.rejected,
+    })
+}
+
+impl BrokerReports {
+    /// Takes the members from the report that knows most: that of the newest term, and within a term the leader's.
+    fn broker(&self) -> Broker {
+        let rank = |report: &&Arc<MemberReport>| {
+            (report.view.leader.is_some(), report.view.term, report.view.leader == Some(report.node))
+        };
+        let Some(best) = self.reports.iter().max_by_key(rank) else {
+            return Broker { name: self.name.clone(), ..Broker::default() };
+        };
+        let mut broker = best.view.clone();
+        let has_leader_s_report = broker.leader == Some(best.node);
+        for member in &mut broker.members {
+            let own = self.reports.iter().find(|report| report.node == member.node);
+            let is_late = member.client_address.as_ref().is_some_and(|address| self.late.contains(address));
+            member.state = match own {
+                Some(own) if own.view.leader.is_none() => MemberState::Leaderless,
+                // The leader calls a member absent that stores no entries, as with a full disk.
+                Some(_) if member.state == MemberState::Absent => {
+                    if member.votes {
+                        MemberState::Follower
+                    } else {
+                        MemberState::Learner
+                    }
+                }
+                None if !has_leader_s_report
+                    && (!is_late || broker.leader.is_none())
+                    && broker.leader != Some(member.node) =>
+                {
+                    MemberState::Absent
+                }
+                _ => member.state,
+            };
+            (member.disk, member.version) =
+                own.map_or((None, None), |own| (own.disk.clone(), Some(own.version.clone())));
+        }
+        // A leader that a majority no longer answers has not noticed yet that it cannot serve.
+        let voters = broker.members.iter().filter(|member| member.votes);
+        if voters.clone().filter(|member| member.state != MemberState::Absent).count() * 2 <= voters.count() {
+            broker.leader = None;
+            broker
+                .members
+                .iter_mut()
+                .filter(|member| member.state != MemberState::Absent)
+                .for_each(|member| member.state = MemberState::Leaderless);
+        }
+        let rejections = self.reports.iter().flat_map(|report| report.rejections.clone());
+        Broker {
+            connections: self.reports.iter().map(|report| report.view.connections).sum(),
+            throughput: total(
+                self.reports.iter().map(|report| &report.view.throughput),
+                broker.throughput.time_ms,
+            ),
+            rejections: combined(
+                rejections,
+                |rejection| rejection.reason.clone(),
+                |all, one| all.sends += one.sends,
+            ),
+            ..broker
+        }
+    }
+
+    /// Every member counts all stored messages, but only its own deliveries and rejections.
+    fn history(&self) -> Vec<Throughput> {
+        let samples = self.reports.iter().flat_map(|report| report.history.clone());
+        combined(
+            samples,
+            |sample| sample.time_ms,
+            |all, one| {
+                *all = Throughput { stored: all.stored.max(one.stored), ..total([&*all, &one], one.time_ms) };
+            },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use MemberState::*;
+
+    fn report(node: u64, term: u64, leader: Option<u64>, states: [MemberState; 3]) -> Arc<MemberReport> {
+        let member = |(state, node): (MemberState, u64)| Member {
+            node,
+            state,
+            votes: true,
+            client_address: Some(node.to_string()),
+            ..Member::default()
+        };
+        let members = states.into_iter().zip(1..).map(member).collect();
+        Arc::new(MemberReport {
+            node,
+            view: Broker { leader, term, members, ..Broker::default() },
+            ..MemberReport::default()
+        })
+    }
+
+    fn merged(reports: &[Arc<MemberReport>], late: &[&str]) -> (Option<u64>, Vec<MemberState>) {
+        let late = late.iter().map(|address| address.to_string()).collect();
+        let broker = BrokerReports { name: "a".into(), reports: reports.to_vec(), late }.broker();
+        (broker.leader, broker.members.iter().map(|member| member.state).collect())
+    }
+
+    #[test]
+    fn newest_leader_knows_best_and_a_minority_has_none() {
+        let (old, new) = (
+            report(1, 4, Some(1), [Leader, Follower, Follower]),
+            report(2, 5, Some(2), [Absent, Leader, Follower]),
+        );
+        assert_eq!(
+            merged(&[report(3, 5, Some(2), [Follower, Leader, Follower]), new.clone()], &["1"]),
+            (Some(2), vec![Absent, Leader, Follower])
+        );
+        assert_eq!(merged(&[old, new], &[]), (Some(2), vec![Follower, Leader, Follower]));
+        let follower = [report(1, 5, Some(2), [Follower, Leader, Follower])];
+        assert_eq!(
+            merged(&follower, &["2", "3"]),
+            (Some(2), vec![Follower, Leader, Follower]),
+            "distant members are not absent"
+        );
+        assert_eq!(merged(&follower, &["2"]), (Some(2), vec![Follower, Leader, Absent]));
+        assert_eq!(
+            merged(&[report(1, 6, None, [Follower; 3])], &["2"]),
+            (None, vec![Leaderless, Absent, Absent])
+        );
+        assert_eq!(
+            merged(&[report(1, 6, Some(1), [Leader, Absent, Absent])], &[]),
+            (None, vec![Leaderless, Absent, Absent])
+        );
+    }
+}

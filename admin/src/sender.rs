@@ -1,0 +1,85 @@
+//! Sends operators' messages with the ordinary producer, so that they take the same path as all others.
+
+use std::sync::OnceLock;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use raftmq_api::text::quoted;
+use raftmq_api::time::parse_duration;
+use raftmq_api::{GetTopic, Problem, ProblemKind, SendMessage, Sent, Topic, TopicPermission};
+use raftmq_client::{Client, ClientConfig, ClientError, Message, Producer, SendError, SendOutcome};
+use raftmq_remoting::codes::response;
+
+use crate::call::Call;
+use crate::fan_out::FanOut;
+
+const PRODUCER_GROUP: &str = "raftmq-admin";
+
+/// The client is created by the first message.
+#[derive(Default)]
+pub(crate) struct Sender(OnceLock<Client>);
+
+impl Sender {
+    pub(crate) async fn send(&self, fan_out: &FanOut<'_>, send: &SendMessage) -> Result<Sent, Problem> {
+        let message = message_of(send)?;
+        // A misspelt name must not create a topic.
+        let topics = fan_out.execute::<Topic>(None, Call::of(GetTopic { topic: send.topic.clone() })).await?;
+        let mut configs = topics.iter().flat_map(|(_, topic)| &topic.configs);
+        if !configs.any(|config| matches!(config.permission, TopicPermission::Write | TopicPermission::Both))
+        {
+            return Err(
+                ProblemKind::Refused.with("the topic's permission does not allow writing: change it first")
+            );
+        }
+        let node = &fan_out.brokers.members.node;
+        let config =
+            || ClientConfig { world: node.world.clone(), ..ClientConfig::new(&node.name_servers.join(";")) };
+        let producer = Producer::new(self.0.get_or_init(|| Client::new(config())).clone(), PRODUCER_GROUP);
+        let sent = producer
+            .map_err(|error| ProblemKind::Failed.with(error))?
+            .send(&message)
+            .await
+            .map_err(problem_of)?;
+        let (queue, offset) = (sent.queue.queue_id.cast_unsigned(), sent.queue_offset.cast_unsigned());
+        Ok(Sent {
+            id: sent.message_id,
+            broker: sent.queue.broker_name,
+            queue,
+            offset: send.delay.is_none().then_some(offset),
+        })
+    }
+}
+
+fn message_of(send: &SendMessage) -> Result<Message, Problem> {
+    let body = match send.is_base64 {
+        true => STANDARD
+            .decode(&send.body)
+            .map_err(|error| ProblemKind::Invalid.with(format!("the body is not in Base64: {error}")))?,
+        false => send.body.clone().into_bytes(),
+    };
+    let mut message = Message::new(&send.topic, body);
+    for property in &send.properties {
+        let invalid = || {
+            ProblemKind::Invalid
+                .with(format!("the property {} is not of the form NAME=VALUE", quoted(property)))
+        };
+        let (name, value) = property.split_once('=').ok_or_else(invalid)?;
+        message = message.with_property(name, value);
+    }
+    if let Some(delay) = &send.delay {
+        message = message.with_delay_time_ms(parse_duration(delay)?);
+    }
+    Ok(message.with_tags(send.tag.as_deref().unwrap_or_default()).with_keys(&send.keys.join(" ")))
+}
+
+fn problem_of(error: SendError) -> Problem {
+    let kind = match (error.outcome, &error.source) {
+        (SendOutcome::Unknown, _) => ProblemKind::OutcomeUnknown,
+        (_, ClientError::Invalid(_)) => ProblemKind::Invalid,
+        (_, ClientError::Refused { code, .. }) if *code != response::SERVICE_NOT_AVAILABLE => {
+            ProblemKind::Refused
+        }
+        _ => ProblemKind::Unavailable,
+    };
+    kind.with(error.source)
+}

@@ -1,0 +1,43 @@
+//! The connected producers and consumers.
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// List the connected producers and consumers by client id
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListClients {
+    /// Only clients whose id, group or address contains this text, in any case
+    #[arg(long)]
+    pub search: Option<String>,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+/// A client as a member of one group.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Client {
+    pub id: String,
+    pub role: ClientRole,
+    /// The producer group or the consumer group.
+    pub group: String,
+    pub address: String,
+    pub language: String,
+    /// The version of RocketMQ that the client claims.
+    pub version: String,
+    pub brokers: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientRole {
+    #[default]
+    Producer,
+    PushConsumer,
+    PullConsumer,
+}

@@ -1,0 +1,174 @@
+//! The cluster: its brokers, their members, and the findings that need attention.
+
+use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Show all brokers with their members, the throughput, and what needs attention
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct GetOverview {}
+
+/// List the brokers with their leaders
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListBrokers {}
+
+/// Show a broker with its members
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetBroker {
+    pub broker: String,
+}
+
+/// Add, promote, demote, remove or replace a member of a broker
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetMember {
+    pub broker: String,
+    pub node: u64,
+    pub role: MemberRole,
+    /// The node that leaves once this one votes
+    pub replaces: Option<u64>,
+    /// Make the change even if too few of the remaining voters answer
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberRole {
+    #[default]
+    Voter,
+    Learner,
+    Removed,
+}
+
+/// Make a node the leader of a broker
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TransferLeadership {
+    pub broker: String,
+    pub node: u64,
+}
+
+/// Move the leadership of all brokers off a node
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct StepDown {
+    pub node: u64,
+    /// Only this broker
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Overview {
+    pub cluster: String,
+    /// The node that has answered.
+    pub node: u64,
+    pub findings: Vec<Finding>,
+    pub brokers: Vec<Broker>,
+    /// The rates of the last 10 s.
+    pub throughput: Throughput,
+    /// The rates of the last hour, oldest first. Each is the average of the minute before its time.
+    pub history: Vec<Throughput>,
+}
+
+/// Rates per second.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Throughput {
+    pub time_ms: i64,
+    pub stored: f64,
+    pub delivered: f64,
+    /// Sends that were rejected.
+    pub rejected: f64,
+}
+
+/// Something that needs attention.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Finding {
+    pub severity: Severity,
+    pub text: String,
+    pub remedy: String,
+    /// The broker that it is about.
+    pub broker: Option<String>,
+    /// The consumer group that it is about.
+    pub group: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    Critical,
+    Warning,
+    #[default]
+    Info,
+}
+
+/// A broker group: the members that share one log.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Broker {
+    pub name: String,
+    /// The node that leads, or null if none does.
+    pub leader: Option<u64>,
+    pub term: u64,
+    pub topics: u64,
+    pub groups: u64,
+    pub connections: u64,
+    pub throughput: Throughput,
+    /// The sends that were rejected since the members started, by reason.
+    pub rejections: Vec<Rejection>,
+    pub members: Vec<Member>,
+    /// The changes of the membership that are not complete.
+    pub pending_changes: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Rejection {
+    pub reason: String,
+    pub sends: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Member {
+    pub node: u64,
+    pub state: MemberState,
+    pub votes: bool,
+    /// The number of log entries that it lacks.
+    pub lag: Option<u64>,
+    /// How far its clock is ahead of the leader's, at least.
+    pub clock_ahead_ms: Option<i64>,
+    pub disk: Option<Disk>,
+    pub version: Option<String>,
+    pub client_address: Option<String>,
+    pub raft_address: String,
+    pub http_address: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberState {
+    Leader,
+    Follower,
+    Learner,
+    /// It runs, but hears no leader.
+    Leaderless,
+    /// It does not answer.
+    #[default]
+    Absent,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Disk {
+    pub total_bytes: u64,
+    pub free_bytes: u64,
+    pub log_bytes: u64,
+    pub is_full: bool,
+}
+
+impl Disk {
+    pub fn used_percent(&self) -> u64 {
+        (self.total_bytes.saturating_sub(self.free_bytes) * 100).checked_div(self.total_bytes).unwrap_or(0)
+    }
+}

@@ -1,0 +1,249 @@
+//! Says what an action does. People read this before they confirm it, and the audit log records it, so it has no secret and no body.
+
+use crate::cluster::{MemberRole, SetMember};
+use crate::groups::Reset;
+use crate::messages::Resent;
+use crate::operations::Request;
+use crate::pending::TransactionEnd;
+use crate::text::{counted, name_of};
+use crate::topics::ChangeTopic;
+use crate::users::PutUser;
+
+impl Request {
+    /// Returns the effect of an action, or `None` for a query.
+    pub fn effect(&self) -> Option<String> {
+        Some(match self {
+            Self::SetMember(change) => member_effect(change),
+            Self::TransferLeadership(to) => format!(
+                "Make node {} the leader of {}. Requests wait for a moment, and none fails. If the present leader is the \
+                 preferred one, it stops being so until it restarts.",
+                to.node, to.broker
+            ),
+            Self::StepDown(from) => format!(
+                "Move the leadership of {} off node {}. Requests wait for a moment, and none fails. The node stays a voter, and can \
+                 be elected if another leader fails. After a restart, it takes back the brokers whose preferred leader it is.",
+                from.broker.as_deref().unwrap_or("all brokers"),
+                from.node
+            ),
+            Self::CreateTopic(new) => format!(
+                "Create the topic {} with {} on {}{}.",
+                new.topic,
+                counted(new.queues.unwrap_or(crate::topics::DEFAULT_QUEUES).into(), "queue"),
+                new.broker.as_deref().unwrap_or("each broker"),
+                changes([
+                    new.permission.map(|permission| format!("permission {}", name_of(&permission))),
+                    new.ordered.then(|| "ordered".to_owned()),
+                    list("attributes", &new.attributes),
+                ]),
+            ),
+            Self::ChangeTopic(change) => topic_effect(change),
+            Self::DeleteTopic(old) => format!(
+                "Delete the topic {}{} with all its messages and the offsets of its consumer groups. This cannot be undone.",
+                old.topic,
+                on(&old.broker)
+            ),
+            Self::SendMessage(new) => format!(
+                "Send a message to the topic {}{}. Its consumer groups get it like any other.",
+                new.topic,
+                new.delay.as_ref().map(|delay| format!(" with a delay of {delay}")).unwrap_or_default()
+            ),
+            Self::CreateGroup(new) => format!("Create the consumer group {}{}.", new.group, on(&new.broker)),
+            Self::ChangeGroup(change) => format!(
+                "Change the consumer group {}{}{}.",
+                change.group,
+                on(&change.broker),
+                changes([
+                    change.enabled.map(|on| format!("it gets {}messages", if on { "" } else { "no " })),
+                    change
+                        .may_broadcast
+                        .map(|on| format!("it may {}broadcast", if on { "" } else { "not " })),
+                    change.max_retries.map(|retries| format!("at most {retries} retries")),
+                ])
+            ),
+            Self::DeleteGroup(old) => format!(
+                "Delete the consumer group {}{} with its offsets. Running consumers may create it again, and then skip or \
+                 repeat messages.",
+                old.group,
+                on(&old.broker)
+            ),
+            Self::ResetOffsets(reset) if !reset.preview => format!(
+                "Move the offsets of the consumer group {} in {}the topic {}{} to {}. Running consumers continue there.",
+                reset.group,
+                reset.queue.map(|queue| format!("queue {queue} of ")).unwrap_or_default(),
+                reset.topic,
+                on(&reset.broker),
+                match reset.to.as_str() {
+                    "first" => "the first message",
+                    "last" => "the end",
+                    position => position,
+                }
+            ),
+            Self::CopyOffsets(copy) => format!(
+                "Replace the offsets of the consumer group {} by those of {}{}.",
+                copy.group,
+                copy.source,
+                copy.topic.as_ref().map(|topic| format!(" in the topic {topic}")).unwrap_or_default()
+            ),
+            Self::ResendDeadLetters(resend) => format!(
+                "Deliver {} to the consumer group {} again, with a new count of retries. Other groups get nothing.",
+                match &resend.positions[..] {
+                    [] if resend.all => "all dead letters that were not resent yet".to_owned(),
+                    [only] => format!("the dead letter {only}"),
+                    several => counted(several.len() as u64, "dead letter"),
+                },
+                resend.group
+            ),
+            Self::EndTransaction(end) => {
+                let (verb, result) = match end.end {
+                    TransactionEnd::Commit => ("Commit", "Consumers get its message"),
+                    TransactionEnd::Rollback => ("Roll back", "Consumers never get its message"),
+                };
+                format!(
+                    "{verb} the transaction {}/{}. {result}, whatever its producer says later.",
+                    end.broker, end.offset
+                )
+            }
+            Self::ChangeSetting(change) => format!(
+                "Set {} to {} on {}. The value applies at once, and stays after restarts.",
+                change.key,
+                change.value,
+                change.broker.as_deref().unwrap_or("all brokers")
+            ),
+            Self::PutUser(user) => user_effect(user),
+            Self::DeleteUser(old) => format!("Delete the user {}, and close its connections.", old.name),
+            _ => return None,
+        })
+    }
+
+    /// Says what has happened after `brokers` have executed an action.
+    pub fn outcome(&self, brokers: &str) -> String {
+        match self {
+            Self::SetMember(change) => format!("{brokers} has accepted the change of node {}.", change.node),
+            Self::TransferLeadership(to) => format!("Node {} leads {brokers}.", to.node),
+            Self::StepDown(from) => format!("Node {} no longer leads {brokers}.", from.node),
+            Self::CreateTopic(new) => format!("The topic {} is created on {brokers}.", new.topic),
+            Self::ChangeTopic(change) => format!("The topic {} is changed on {brokers}.", change.topic),
+            Self::DeleteTopic(old) => format!("The topic {} is deleted on {brokers}.", old.topic),
+            Self::CreateGroup(new) => format!("The consumer group {} is created on {brokers}.", new.group),
+            Self::ChangeGroup(change) => {
+                format!("The consumer group {} is changed on {brokers}.", change.group)
+            }
+            Self::DeleteGroup(old) => format!("The consumer group {} is deleted on {brokers}.", old.group),
+            Self::CopyOffsets(copy) => {
+                format!("{} has the offsets of {} on {brokers}.", copy.group, copy.source)
+            }
+            Self::EndTransaction(end) => {
+                let result = if end.end == TransactionEnd::Commit { "committed" } else { "rolled back" };
+                format!("The transaction {brokers}/{} is {result}.", end.offset)
+            }
+            Self::ChangeSetting(change) => format!("{} is {} on {brokers}.", change.key, change.value),
+            Self::PutUser(user) => format!("The user {} is stored on {brokers}.", user.name),
+            Self::DeleteUser(old) => format!("The user {} is deleted on {brokers}.", old.name),
+            _ => format!("Done on {brokers}."),
+        }
+    }
+
+    /// Returns true if the action can lose messages or repeat them.
+    pub fn is_destructive(&self) -> bool {
+        match self {
+            Self::ResetOffsets(_) | Self::CopyOffsets(_) | Self::EndTransaction(_) => true,
+            Self::ResendDeadLetters(resend) => resend.all,
+            Self::ChangeTopic(change) => change.read_queues.is_some(),
+            _ => self.spec().method == "DELETE",
+        }
+    }
+}
+
+impl Reset {
+    /// Says how many messages a reset repeats and skips.
+    pub fn summary(&self) -> String {
+        format!(
+            "The group gets {} again and skips {}.",
+            counted(self.repeated, "message"),
+            counted(self.skipped, "message")
+        )
+    }
+}
+
+impl Resent {
+    pub fn summary(&self) -> String {
+        let skipped =
+            (self.skipped > 0).then(|| format!(", and skipped {} that had been resent before", self.skipped));
+        let failure = self
+            .first_failure
+            .as_ref()
+            .map(|first| format!(" {} could not be resent, such as {first}", self.failed));
+        format!(
+            "Resent {}{}.{}",
+            counted(self.resent, "dead letter"),
+            skipped.unwrap_or_default(),
+            failure.unwrap_or_default()
+        )
+    }
+}
+
+fn on(broker: &Option<String>) -> String {
+    broker.as_ref().map(|broker| format!(" on {broker}")).unwrap_or_default()
+}
+
+fn list(name: &str, items: &[String]) -> Option<String> {
+    (!items.is_empty()).then(|| format!("{name} {}", items.join(" ")))
+}
+
+fn changes<const N: usize>(given: [Option<String>; N]) -> String {
+    let given: Vec<_> = given.into_iter().flatten().collect();
+    if given.is_empty() { String::new() } else { format!(": {}", given.join("; ")) }
+}
+
+fn member_effect(SetMember { broker, node, role, replaces, force }: &SetMember) -> String {
+    let effect = match (role, replaces) {
+        (MemberRole::Removed, _) => {
+            format!("Remove node {node} from {broker}. It can be stopped afterwards.")
+        }
+        (MemberRole::Learner, _) => {
+            format!("Make node {node} a learner of {broker}. It copies the log, but does not vote.")
+        }
+        (MemberRole::Voter, None) => {
+            format!("Make node {node} a voter of {broker}. It votes once it has copied the log.")
+        }
+        (MemberRole::Voter, Some(old)) => {
+            format!(
+                "Replace node {old} of {broker} by node {node}. Node {old} leaves once node {node} has copied the log."
+            )
+        }
+    };
+    effect + if *force { " The broker may stop serving if too few voters remain." } else { "" }
+}
+
+fn topic_effect(change: &ChangeTopic) -> String {
+    let given = changes([
+        change.read_queues.map(|queues| counted(queues.into(), "read queue")),
+        change.write_queues.map(|queues| counted(queues.into(), "write queue")),
+        change.permission.map(|permission| format!("permission {}", name_of(&permission))),
+        change.ordered.map(|on| if on { "ordered" } else { "not ordered" }.to_owned()),
+        list("attributes", &change.attributes),
+    ]);
+    let caution =
+        change.read_queues.map(|_| " Consumers do not get the messages of queues beyond the read queues.");
+    format!("Change the topic {}{}{given}.{}", change.topic, on(&change.broker), caution.unwrap_or_default())
+}
+
+fn user_effect(user: &PutUser) -> String {
+    let given = changes([
+        user.secret.as_ref().map(|_| "a new secret".to_owned()),
+        user.role.map(|role| format!("role {}", name_of(&role))),
+        user.enabled.map(|on| if on { "enabled" } else { "disabled" }.to_owned()),
+        list("allow", &user.allow),
+        list("deny", &user.deny),
+        list("no rules for", &user.revoke),
+        user.requests_per_second.map(|rate| format!("{rate} requests a second")),
+        user.bytes_per_second.map(|rate| format!("{rate} bytes a second")),
+    ]);
+    match user.create {
+        true => format!("Create the user {}{given}.", user.name),
+        false => format!(
+            "Change the user {}{given}. Its connections end if they lose a right that they use.",
+            user.name
+        ),
+    }
+}

@@ -1,0 +1,200 @@
+//! Consumer groups and their offsets.
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::clients::Client;
+use crate::cluster::Finding;
+
+/// List the consumer groups by name, with their lag
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListGroups {
+    /// Only names that contain this text, in any case
+    #[arg(long)]
+    pub search: Option<String>,
+    /// Only groups that have unconsumed messages
+    #[arg(long)]
+    #[serde(default)]
+    pub lagging: bool,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+/// Show a consumer group with its consumers, its lag and the reasons for it
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct GetGroup {
+    pub group: String,
+}
+
+/// Create a consumer group
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct CreateGroup {
+    pub group: String,
+    /// The number of retries after which a message becomes a dead letter, unless the consumer sets another. Default: 16
+    #[arg(long)]
+    pub max_retries: Option<u32>,
+    /// Only on this broker. Default: on all
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+/// Change a consumer group; values that are not given stay as they are
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeGroup {
+    pub group: String,
+    /// Whether the group gets messages
+    #[arg(long, value_name = "true|false")]
+    pub enabled: Option<bool>,
+    /// Whether the group may consume in broadcasting mode
+    #[arg(long, value_name = "true|false")]
+    pub may_broadcast: Option<bool>,
+    /// The number of retries after which a message becomes a dead letter, unless the consumer sets another
+    #[arg(long)]
+    pub max_retries: Option<u32>,
+    /// Only on this broker. Default: on all that have the group
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+/// Delete a consumer group with its offsets
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteGroup {
+    pub group: String,
+    /// Only on this broker. Default: on all
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+/// Move the offsets of a consumer group in a topic; its consumers may keep running
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ResetOffsets {
+    pub group: String,
+    pub topic: String,
+    /// `first`, `last`, a time such as 2026-03-01T14:30, an age such as 15m, or an offset of the given queue
+    #[arg(long, value_name = "POSITION")]
+    pub to: String,
+    /// Only this broker
+    #[arg(long)]
+    pub broker: Option<String>,
+    /// Only this queue
+    #[arg(long)]
+    pub queue: Option<u32>,
+    /// Only show what would change
+    #[arg(long)]
+    #[serde(default)]
+    pub preview: bool,
+}
+
+/// Give a consumer group the offsets of another one
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct CopyOffsets {
+    /// The group whose offsets are copied
+    pub source: String,
+    /// The group that gets them; it is created if necessary
+    pub group: String,
+    /// Only this topic
+    #[arg(long)]
+    pub topic: Option<String>,
+}
+
+/// A consumer group on all its brokers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct GroupSummary {
+    pub name: String,
+    pub brokers: Vec<String>,
+    pub consumers: u64,
+    /// The number of unconsumed messages.
+    pub lag: u64,
+    /// The age of the oldest unconsumed message.
+    pub lag_ms: u64,
+    /// The messages in the dead-letter topic, including those that were resent.
+    pub dead_letters: u64,
+    /// The time of the newest dead letter, unless it was resent.
+    pub last_dead_letter_ms: Option<i64>,
+    pub is_enabled: bool,
+    /// True if the consumers broadcast. They keep their offsets themselves, so the lag is unknown and counts as 0.
+    pub is_broadcasting: bool,
+    /// True if the consumers have different subscriptions.
+    pub has_conflicts: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Group {
+    #[serde(flatten)]
+    pub summary: GroupSummary,
+    /// The reasons for the lag, and other things that need attention.
+    pub findings: Vec<Finding>,
+    pub max_retries: i32,
+    pub may_broadcast: bool,
+    /// The messages a second that the group's topics get, as the average of the last minute.
+    pub stored_per_second: f64,
+    pub clients: Vec<Client>,
+    pub subscriptions: Vec<Subscription>,
+    /// One list of client ids for each set of consumers with equal subscriptions; empty if all agree.
+    pub conflicts: Vec<Vec<String>>,
+    /// The topics whose permission keeps consumers from reading.
+    pub unreadable_topics: Vec<String>,
+    /// Up to 2,048 queues of each broker, those with the largest lag first.
+    pub queues: Vec<QueueProgress>,
+    /// The lag of the last hour, oldest first.
+    pub history: Vec<LagSample>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Subscription {
+    pub topic: String,
+    /// `TAG` or `SQL92`.
+    pub kind: String,
+    pub expression: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct QueueProgress {
+    pub topic: String,
+    pub broker: String,
+    pub queue: u32,
+    pub max_offset: u64,
+    /// The offset of the next message that the group consumes; null before its first commit.
+    pub committed: Option<u64>,
+    pub lag: u64,
+    pub lag_ms: u64,
+    /// The orderly consumer that holds the queue's lock.
+    pub locked_by: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct LagSample {
+    pub time_ms: i64,
+    pub lag: u64,
+}
+
+/// The effect of a reset.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Reset {
+    /// The number of consumed messages that the group gets again.
+    pub repeated: u64,
+    /// The number of unconsumed messages that the group never gets.
+    pub skipped: u64,
+    pub queues: Vec<QueueReset>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct QueueReset {
+    pub broker: String,
+    pub queue: u32,
+    pub before: Option<u64>,
+    pub after: u64,
+    pub lag_after: u64,
+}

@@ -1,0 +1,50 @@
+//! The queries and actions that the HTTP API, the web UI and the command line share. This crate only describes them, and
+//! `raftmq-admin` executes them.
+//!
+//! An *operation* is a struct with its parameters. The struct is also the operation's flags, its form and its schema, and its
+//! comments are the help. A *broker* is a broker group, as in RocketMQ's routes, and a *group* is a consumer group.
+//!
+//! | module | content |
+//! |---|---|
+//! | `operations` | the table of all operations: method, path, permission and result |
+//! | `cluster`, `topics`, `messages`, `groups`, `pending`, `clients`, `settings`, `users` | parameters and results |
+//! | `effects` | the sentence that says what an action does |
+//! | `fields` | conversions between operations and paths, query strings and forms |
+//! | `openapi` | the OpenAPI description |
+//! | `page`, `problem` | lists and errors |
+//! | [`table`], `rows`, `listing` | results as tables, for terminals, pages and CSV |
+//! | [`text`], [`time`] | users' text, sizes and times for people |
+
+mod clients;
+mod cluster;
+mod effects;
+mod fields;
+mod groups;
+mod listing;
+mod messages;
+mod openapi;
+mod operations;
+mod page;
+mod pending;
+mod problem;
+mod rows;
+mod settings;
+pub mod table;
+pub mod text;
+pub mod time;
+mod topics;
+mod users;
+
+pub use clients::*;
+pub use cluster::*;
+pub use fields::{HttpRequest, percent_encoded};
+pub use groups::*;
+pub use messages::*;
+pub use openapi::openapi;
+pub use operations::{API_PREFIX, OPERATIONS, Operation, Permission, Request, Service, Spec, split_answer};
+pub use page::{Done, PAGE_ITEMS_MAX, Page, page_size};
+pub use pending::*;
+pub use problem::{Problem, ProblemDetails, ProblemKind};
+pub use settings::*;
+pub use topics::*;
+pub use users::*;

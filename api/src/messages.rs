@@ -1,0 +1,307 @@
+//! Messages, and the dead letters among them.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::problem::{Problem, ProblemKind};
+use crate::text::quoted;
+
+/// List the messages of a topic or a queue in the order in which they were stored
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListMessages {
+    pub topic: String,
+    /// Only this broker
+    #[arg(long)]
+    pub broker: Option<String>,
+    /// Only this queue
+    #[arg(long)]
+    pub queue: Option<u32>,
+    /// Start at `first`, at a queue offset, at a time such as 2026-03-01T14:30, or at an age such as 15m. Default: `last`, which
+    /// lists the newest message first
+    #[arg(long, value_name = "POSITION")]
+    pub from: Option<String>,
+    /// Only messages that were stored up to this time or age
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+    /// Only messages with this tag, or with one of several as in 'new || paid'
+    #[arg(long)]
+    pub tag: Option<String>,
+    /// Only messages whose properties match this SQL92 expression
+    #[arg(long)]
+    pub sql: Option<String>,
+    /// Only messages whose keys or whose body's first KiB contain this text
+    #[arg(long)]
+    pub contains: Option<String>,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+/// Find the newest messages with a key or an id
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct SearchMessages {
+    /// A key that the producer has set
+    #[arg(long)]
+    pub key: Option<String>,
+    /// The message id, or the offset message id
+    #[arg(long)]
+    pub id: Option<String>,
+    /// Only this topic. Default: all
+    #[arg(long)]
+    pub topic: Option<String>,
+    /// Only messages that were stored since this time or age, such as 2026-03-01T14:30 or 15m
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+    /// Only messages that were stored up to this time or age
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+}
+
+/// Show a message with its body, its properties and the groups that have consumed it
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct GetMessage {
+    pub topic: String,
+    pub broker: String,
+    pub queue: u32,
+    pub offset: u64,
+}
+
+/// Send a message
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SendMessage {
+    pub topic: String,
+    pub body: String,
+    /// True if `body` is in Base64
+    #[serde(default)]
+    pub is_base64: bool,
+    pub tag: Option<String>,
+    #[serde(default)]
+    pub keys: Vec<String>,
+    /// Properties as NAME=VALUE
+    #[serde(default)]
+    pub properties: Vec<String>,
+    /// Deliver the message after this time, such as 30s or 2h
+    pub delay: Option<String>,
+}
+
+/// List the dead letters of a consumer group, the newest first
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListDeadLetters {
+    pub group: String,
+    /// Only messages whose keys or whose body's first KiB contain this text
+    #[arg(long)]
+    pub contains: Option<String>,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+/// Deliver dead letters to their consumer group again; other groups do not get them
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ResendDeadLetters {
+    pub group: String,
+    /// Dead letters as BROKER/QUEUE/OFFSET
+    #[arg(value_name = "POSITION")]
+    #[serde(default)]
+    pub positions: Vec<String>,
+    /// Resend all dead letters that have not been resent yet
+    #[arg(long)]
+    #[serde(default)]
+    pub all: bool,
+    /// Continue with `all` after this position, which the previous answer has named
+    #[arg(skip)]
+    pub after: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Resent {
+    pub resent: u64,
+    /// The dead letters that had been resent before.
+    pub skipped: u64,
+    /// The dead letters that `all` could not resend.
+    pub failed: u64,
+    /// The position of the first of these, and the reason.
+    pub first_failure: Option<String>,
+    /// The value of the parameter `after` with which the action goes on, or null if it is complete.
+    pub after: Option<String>,
+}
+
+impl Resent {
+    /// Adds the report of the next part.
+    pub fn add(&mut self, next: Self) {
+        self.resent += next.resent;
+        self.skipped += next.skipped;
+        self.failed += next.failed;
+        self.first_failure = self.first_failure.take().or(next.first_failure);
+        self.after = next.after;
+    }
+}
+
+/// The position of a message that was sent.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Sent {
+    pub id: String,
+    pub broker: String,
+    pub queue: u32,
+    /// Null for a delayed message, which gets its offset when it is delivered.
+    pub offset: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Message {
+    pub topic: String,
+    pub broker: String,
+    pub queue: u32,
+    pub offset: u64,
+    /// The position in the broker's log.
+    pub physical_offset: u64,
+    /// The id from the producer, or else the offset message id.
+    pub id: String,
+    pub offset_id: String,
+    pub tag: Option<String>,
+    pub keys: Vec<String>,
+    pub stored_ms: i64,
+    pub born_ms: i64,
+    pub born_host: String,
+    pub reconsume_times: i32,
+    pub properties: BTreeMap<String, String>,
+    #[serde(flatten)]
+    pub body: Body,
+    /// The time at which this dead letter was last resent.
+    pub resent_ms: Option<i64>,
+}
+
+impl Message {
+    /// Returns `BROKER/QUEUE/OFFSET`.
+    pub fn position(&self) -> String {
+        format!("{}/{}/{}", self.broker, self.queue, self.offset)
+    }
+}
+
+/// Splits `BROKER/QUEUE/OFFSET`.
+///
+/// # Errors
+/// The text has another form.
+pub fn parse_position(text: &str) -> Result<(&str, u32, u64), Problem> {
+    let parts = || {
+        let (rest, offset) = text.rsplit_once('/')?;
+        let (broker, queue) = rest.rsplit_once('/')?;
+        Some((broker, queue.parse().ok()?, offset.parse().ok()?))
+    };
+    parts().ok_or_else(|| {
+        ProblemKind::Invalid
+            .with(format!("{} is not of the form BROKER/QUEUE/OFFSET, as in broker-a/0/17", quoted(text)))
+    })
+}
+
+/// The body of a message. It is decompressed, unless that fails or gives more than 64 MiB.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Body {
+    /// Lists have the first KiB, and a single message has up to 4 MiB.
+    pub body: String,
+    /// True if `body` is in Base64, because it is not text.
+    pub is_base64: bool,
+    pub is_truncated: bool,
+    /// The size of the whole body.
+    pub body_bytes: u64,
+}
+
+impl Body {
+    /// Keeps at most `bytes_max` bytes of a body.
+    pub fn new(whole: &[u8], bytes_max: usize) -> Self {
+        // JSON needs six bytes for a control character, so a long text with such characters counts as binary.
+        const CONTROLS_MAX: usize = 1024;
+        let kept = &whole[..whole.len().min(bytes_max)];
+        let is_truncated = kept.len() < whole.len();
+        let text = match std::str::from_utf8(kept) {
+            Err(cut) if is_truncated && cut.error_len().is_none() => {
+                std::str::from_utf8(&kept[..cut.valid_up_to()]).ok()
+            }
+            text => text.ok(),
+        };
+        let controls = kept.iter().filter(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+        let text = text.filter(|_| controls.count() <= CONTROLS_MAX);
+        let body = text.map_or_else(|| STANDARD.encode(kept), str::to_owned);
+        Self { body, is_base64: text.is_none(), is_truncated, body_bytes: whole.len() as u64 }
+    }
+
+    pub fn bytes(&self) -> Vec<u8> {
+        if self.is_base64 {
+            STANDARD.decode(&self.body).unwrap_or_default()
+        } else {
+            self.body.clone().into_bytes()
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct MessageDetails {
+    #[serde(flatten)]
+    pub message: Message,
+    /// The groups that consume the topic.
+    pub consumption: Vec<Consumption>,
+}
+
+/// Tells whether a consumer group has consumed a message.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Consumption {
+    pub group: String,
+    pub state: ConsumptionState,
+    /// The consumer's host; null unless a trace records it.
+    pub consumer: Option<String>,
+    /// Null unless a trace records it.
+    pub consumed_ms: Option<i64>,
+    /// The result of the consumer's listener; null unless a trace records it.
+    pub succeeded: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ConsumptionState {
+    /// The group's offset is past the message. A reset or a late start has the same effect.
+    Consumed,
+    /// The group's present subscription excludes the message.
+    Filtered,
+    Waiting,
+    /// The group broadcasts, so its consumers keep their offsets themselves.
+    #[default]
+    Unknown,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_cut_between_characters_and_binary_is_encoded() {
+        let cut = Body::new("grün".as_bytes(), 3);
+        assert_eq!(
+            (cut.body.as_str(), cut.is_base64, cut.is_truncated, cut.body_bytes),
+            ("gr", false, true, 5)
+        );
+        for binary in [&b"gr\xc3"[..], &[0; 2000]] {
+            let body = Body::new(binary, usize::MAX);
+            assert_eq!((body.is_base64, body.is_truncated, &body.bytes()[..]), (true, false, binary));
+        }
+    }
+}

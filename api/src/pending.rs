@@ -1,0 +1,94 @@
+//! Messages that consumers cannot see yet: delayed ones, retries, and those of open transactions.
+
+use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// List the delayed messages that are not delivered yet, the next one first
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListDelayed {
+    /// Only this topic
+    #[arg(long)]
+    pub topic: Option<String>,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+/// List the messages that wait to be delivered to a consumer group again
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListRetries {
+    pub group: String,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct DelayedMessage {
+    pub due_ms: i64,
+    /// The topic to which it is delivered.
+    pub topic: String,
+    pub id: String,
+    pub broker: String,
+    pub physical_offset: u64,
+    pub stored_ms: i64,
+    /// The delay level; null if the producer has chosen the time.
+    pub level: Option<u32>,
+    pub reconsume_times: i32,
+}
+
+/// List the transactions that are neither committed nor rolled back
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListTransactions {
+    /// Only this producer group
+    #[arg(long)]
+    pub group: Option<String>,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+/// End a transaction without asking its producer
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EndTransaction {
+    pub broker: String,
+    /// The transaction's offset in the queue of half messages
+    pub offset: u64,
+    pub end: TransactionEnd,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum TransactionEnd {
+    #[default]
+    Commit,
+    Rollback,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Transaction {
+    pub broker: String,
+    pub offset: u64,
+    pub id: String,
+    pub topic: String,
+    pub producer_group: String,
+    pub stored_ms: i64,
+    /// The number of times that producers were asked for the outcome.
+    pub checks: u32,
+    /// True if a producer of the group is connected and can be asked.
+    pub has_producer: bool,
+}

@@ -1,0 +1,75 @@
+//! The errors of operations, which HTTP carries as problem details (RFC 9457).
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The class of an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProblemKind {
+    Invalid,
+    LoginRequired,
+    Forbidden,
+    NotFound,
+    MethodNotAllowed,
+    Exists,
+    Refused,
+    TooManyRequests,
+    Failed,
+    /// Nothing was changed, and a later attempt may succeed.
+    Unavailable,
+    /// The change may or may not have been made.
+    OutcomeUnknown,
+}
+
+impl ProblemKind {
+    /// Returns the HTTP status and the title.
+    pub fn describe(self) -> (u16, &'static str) {
+        match self {
+            Self::Invalid => (400, "The request is invalid"),
+            Self::LoginRequired => (401, "A login is required"),
+            Self::Forbidden => (403, "A permission is missing"),
+            Self::NotFound => (404, "Not found"),
+            Self::MethodNotAllowed => (405, "The method is not allowed"),
+            Self::Exists => (409, "It exists already"),
+            Self::Refused => (409, "The change is refused"),
+            Self::TooManyRequests => (429, "Too many requests"),
+            Self::Failed => (500, "The request has failed"),
+            Self::Unavailable => (503, "Not possible at the moment"),
+            Self::OutcomeUnknown => (504, "The outcome is unknown"),
+        }
+    }
+
+    pub fn with(self, detail: impl ToString) -> Problem {
+        Problem { kind: self, detail: detail.to_string() }
+    }
+}
+
+/// The reason why an operation has failed.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema, thiserror::Error)]
+#[error("{detail}")]
+pub struct Problem {
+    pub kind: ProblemKind,
+    /// The cause and the remedy.
+    pub detail: String,
+}
+
+/// An error in the form of RFC 9457.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ProblemDetails {
+    /// Identifies the kind of error.
+    #[serde(rename = "type")]
+    uri: String,
+    title: &'static str,
+    status: u16,
+    #[serde(flatten)]
+    problem: Problem,
+}
+
+impl From<Problem> for ProblemDetails {
+    fn from(problem: Problem) -> Self {
+        let (status, title) = problem.kind.describe();
+        let uri = format!("urn:raftmq:problem:{}", crate::text::name_of(&problem.kind));
+        Self { uri, title, status, problem }
+    }
+}

@@ -1,0 +1,311 @@
+//! The columns of every result.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use raftmq_message::properties::names;
+use raftmq_message::topic::group_of_retry_topic;
+
+use crate::clients::Client;
+use crate::cluster::{Broker, Disk, Member, MemberState, Rejection, Severity};
+use crate::groups::{Group, GroupSummary, QueueProgress, QueueReset, Subscription};
+use crate::messages::{Consumption, ConsumptionState, GetMessage, Message, MessageDetails};
+use crate::pending::{DelayedMessage, Transaction};
+use crate::settings::Setting;
+use crate::table::Cell::{self, Bytes, Count, Duration, Id, Rate, State, Time};
+use crate::table::{Link, Row, Table};
+use crate::text::{format_bytes, format_number, name_of, shortened};
+use crate::topics::{Queue, TopicConfig, TopicConsumer, TopicSummary};
+use crate::users::{AuditEntry, User};
+
+/// Lists show this many characters of a body.
+const BODY_CHARS_MAX: usize = 200;
+const LAGGING_TOPICS_MAX: usize = 5;
+
+fn link(name: &str, to: fn(String) -> Link) -> Cell {
+    Cell::Link(name.to_owned(), to(name.to_owned()))
+}
+
+fn joined(items: impl IntoIterator<Item = impl ToString>) -> Cell {
+    let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
+    if items.is_empty() { Cell::Empty } else { Cell::Text(items.join(", ")) }
+}
+
+fn yes_no(is_true: bool) -> Cell {
+    Cell::text(if is_true { "yes" } else { "no" })
+}
+
+fn state(text: &str, severity: Option<Severity>) -> Cell {
+    State(text.to_owned(), severity)
+}
+
+/// Implements [`Row`] for types, each with the name of its value and its columns.
+macro_rules! rows {
+    ($($type:ty, $row:ident { $($name:literal: $cell:expr,)* })*) => {$(
+        impl Row for $type {
+            fn cells(&self) -> Vec<(&'static str, Cell)> {
+                let $row = self;
+                vec![$(($name, $cell)),*]
+            }
+        }
+    )*};
+}
+
+rows! {
+    Broker, broker {
+        "Broker": link(&broker.name, Link::Broker),
+        "Leader": broker.leader.map_or(state("none", Some(Severity::Critical)), |node| Cell::text(format!("node {node}"))),
+        "Members": Count(broker.members.len() as u64),
+        "Absent": joined(broker.members.iter().filter(|member| member.state == MemberState::Absent).map(|member| format!("node {}", member.node))),
+        "Topics": Count(broker.topics),
+        "Groups": Count(broker.groups),
+        "Connections": Count(broker.connections),
+        "Stored/s": Rate(broker.throughput.stored),
+        "Delivered/s": Rate(broker.throughput.delivered),
+        "Rejected/s": Rate(broker.throughput.rejected),
+    }
+    Member, member {
+        "Node": Id(member.node),
+        "State": State(name_of(&member.state), member.state.severity()),
+        "Votes": yes_no(member.votes),
+        "Behind": Cell::of(member.lag, Count),
+        "Disk": Cell::of(member.disk.as_ref(), disk_cell),
+        "Clock": Cell::of(member.clock_ahead_ms, |ms| Cell::text(format!("{ms:+} ms"))),
+        "Version": Cell::of(member.version.as_ref(), Cell::text),
+        "Clients": Cell::of(member.client_address.as_ref(), Cell::text),
+        "HTTP": Cell::of(member.http_address.as_ref(), Cell::text),
+    }
+    Rejection, rejection {
+        "Reason": Cell::text(rejection.reason.replace('_', " ")),
+        "Sends": Count(rejection.sends),
+    }
+    TopicSummary, topic {
+        "Topic": link(&topic.name, Link::Topic),
+        "Queues": Count(topic.queues),
+        "Messages": Count(topic.messages),
+        "Stored/s (1 min)": Rate(topic.stored_per_second),
+        "Brokers": joined(&topic.brokers),
+    }
+    TopicConfig, config {
+        "Broker": link(&config.broker, Link::Broker),
+        "Read queues": Count(config.read_queues.into()),
+        "Write queues": Count(config.write_queues.into()),
+        "Permission": Cell::Text(name_of(&config.permission)),
+        "Ordered": yes_no(config.ordered),
+        "Attributes": joined(config.attributes.iter().map(|(name, value)| format!("{name}={value}"))),
+    }
+    Queue, queue {
+        "Queue": Cell::text(format!("{}/{}", queue.broker, queue.queue)),
+        "Min offset": Id(queue.min_offset),
+        "Max offset": Id(queue.max_offset),
+        "Last stored": Cell::of(queue.last_stored_ms, Time),
+    }
+    TopicConsumer, consumer {
+        "Group": link(&consumer.group, Link::Group),
+        "Lag": Count(consumer.lag),
+    }
+    Message, message {
+        "Position": message.link(),
+        "Stored": Time(message.stored_ms),
+        "Topic": link(&message.topic, Link::Topic),
+        "Tag": Cell::of(message.tag.as_ref(), Cell::text),
+        "Keys": joined(&message.keys),
+        "Size": Bytes(message.body.body_bytes),
+        "Body": Cell::Text(if message.body.is_base64 { "(binary)".to_owned() } else { shortened(&message.body.body, BODY_CHARS_MAX) }),
+    }
+    MessageDetails, details {
+        "Topic": link(&details.message.topic, Link::Topic),
+        "Position": Cell::Text(details.message.position()),
+        "Id": Cell::text(&details.message.id),
+        "Offset id": Cell::text(&details.message.offset_id),
+        "Tag": Cell::of(details.message.tag.as_ref(), Cell::text),
+        "Keys": joined(&details.message.keys),
+        "Stored": Time(details.message.stored_ms),
+        "Born": Time(details.message.born_ms),
+        "Born host": Cell::text(&details.message.born_host),
+        "Reconsume times": Cell::text(details.message.reconsume_times),
+        "Size": Bytes(details.message.body.body_bytes),
+    }
+    Consumption, consumption {
+        "Group": link(&consumption.group, Link::Group),
+        "State": State(name_of(&consumption.state), (consumption.state != ConsumptionState::Consumed).then_some(Severity::Info)),
+        "Consumer": Cell::text(consumption.consumer.as_deref().unwrap_or("unknown")),
+        "Time": consumption.consumed_ms.map_or(Cell::text("unknown"), Time),
+        "Result": Cell::text(consumption.succeeded.map_or("unknown", |is_success| if is_success { "success" } else { "failure" })),
+    }
+    GroupSummary, group {
+        "Group": link(&group.name, Link::Group),
+        "State": group.state(),
+        "Consumers": Count(group.consumers),
+        "Lag": Count(group.lag),
+        "Lag in time": Duration(group.lag_ms),
+        "Dead letters": match group.dead_letters {
+            0 => Count(0),
+            count => Cell::Link(count.to_string(), Link::DeadLetters(group.name.clone())),
+        },
+    }
+    Group, group {
+        "State": group.summary.state(),
+        "Consumers": Count(group.summary.consumers),
+        "Lag": Count(group.summary.lag),
+        "Lag in time": Duration(group.summary.lag_ms),
+        "Lagging topics": joined(group.lag_by_topic().into_iter().take(LAGGING_TOPICS_MAX).map(|(topic, lag)| format!("{topic} ({})", format_number(lag)))),
+        "Incoming/s (1 min)": Rate(group.stored_per_second),
+        "Dead letters": Cell::Link(group.summary.dead_letters.to_string(), Link::DeadLetters(group.summary.name.clone())),
+        "Max retries": Cell::text(group.max_retries),
+        "Brokers": joined(&group.summary.brokers),
+    }
+    Subscription, subscription {
+        "Topic": link(&subscription.topic, Link::Topic),
+        "Filter": Cell::text(&subscription.kind),
+        "Expression": Cell::text(&subscription.expression),
+    }
+    QueueProgress, queue {
+        "Topic": link(&queue.topic, Link::Topic),
+        "Queue": Cell::text(format!("{}/{}", queue.broker, queue.queue)),
+        "Consumer offset": Cell::of(queue.committed, Id),
+        "Max offset": Id(queue.max_offset),
+        "Lag": Count(queue.lag),
+        "Lag in time": Duration(queue.lag_ms),
+        "Locked by": Cell::of(queue.locked_by.as_ref(), Cell::text),
+    }
+    QueueReset, queue {
+        "Queue": Cell::text(format!("{}/{}", queue.broker, queue.queue)),
+        "Offset before": Cell::of(queue.before, Id),
+        "Offset after": Id(queue.after),
+        "Lag after": Count(queue.lag_after),
+    }
+    DelayedMessage, message {
+        "Due": Time(message.due_ms),
+        "Topic": match group_of_retry_topic(&message.topic) {
+            Some(group) => Cell::Link(message.topic.clone(), Link::Group(group.to_owned())),
+            None => link(&message.topic, Link::Topic),
+        },
+        "Id": Cell::text(&message.id),
+        "Broker": link(&message.broker, Link::Broker),
+        "Stored": Time(message.stored_ms),
+        "Level": Cell::of(message.level, |level| Id(level.into())),
+        "Retries": Count(message.reconsume_times.unsigned_abs().into()),
+    }
+    Transaction, transaction {
+        "Position": Cell::text(format!("{}/{}", transaction.broker, transaction.offset)),
+        "Topic": link(&transaction.topic, Link::Topic),
+        "Producer group": Cell::text(&transaction.producer_group),
+        "Id": Cell::text(&transaction.id),
+        "Stored": Time(transaction.stored_ms),
+        "Checks": Count(transaction.checks.into()),
+        "Producer": if transaction.has_producer { state("connected", None) } else { state("absent", Some(Severity::Warning)) },
+    }
+    Client, client {
+        "Client id": Cell::text(&client.id),
+        "Role": Cell::Text(name_of(&client.role).replace('_', " ")),
+        "Group": if client.role == crate::clients::ClientRole::Producer { Cell::text(&client.group) } else { link(&client.group, Link::Group) },
+        "Address": Cell::text(&client.address),
+        "Language": Cell::text(&client.language),
+        "Version": Cell::text(&client.version),
+        "Brokers": joined(&client.brokers),
+    }
+    Setting, setting {
+        "Setting": Cell::text(&setting.key),
+        "Value": Cell::text(&setting.value),
+        "Default": Cell::text(&setting.default),
+        "Origin": Cell::text(&setting.origin),
+        "Brokers": joined(&setting.brokers),
+        "RocketMQ": Cell::of(setting.rocketmq_name.as_ref(), Cell::text),
+        "Meaning": Cell::text(&setting.meaning),
+    }
+    User, user {
+        "User": link(&user.name, Link::User),
+        "Role": Cell::Text(name_of(&user.role)),
+        "State": if user.is_enabled { state("enabled", None) } else { state("disabled", Some(Severity::Warning)) },
+        "Rules": Cell::Text(user.rules.join("; ")),
+        "Trusted addresses": joined(&user.trusted_addresses),
+        "Requests/s": Cell::of(Some(user.requests_per_second).filter(|rate| *rate > 0), Count),
+        "Bytes/s": Cell::of(Some(user.bytes_per_second).filter(|rate| *rate > 0), Bytes),
+        "Brokers": joined(&user.brokers),
+    }
+    AuditEntry, entry {
+        "Time": Time(entry.time_ms),
+        "Node": Id(entry.node),
+        "User": Cell::text(&entry.user),
+        "Address": Cell::text(&entry.address),
+        "Outcome": state(&entry.outcome, (entry.outcome != "done").then_some(Severity::Warning)),
+        "Request": Cell::text(&entry.request),
+        "Reason": Cell::text(&entry.reason),
+    }
+}
+
+fn disk_cell(disk: &Disk) -> Cell {
+    match disk.is_full {
+        true => state("full", Some(Severity::Critical)),
+        false => {
+            Cell::text(format!("{} % used, {} free", disk.used_percent(), format_bytes(disk.free_bytes)))
+        }
+    }
+}
+
+impl MemberState {
+    pub fn severity(self) -> Option<Severity> {
+        match self {
+            Self::Absent => Some(Severity::Critical),
+            Self::Leaderless => Some(Severity::Warning),
+            Self::Leader => None,
+            Self::Follower | Self::Learner => Some(Severity::Info),
+        }
+    }
+}
+
+impl Group {
+    /// Returns the topics with unconsumed messages and their numbers, the largest first.
+    fn lag_by_topic(&self) -> Vec<(&str, u64)> {
+        let mut lags = BTreeMap::new();
+        self.queues
+            .iter()
+            .filter(|queue| queue.lag > 0)
+            .for_each(|queue| *lags.entry(queue.topic.as_str()).or_default() += queue.lag);
+        let mut lags = Vec::from_iter(lags);
+        lags.sort_by_key(|(_, lag)| Reverse(*lag));
+        lags
+    }
+}
+
+impl GroupSummary {
+    fn state(&self) -> Cell {
+        match self {
+            Self { is_enabled: false, .. } => state("disabled", Some(Severity::Warning)),
+            Self { has_conflicts: true, .. } => state("conflicting", Some(Severity::Warning)),
+            Self { consumers: 0, lag, .. } => {
+                state("offline", Some(if *lag > 0 { Severity::Warning } else { Severity::Info }))
+            }
+            Self { is_broadcasting: true, .. } => state("broadcasting", None),
+            _ => state("online", None),
+        }
+    }
+}
+
+impl Message {
+    fn link(&self) -> Cell {
+        let Self { topic, broker, queue, offset, .. } = self;
+        let to = GetMessage { topic: topic.clone(), broker: broker.clone(), queue: *queue, offset: *offset };
+        Cell::Link(self.position(), Link::Message(to))
+    }
+
+    pub fn property_table(&self) -> Table {
+        let rows = self.properties.iter().map(|(name, value)| vec![Cell::text(name), Cell::text(value)]);
+        Table { columns: vec!["Property", "Value"], rows: rows.collect() }
+    }
+}
+
+impl Table {
+    /// Lists dead letters with the topics to which they were first sent.
+    pub fn of_dead_letters(messages: &[Message]) -> Self {
+        let mut table = Self::of(messages).without(&["Topic", "Size"]);
+        table.columns.splice(2..2, ["Resent", "Topic"]);
+        for (row, message) in table.rows.iter_mut().zip(messages) {
+            let origin =
+                Cell::of(message.properties.get(names::RETRY_TOPIC), |topic| link(topic, Link::Topic));
+            row.splice(2..2, [message.resent_ms.map_or(Cell::text("no"), Time), origin]);
+        }
+        table
+    }
+}

@@ -1,0 +1,46 @@
+//! The settings of brokers and nodes.
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// List the settings of the brokers and of the answering node, with their origins and defaults
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListSettings {
+    /// Only settings whose key or RocketMQ name contains this text, in any case
+    #[arg(long)]
+    pub search: Option<String>,
+    /// Only settings that do not have their default value
+    #[arg(long)]
+    #[serde(default)]
+    pub changed: bool,
+}
+
+/// Change a setting of running brokers
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeSetting {
+    /// The key of the setting, such as retention_hours
+    pub key: String,
+    #[arg(allow_negative_numbers = true)]
+    pub value: String,
+    /// Only on this broker. Default: on all
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+/// A value of a setting. Brokers with different values have one item each.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Setting {
+    pub key: String,
+    pub value: String,
+    pub default: String,
+    /// `default`, `flag`, `environment`, a file with its line, or `broker` for a value in the broker's log.
+    pub origin: String,
+    /// The brokers that have this value; empty for a setting of the node, which cannot change while the node runs.
+    pub brokers: Vec<String>,
+    pub unit: String,
+    pub meaning: String,
+    pub rocketmq_name: Option<String>,
+}

@@ -1,0 +1,157 @@
+//! Topics and their queues.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+pub const DEFAULT_QUEUES: u32 = 8;
+
+/// List the topics by name
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListTopics {
+    /// Only names that contain this text, in any case
+    #[arg(long)]
+    pub search: Option<String>,
+    /// Also list retry, dead-letter and system topics
+    #[arg(long)]
+    #[serde(default)]
+    pub all: bool,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+/// Show a topic with its queues and consumer groups
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct GetTopic {
+    pub topic: String,
+}
+
+/// Create a topic
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct CreateTopic {
+    pub topic: String,
+    /// The number of queues on each broker. Default: 8
+    #[arg(long)]
+    pub queues: Option<u32>,
+    /// What clients may do. Default: both
+    #[arg(long)]
+    pub permission: Option<TopicPermission>,
+    /// Mark the topic as ordered
+    #[arg(long)]
+    #[serde(default)]
+    pub ordered: bool,
+    /// An attribute as NAME=VALUE, such as retention.ms=3600000
+    #[arg(long = "attribute", value_name = "NAME=VALUE")]
+    #[serde(default)]
+    pub attributes: Vec<String>,
+    /// Only on this broker. Default: on all
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+/// Change a topic; values that are not given stay as they are
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeTopic {
+    pub topic: String,
+    /// The number of queues on each broker from which consumers read
+    #[arg(long)]
+    pub read_queues: Option<u32>,
+    /// The number of queues on each broker to which producers send
+    #[arg(long)]
+    pub write_queues: Option<u32>,
+    /// What clients may do
+    #[arg(long)]
+    pub permission: Option<TopicPermission>,
+    /// Whether the topic is ordered
+    #[arg(long, value_name = "true|false")]
+    pub ordered: Option<bool>,
+    /// An attribute as NAME=VALUE; NAME= removes it
+    #[arg(long = "attribute", value_name = "NAME=VALUE")]
+    #[serde(default)]
+    pub attributes: Vec<String>,
+    /// Only on this broker. Default: on all that have the topic
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+/// Delete a topic with its messages and the offsets of its consumer groups
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteTopic {
+    pub topic: String,
+    /// Only on this broker. Default: on all
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum TopicPermission {
+    None,
+    Read,
+    Write,
+    #[default]
+    Both,
+}
+
+/// A topic on all its brokers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct TopicSummary {
+    pub name: String,
+    pub brokers: Vec<String>,
+    pub queues: u64,
+    /// The messages that are kept.
+    pub messages: u64,
+    /// The average of the last minute.
+    pub stored_per_second: f64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Topic {
+    #[serde(flatten)]
+    pub summary: TopicSummary,
+    pub configs: Vec<TopicConfig>,
+    /// Up to 1,024 queues of each broker.
+    pub queue_offsets: Vec<Queue>,
+    /// Up to 1,000 groups of each broker.
+    pub groups: Vec<TopicConsumer>,
+}
+
+/// The settings of a topic on one broker.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct TopicConfig {
+    pub broker: String,
+    pub read_queues: u32,
+    pub write_queues: u32,
+    pub permission: TopicPermission,
+    pub ordered: bool,
+    pub attributes: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Queue {
+    pub broker: String,
+    pub queue: u32,
+    /// The offset of the first message.
+    pub min_offset: u64,
+    /// The offset after the last message.
+    pub max_offset: u64,
+    pub last_stored_ms: Option<i64>,
+}
+
+/// A consumer group that consumes a topic.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct TopicConsumer {
+    pub group: String,
+    pub lag: u64,
+}

@@ -1,0 +1,131 @@
+//! Users, the caller's own login, and the audit log.
+
+use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Show who the caller is
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct GetSession {}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Session {
+    /// Null if no login is needed.
+    pub user: Option<String>,
+    pub role: UserRole,
+    pub cluster: String,
+    pub node: u64,
+    pub version: String,
+}
+
+/// List the users by name
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListUsers {
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+/// Show a user with its rules and limits
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct GetUser {
+    pub name: String,
+}
+
+/// Create or change a user; values that are not given stay as they are
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct PutUser {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// True to create the user, and false to change an existing one
+    pub create: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<UserRole>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub enabled: Option<bool>,
+    /// Rules such as `Topic:orders=Pub,Sub`. They replace the earlier rules for their resources
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub deny: Vec<String>,
+    /// The resources whose rules are removed
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub revoke: Vec<String>,
+    /// 0 for any
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests_per_second: Option<u64>,
+    /// 0 for any
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<u64>,
+}
+
+/// Delete a user, and close its connections
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteUser {
+    pub name: String,
+}
+
+/// A user's role in the HTTP API and the web UI.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum UserRole {
+    /// No access to the admin API
+    #[default]
+    None,
+    /// Read states and metrics
+    View,
+    /// Also change settings, transfer leadership and end transactions
+    Operate,
+    /// Everything, on all ports
+    Own,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct User {
+    pub name: String,
+    pub role: UserRole,
+    pub is_enabled: bool,
+    /// Rules such as `allow Topic:orders=Pub,Sub`.
+    pub rules: Vec<String>,
+    /// The addresses from which the user needs no signature.
+    pub trusted_addresses: Vec<String>,
+    /// 0 for any.
+    pub requests_per_second: u64,
+    /// 0 for any.
+    pub bytes_per_second: u64,
+    pub brokers: Vec<String>,
+}
+
+/// List the latest changes and denied requests of all nodes, the newest first
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListAudit {
+    /// Only entries whose user, request or outcome contains this text, in any case
+    #[arg(long)]
+    pub search: Option<String>,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct AuditEntry {
+    pub time_ms: i64,
+    pub node: u64,
+    pub user: String,
+    pub address: String,
+    pub request: String,
+    /// `done`, `failed` or `denied`.
+    pub outcome: String,
+    pub reason: String,
+}

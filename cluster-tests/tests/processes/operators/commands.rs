@@ -1,0 +1,100 @@
+//! Runs the commands of `commands.txt`, and compares their output with the lines below each one. `…` there stands for any text, and
+//! the number of spaces does not count. The last line has the exit status unless it is 0.
+
+use super::shop::{Shop, assert_inert};
+use crate::share_machine;
+
+const TRANSCRIPT: &str = include_str!("commands.txt");
+/// `operations` and `membership` run these, as they start and stop nodes.
+const RUN_ELSEWHERE: [&str; 14] = [
+    "cluster up",
+    "cluster status",
+    "cluster kill-leader",
+    "cluster kill",
+    "cluster stop",
+    "cluster start",
+    "cluster restart",
+    "cluster down",
+    "cluster finish-upgrade",
+    "member add",
+    "member promote",
+    "member demote",
+    "member remove",
+    "member replace",
+];
+
+fn matches(pattern: &str, line: &str) -> bool {
+    let squeezed = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let (pattern, line) = (squeezed(pattern), squeezed(line));
+    let Some((first, rest)) = pattern.split_once('…') else { return pattern == line };
+    let (middle, last) = rest.rsplit_once('…').unwrap_or(("", rest));
+    let inner = line.strip_prefix(first).and_then(|line| line.strip_suffix(last));
+    inner
+        .and_then(|inner| middle.split('…').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1)))
+        .is_some()
+}
+
+fn entries() -> impl Iterator<Item = (&'static str, &'static str)> {
+    TRANSCRIPT.split("$ raftmq ").skip(1).map(|entry| entry.split_once('\n').unwrap())
+}
+
+#[test]
+fn commands_print_what_the_transcript_says() {
+    let _shared = share_machine();
+    let shop = Shop::start();
+    std::fs::write(shop.folder.path("lines.txt"), "\u{feff}one\r\n\r\ntwo\r\n").unwrap();
+    std::fs::write(
+        shop.folder.path("lines.json"),
+        "{\"body\": {\"n\": 1}, \"tag\": \"t\", \"properties\": {\"amount\": 70}}\n{\"bdy\": 2}\n",
+    )
+    .unwrap();
+    for (command, expected) in entries() {
+        let is_client = command.starts_with("message send") || command.starts_with("message receive");
+        let place = if is_client {
+            format!("--namesrv {}", shop.group.name_servers())
+        } else {
+            format!("--addr {}", shop.address)
+        };
+        let expected: Vec<_> = expected.trim().lines().collect();
+        let run = || {
+            let (status, output) = shop.folder.run(&format!("{command} {place}"));
+            assert_inert(&output);
+            let status = (status != 0).then(|| format!("[{status}]"));
+            output.trim_end().lines().map(str::to_owned).chain(status).collect::<Vec<_>>()
+        };
+        let is_expected = |lines: &[String]| {
+            lines.len() == expected.len() && expected.iter().zip(lines).all(|(own, line)| matches(own, line))
+        };
+        let mut lines = run();
+        // A follower shows a message a moment after the leader has acknowledged it.
+        let is_query = [" list", " show", " overview", " brokers"].iter().any(|verb| command.contains(verb));
+        for _ in (0..50).take_while(|_| is_query) {
+            if is_expected(&lines) {
+                break;
+            }
+            std::thread::sleep(std::time::Duration::from_millis(200));
+            lines = run();
+        }
+        assert!(
+            is_expected(&lines),
+            "$ raftmq {command}\n{}\nexpected:\n{}",
+            lines.join("\n"),
+            expected.join("\n")
+        );
+    }
+    shop.folder.expect("completion bash", 0, "step-down");
+}
+
+#[test]
+fn transcript_has_every_documented_command() {
+    let page = include_str!("../../../../docs/cli.md");
+    let documented: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("### `raftmq ")).collect();
+    assert!(documented.len() > 40);
+    for usage in documented {
+        let command = usage.trim_end_matches('`').split(' ').take(2).collect::<Vec<_>>().join(" ");
+        assert!(
+            RUN_ELSEWHERE.contains(&&*command) || entries().any(|(line, _)| line.starts_with(&command)),
+            "{command}"
+        );
+    }
+}

@@ -1,0 +1,354 @@
+//! The JSON API below `/api/v1`.
+
+use std::collections::BTreeSet;
+
+use raftmq_cluster_tests::harness::{NODE_IDS, PortBlock, PortKind, ProcessGroupGuard};
+use raftmq_remoting::codes::request;
+use serde_json::{Value, json};
+
+use super::schema;
+use super::shop::{HOSTILE, Shop, api, assert_inert, http};
+use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::share_machine;
+
+fn encoded(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
+/// Returns one field of all items of a list.
+fn column(items: &Value, field: &str) -> Value {
+    items.as_array().unwrap().iter().map(|item| item[field].clone()).collect()
+}
+
+/// Returns the operation of the description that serves a request such as `GET /topics/a?limit=1`.
+fn operation_of<'a>(description: &'a Value, request: &str) -> &'a Value {
+    let (method, target) = request.split_once(' ').unwrap();
+    let segments: Vec<_> = target.split('?').next().unwrap().split('/').collect();
+    let fits = |path: &str| {
+        path.split('/').count() == segments.len()
+            && path.split('/').zip(&segments).all(|(own, given)| own.starts_with('{') || own == *given)
+    };
+    &description["paths"].as_object().unwrap().iter().find(|(path, _)| fits(path)).unwrap().1
+        [method.to_lowercase()]
+}
+
+#[test]
+fn every_operation_answers_as_the_description_says() {
+    let _shared = share_machine();
+    let shop = Shop::start();
+    let (description, mut used) = (shop.get("/openapi.json"), BTreeSet::new());
+    let mut call = |request: &str, body: Value, status: u16| {
+        let (operation, answer) = (operation_of(&description, request), api(shop.address, request, &body));
+        assert_eq!(answer.status, status, "{request}: {}", answer.body);
+        let (response, media) =
+            if status == 200 { ("200", "application/json") } else { ("default", "application/problem+json") };
+        assert!(answer.head.contains(&format!("content-type: {media}\r\n")), "{}", answer.head);
+        let check = |part: &Value, media: &str, value: &Value| {
+            schema::check(&description, &part["content"][media]["schema"], value)
+        };
+        check(&operation["responses"][response], media, &answer.json())
+            .unwrap_or_else(|error| panic!("{request}: {error}"));
+        if !body.is_null() {
+            assert_eq!(
+                check(&operation["requestBody"], "application/json", &body).is_ok(),
+                body.get("queus").is_none(),
+                "{request}"
+            );
+        }
+        assert_inert(&answer.body);
+        used.insert(operation["operationId"].to_string());
+        answer.json()
+    };
+    let none = || Value::Null;
+    assert_eq!(call("GET /session", none(), 200)["role"], "own");
+    let overview = call("GET /overview", none(), 200);
+    assert_eq!(column(&overview["brokers"], "name"), json!(["broker-a", "broker-b"]));
+    assert!(
+        overview["findings"]
+            .to_string()
+            .contains("Consumer group mail: Its consumers have different subscriptions"),
+        "{overview}"
+    );
+    assert_eq!(call("GET /brokers", none(), 200)["items"][1]["members"].as_array().unwrap().len(), 3);
+    assert_eq!(column(&call("GET /topics", none(), 200)["items"], "messages"), json!([3]));
+    assert_eq!(column(&call("GET /topics/Orders", none(), 200)["groups"], "lag"), json!([1, 3]));
+    assert_eq!(call("GET /topics/Orders/messages?limit=1", none(), 200)["items"][0]["body"], HOSTILE);
+    assert_eq!(
+        column(&call("GET /topics/Orders/messages?sql=amount%3E10", none(), 200)["items"], "id"),
+        json!(["A1"])
+    );
+    let message = call("GET /topics/Orders/messages/broker-a/0/0", none(), 200);
+    let traced = json!({ "group": "billing", "state": "consumed", "consumer": "127.0.0.1", "consumed_ms": 1_767_225_600_000_i64, "succeeded": true });
+    assert_eq!(message["consumption"][0], traced);
+    assert_eq!(
+        column(&call("GET /messages?key=order-1&topic=Orders", none(), 200)["items"], "id"),
+        json!(["A1", "A0"])
+    );
+    assert_eq!(
+        column(
+            &call(&format!("GET /messages?id={}", message["offset_id"].as_str().unwrap()), none(), 200)["items"],
+            "id"
+        ),
+        json!(["A0"])
+    );
+    assert_eq!(column(&call("GET /groups", none(), 200)["items"], "dead_letters"), json!([2, 0]));
+    assert_eq!(call("GET /groups/mail", none(), 200)["conflicts"], json!([[HOSTILE], ["host-1@7"]]));
+    assert_eq!(column(&call("GET /clients", none(), 200)["items"], "id"), json!([HOSTILE, "host-1@7"]));
+    assert_eq!(column(&call("GET /delayed-messages", none(), 200)["items"], "id"), json!(["D0", "A1"]));
+    assert_eq!(column(&call("GET /groups/billing/retries", none(), 200)["items"], "level"), json!([18]));
+
+    let resend = "POST /groups/billing/dead-letters/resend";
+    assert_eq!(call(resend, json!({ "positions": ["broker-a/0/1"] }), 200)["resent"], 1);
+    assert_eq!(
+        call(resend, json!({ "all": true }), 200),
+        json!({ "resent": 1, "skipped": 1, "failed": 0, "first_failure": null, "after": null })
+    );
+    wait_until("the copies", || shop.get("/topics/%25RETRY%25billing")["messages"] == 2);
+    assert!(column(&call("GET /groups/billing/dead-letters", none(), 200)["items"], "resent_ms")[1].is_i64());
+    let copy = &call("GET /topics/%25RETRY%25billing/messages?from=first", none(), 200)["items"][0];
+    assert_eq!(
+        json!([copy["body"], copy["reconsume_times"], copy["properties"]["RETRY_TOPIC"]]),
+        json!(["two coffees", 0, "Orders"])
+    );
+    assert_eq!(shop.get("/topics/Orders")["messages"], 3, "other groups get nothing");
+
+    let reset = |preview| json!({ "topic": "Orders", "to": "1h", "preview": preview });
+    for (is_preview, lag) in [(true, 1), (false, 3)] {
+        assert_eq!(call("POST /groups/billing/offsets/reset", reset(is_preview), 200)["repeated"], 2);
+        assert_eq!(shop.get("/groups/billing")["lag"], lag);
+    }
+    call("POST /groups/audit/offsets/copy", json!({ "source": "billing" }), 200);
+    call("PATCH /groups/audit", json!({ "enabled": false }), 200);
+    assert!(shop.get("/groups/audit")["findings"][0]["text"].as_str().unwrap().contains("disabled"));
+    call("DELETE /groups/audit", none(), 200);
+    call("GET /groups/audit", none(), 404);
+    call("POST /groups", json!({ "group": "billing" }), 409);
+
+    assert_eq!(call("POST /topics", json!({ "topic": "Orders" }), 200)["brokers"], json!(["broker-b"]));
+    assert_eq!(call("POST /topics", json!({ "topic": "Orders" }), 409)["type"], "urn:raftmq:problem:exists");
+    call("POST /topics", json!({ "topic": "<b>" }), 400);
+    call("POST /topics", json!({ "topic": "a", "queus": 1 }), 400);
+    let sent = call("POST /topics/Orders/messages", json!({ "body": "/wA=", "is_base64": true }), 200);
+    wait_until("the message", || {
+        shop.get(&format!("/messages?id={}", sent["id"].as_str().unwrap()))["items"][0]["body"] == "/wA="
+    });
+    call("POST /topics/Ordres/messages", json!({ "body": "x" }), 404);
+    call(
+        "PATCH /topics/Orders",
+        json!({ "permission": "read", "attributes": ["retention.ms=3600000"] }),
+        200,
+    );
+    assert_eq!(column(&shop.get("/topics/Orders")["configs"], "read_queues"), json!([1, 8]));
+    call("POST /topics/Orders/messages", json!({ "body": "x" }), 409);
+
+    assert_eq!(column(&call("GET /transactions", none(), 200)["items"], "id"), json!(["T0", "T1"]));
+    call("POST /transactions/broker-a/0", json!({ "end": "commit" }), 200);
+    call("POST /transactions/broker-a/7", json!({ "end": "commit" }), 404);
+    call("DELETE /topics/Orders", none(), 200);
+    call("DELETE /topics/TBW102", none(), 409);
+    call("PUT /settings/retention_hours", json!({ "value": "24", "broker": "broker-b" }), 200);
+    assert_eq!(
+        column(&call("GET /settings?search=filereserved", none(), 200)["items"], "origin"),
+        json!(["broker", "default"])
+    );
+    call("PUT /users/shop", json!({ "create": true, "secret": "12345678", "role": "view" }), 200);
+    assert_eq!(column(&call("GET /users", none(), 200)["items"], "role"), json!(["view"]));
+    assert!(!call("GET /users/shop", none(), 200).to_string().contains("12345678"));
+    call("DELETE /users/shop", none(), 200);
+    call("GET /audit", none(), 409);
+
+    call("PUT /brokers/broker-a/members/4", json!({ "role": "learner" }), 200);
+    assert!(
+        call("GET /brokers/broker-a", none(), 200)["pending_changes"][0]
+            .as_str()
+            .unwrap()
+            .contains("Node 4 has not joined")
+    );
+    for broker in ["broker-a", "broker-b"] {
+        call(&format!("PUT /brokers/{broker}/leader"), json!({ "node": 2 }), 200);
+    }
+    assert_eq!(call("POST /nodes/2/step-down", json!({}), 200)["brokers"], json!(["broker-a", "broker-b"]));
+    call("PUT /brokers/broker-a/leader", json!({ "node": 9 }), 409);
+
+    let described = description["paths"]
+        .as_object()
+        .unwrap()
+        .values()
+        .flat_map(|methods| methods.as_object().unwrap().values());
+    assert_eq!(used, described.map(|operation| operation["operationId"].to_string()).collect());
+    for (request, headers, body, status) in [
+        ("GET /api/v1/nothing", "", "", 404),
+        ("PUT /api/v1/topics", "", "", 405),
+        ("GET /api/v1/topics?limit=1001", "", "", 400),
+        ("GET /api/v1/topics/%FF", "", "", 400),
+        ("POST /api/v1/topics", "Content-Type: text/plain\r\n", r#"{"topic": "a"}"#, 400),
+        ("DELETE /api/v1/groups/billing", "Origin: http://other.invalid\r\n", "", 403),
+        ("GET /api/v1/topics", "Host: rebound.invalid\r\n", "", 403),
+    ] {
+        let answer = http(shop.address, request, headers, body);
+        assert_eq!((answer.status, &answer.json()["status"]), (status, &json!(status)), "{request}");
+    }
+}
+
+#[test]
+fn pages_of_a_list_have_every_item_once_and_in_order() {
+    let _shared = share_machine();
+    let shop = Shop::start();
+    shop.ok("POST /topics", json!({ "topic": "Many", "queues": 3 }));
+    let delayed = |number| json!({ "body": number, "tag": if number % 10 == 0 { "tenth" } else { "other" }, "delay": (number >= 200).then_some("2h") });
+    std::fs::write(
+        shop.folder.path("lines"),
+        (0..260).map(|number| format!("{}\n", delayed(number))).collect::<String>(),
+    )
+    .unwrap();
+    shop.folder.expect(
+        &format!("message send Many --file lines --format json --namesrv {}", shop.group.name_servers()),
+        0,
+        "queue broker-b/",
+    );
+    let all = |path: &str, limit: u32| {
+        let (mut items, mut after) = (Vec::new(), String::new());
+        loop {
+            let page = shop.get(&format!("{path}&limit={limit}&after={}", encoded(&after)));
+            items.extend(page["items"].as_array().unwrap().clone());
+            let Some(next) = page["after"].as_str() else { return items };
+            after = next.to_owned();
+        }
+    };
+    wait_until("all messages", || {
+        shop.get("/topics/Many")["messages"] == 200 && all("/delayed-messages?topic=Many", 1000).len() == 60
+    });
+    for (path, count, time, sign) in [
+        ("/topics/Many/messages?from=first", 200, "stored_ms", 1),
+        ("/topics/Many/messages?from=last", 200, "stored_ms", -1),
+        ("/topics/Many/messages?tag=tenth", 20, "stored_ms", -1),
+        ("/delayed-messages?topic=", 62, "due_ms", 1),
+        ("/transactions?group=shop", 2, "offset", 1),
+    ] {
+        let whole = all(path, 1000);
+        assert_eq!(
+            whole.iter().map(|item| item["id"].to_string()).collect::<BTreeSet<_>>().len(),
+            count,
+            "{path}"
+        );
+        assert!(whole.is_sorted_by_key(|item| sign * item[time].as_i64().unwrap()), "{path}");
+        assert_eq!(all(path, if count > 2 { 7 } else { 1 }), whole, "{path}");
+    }
+    for path in ["/topics?all=true", "/groups?search=", "/clients?search="] {
+        let names = |limit| {
+            all(path, limit)
+                .iter()
+                .map(|item| json!([item["name"], item["id"], item["brokers"]]))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(names(1), names(1000), "{path}");
+    }
+}
+
+#[test]
+fn every_dead_letter_is_resent_once_whatever_its_id_and_its_neighbours() {
+    let _shared = share_machine();
+    let mut shop = Shop::start();
+    shop.send(
+        "%DLQ%billing",
+        0,
+        &format!("long={};", "x".repeat(32_640)),
+        "has no room for further properties",
+    );
+    let offset = shop.send("Orders", 0, "UNIQ_KEY=Same;", "fails again and again");
+    for _ in 0..100 {
+        shop.call(
+            0,
+            request::CONSUMER_SEND_MSG_BACK,
+            json!({ "group": "billing", "offset": offset.to_string(), "delayLevel": "-1" }),
+            "",
+        );
+    }
+    let addresses = NODE_IDS.map(|id| shop.group.node(id).addr(PortKind::Admin));
+    let resend =
+        |address| api(address, "POST /groups/billing/dead-letters/resend", &json!({ "all": true })).json();
+    let reports = std::thread::scope(|scope| {
+        addresses.map(|address| scope.spawn(move || resend(address))).map(|thread| thread.join().unwrap())
+    });
+    assert_eq!(
+        reports.iter().map(|report| report["resent"].as_u64().unwrap()).sum::<u64>(),
+        102,
+        "{reports:?}"
+    );
+    assert!(reports[0]["first_failure"].as_str().unwrap().starts_with("broker-a/0/2: "), "{reports:?}");
+
+    shop.ok("PATCH /topics/Orders", json!({ "read_queues": 3 }));
+    for queue in ["0", "1", "2"] {
+        let commit = json!({ "consumerGroup": "billing", "topic": "Orders", "queueId": queue, "commitOffset": i64::MAX.to_string() });
+        shop.call(0, request::UPDATE_CONSUMER_OFFSET, commit, "");
+    }
+    assert_eq!(
+        shop.ok("POST /groups/billing/offsets/reset", json!({ "topic": "Orders", "to": "first" }))["repeated"],
+        4
+    );
+}
+
+#[test]
+fn queries_work_without_a_majority_and_say_so() {
+    let _shared = share_machine();
+    let mut shop = Shop::start();
+    let own = shop.get("/session")["node"].as_u64().unwrap();
+    let others: Vec<_> = NODE_IDS.into_iter().filter(|id| *id != own).collect();
+    let addresses = NODE_IDS.map(|id| shop.group.node(id).addr(PortKind::Admin).to_string()).join(",");
+    let findings = |shop: &Shop| shop.get("/overview")["findings"].to_string();
+    shop.group.kill_node(others[0]).unwrap();
+    wait_until("the absent node", || {
+        findings(&shop).contains(&format!("broker-a, broker-b: Node {} does not answer", others[0]))
+    });
+    wait_until("an action", || {
+        api(shop.address, "PATCH /groups/billing", &json!({ "max_retries": 3 })).status == 200
+    });
+
+    shop.group.pause_node(others[1]).unwrap();
+    wait_until("the lost majority", || findings(&shop).contains("broker-a, broker-b: There is no leader"));
+    wait_until("the warning", || {
+        shop.get("/topics/Orders/messages")["warnings"].to_string().matches("may be outdated").count() == 2
+    });
+    shop.folder.expect(&format!("message list Orders --addr {addresses}"), 0, "two coffees");
+    shop.folder.expect(&format!("member list --addr {}", shop.address), 0, "leaderless");
+    shop.folder.expect(&format!("topic create New --addr {addresses}"), 5, "broker-a: ");
+    shop.group.resume_node(others[1]).unwrap();
+}
+
+#[test]
+fn node_reaches_brokers_on_other_nodes_through_the_name_server() {
+    let _shared = share_machine();
+    let (folder, guard, ports) =
+        (Folder::new(), ProcessGroupGuard::new().unwrap(), [(); 2].map(|()| PortBlock::reserve().unwrap()));
+    let start = |name: &str, own: &PortBlock| {
+        let flags = addresses(own).map(|(key, address)| format!("--{key} {address}")).join(" ");
+        let (peer, name_server) = (own.addr(PortKind::Raft), ports[0].addr(PortKind::NameServer));
+        let group =
+            format!("--broker-name {name} --peers 1={peer} --found --no-secret --namesrv {name_server}");
+        folder.start(&format!("broker --id 1 --dir {name} --segment-size 1MiB {group} {flags}"), &guard)
+    };
+    let (near, far, address) =
+        (start("near", &ports[0]), start("far", &ports[1]), ports[0].addr(PortKind::Admin));
+    wait_until("both leaders", || {
+        folder.run(&format!("cluster brokers --addr {address}")).1.matches("node 1").count() == 2
+    });
+    assert_eq!(
+        api(address, "POST /topics", &json!({ "topic": "Far", "broker": "far" })).json()["brokers"],
+        json!(["far"])
+    );
+    assert_eq!(
+        api(address, "POST /topics/Far/messages", &json!({ "body": "hello" })).json()["broker"],
+        "far"
+    );
+    wait_until("the message", || {
+        api(address, "GET /topics/Far/messages", &Value::Null).json()["items"][0]["body"] == "hello"
+    });
+
+    let far_pid = rustix::process::Pid::from_child(&far);
+    rustix::process::kill_process(far_pid, rustix::process::Signal::STOP).unwrap();
+    let partial = api(address, "GET /topics?all=true", &Value::Null).json();
+    rustix::process::kill_process(far_pid, rustix::process::Signal::CONT).unwrap();
+    assert!(partial["warnings"][0].as_str().unwrap().starts_with("The part of far is missing"), "{partial}");
+    assert_eq!(partial["items"][0]["brokers"], json!(["near"]));
+    [far, near].into_iter().for_each(stop);
+}

@@ -1,0 +1,15 @@
+//! The three interfaces for operators. `scripts/check-web-ui` also runs the pages in a browser.
+//!
+//! | module | subject |
+//! |---|---|
+//! | `shop` | no tests: a cluster with something in every list |
+//! | `schema` | no tests: checks JSON against the OpenAPI description |
+//! | `commands` | the output of every command |
+//! | `http_api` | every operation, errors, pages of lists, failures of members |
+//! | `pages` | pages and forms without a browser |
+
+mod commands;
+mod http_api;
+mod pages;
+mod schema;
+mod shop;

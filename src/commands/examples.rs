@@ -1,0 +1,115 @@
+//! The examples in the help. `docs/cli.md` lists each one beside the command of `mqadmin` for the same task.
+
+use clap::Command;
+
+/// A task, its command without `raftmq`, and the command of `mqadmin` without name server and cluster, which is empty if it has none.
+pub(crate) const TASKS: &[(&str, &str, &str)] = &[
+    ("See the state of the cluster", "cluster overview", "clusterList"),
+    ("List the brokers", "cluster brokers", "clusterList"),
+    ("Move all leaders off a node", "cluster step-down 2", ""),
+    ("List a broker's members", "member list", "getSyncStateSet -a CONTROLLER -b broker-a"),
+    ("Choose a broker's leader", "member transfer 2", "electMaster -a CONTROLLER -bn broker-a -b 2"),
+    ("Add a member", "member add 4", ""),
+    ("Let a learner vote", "member promote 4", ""),
+    ("Stop a member from voting", "member demote 4", ""),
+    ("Replace a member", "member replace 2 4", ""),
+    ("Remove a member", "member remove 4", "cleanBrokerMetadata -a CONTROLLER -bn broker-a -b 4"),
+    ("List topics", "topic list --search order", "topicList"),
+    ("Show a topic", "topic show Orders", "topicStatus -t Orders"),
+    ("Create a topic", "topic create Orders --queues 16", "updateTopic -t Orders -r 16 -w 16"),
+    ("Make a topic read-only", "topic change Orders --permission read", "updateTopicPerm -t Orders -p 4"),
+    ("Keep a topic's messages for an hour", "topic change Orders --attribute retention.ms=3600000", ""),
+    ("Delete a topic", "topic delete Orders", "deleteTopic -t Orders"),
+    (
+        "Send a message",
+        "message send Orders 'two coffees' --tag new --key order-17",
+        "sendMessage -t Orders -p 'two coffees' -c new -k order-17",
+    ),
+    ("Send each line of a file", "message send Orders --file orders.txt", ""),
+    ("Send JSON lines from a program", "message send Orders --file - --format json", ""),
+    ("Follow a topic", "message receive Orders --from last --follow", ""),
+    (
+        "Print the messages of the last hour",
+        "message receive Orders --from 1h --sql 'amount > 10'",
+        "printMsg -t Orders -b TIME",
+    ),
+    ("List the newest messages", "message list Orders", ""),
+    (
+        "Browse a queue",
+        "message list Orders --broker broker-a --queue 0 --from 17",
+        "printMsgByQueue -t Orders -a broker-a -i 0 -p true -d true",
+    ),
+    ("Find messages by key", "message search --key order-17", "queryMsgByKey -t Orders -k order-17"),
+    ("Find a message by id", "message search --id ID", "queryMsgByUniqueKey -t Orders -i ID"),
+    (
+        "Show a message and who has consumed it",
+        "message show Orders broker-a/0/17",
+        "queryMsgByOffset -t Orders -b broker-a -i 0 -o 17",
+    ),
+    ("List the groups that lag", "group list --lagging", "consumerProgress"),
+    ("Find out why a group lags", "group show billing", "consumerStatus -g billing"),
+    ("List waiting retries", "group retries billing", ""),
+    ("Create a consumer group", "group create billing --max-retries 5", "updateSubGroup -g billing -r 5"),
+    ("Pause a consumer group", "group change billing --enabled false", "updateSubGroup -g billing -s false"),
+    ("Delete a consumer group", "group delete billing", "deleteSubGroup -g billing -r true"),
+    ("Show a group's offsets", "offset show billing", "consumerProgress -g billing"),
+    ("Preview a reset", "offset reset billing Orders --to 2h --preview", ""),
+    (
+        "Consume again from a time",
+        "offset reset billing Orders --to 2026-03-01T14:30",
+        "resetOffsetByTime -g billing -t Orders -s TIME",
+    ),
+    (
+        "Skip the backlog",
+        "offset reset billing Orders --to last",
+        "skipAccumulatedMessage -g billing -t Orders",
+    ),
+    (
+        "Copy a group's offsets",
+        "offset copy billing billing-v2",
+        "cloneGroupOffset -s billing -d billing-v2 -t Orders",
+    ),
+    ("List dead letters", "dlq list billing", "printMsg -t %DLQ%billing"),
+    (
+        "Resend a dead letter",
+        "dlq resend billing broker-a/0/17",
+        "queryMsgById -t %DLQ%billing -i ID -g billing -d CLIENT",
+    ),
+    ("Resend all dead letters", "dlq resend billing --all", ""),
+    ("Delete dead letters", "dlq delete billing", "deleteTopic -t %DLQ%billing"),
+    ("List delayed messages", "delay list --topic Orders", ""),
+    ("List open transactions", "transaction list", ""),
+    ("Commit a transaction", "transaction commit broker-a/17", ""),
+    ("Roll a transaction back", "transaction rollback broker-a/17", ""),
+    ("List clients", "client list --search billing", "producerConnection -g GROUP -t Orders"),
+    ("List changed settings", "settings list --changed", "getBrokerConfig"),
+    ("Change a setting", "settings set retention_hours 24", "updateBrokerConfig -k fileReservedTime -v 24"),
+    ("List users", "user list", "listUser"),
+    ("Show a user", "user show shop", "getAcl -s User:shop"),
+    (
+        "Create a user",
+        "user add shop --allow Topic:orders=Pub,Sub --allow 'Group:shop-*=Sub'",
+        "createUser -u shop -p SECRET; createAcl -s User:shop ...",
+    ),
+    ("Let a program read metrics", "user add prometheus --role view", ""),
+    ("Replace a user's secret", "user set shop --new-secret", "updateUser -u shop -p SECRET"),
+    ("Delete a user", "user remove shop", "deleteUser -u shop"),
+    ("Read the audit log", "user audit --search denied", ""),
+    ("Complete commands in Bash", "completion bash", ""),
+];
+
+/// Adds its examples to the help of each subcommand. `path` holds the words that lead to `command`.
+pub(crate) fn with_examples(command: Command, path: &str) -> Command {
+    let own = TASKS.iter().filter(|(_, line, _)| !path.is_empty() && format!("{line} ").starts_with(path));
+    let examples: String = own.map(|(_, line, _)| format!("\n  raftmq {line}")).collect();
+    let earlier = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+    let command = if examples.is_empty() {
+        command
+    } else {
+        command.after_help(format!("{earlier}Examples:{examples}"))
+    };
+    command.mut_subcommands(|subcommand| {
+        let path = format!("{path}{} ", subcommand.get_name());
+        with_examples(subcommand, &path)
+    })
+}

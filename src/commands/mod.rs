@@ -1,0 +1,18 @@
+//! The commands that execute the operations of `raftmq-api` through a node's HTTP API. Most take their flags and their help from the
+//! operation's struct.
+//!
+//! | module | content |
+//! |---|---|
+//! | `nouns` | the subcommands, such as `topic create` |
+//! | `operator` | the flags that all share; executes an operation and prints its result |
+//! | `remote` | the HTTP client for operations |
+//! | `details` | prints the results that are no lists |
+//! | `terminal` | tables, colour, progress and questions |
+//! | `examples` | the examples in the help, each with its `mqadmin` command |
+
+mod details;
+pub(crate) mod examples;
+pub(crate) mod nouns;
+pub(crate) mod operator;
+mod remote;
+pub(crate) mod terminal;

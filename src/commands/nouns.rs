@@ -1,0 +1,269 @@
+//! The subcommands for topics, groups, messages and the other objects of a cluster.
+
+use clap::{Args, Subcommand};
+use raftmq_api::table::Table;
+use raftmq_api::text::quoted;
+use raftmq_api::*;
+use raftmq_message::topic::dlq_topic;
+use raftmq_world::World;
+use serde_json::json;
+
+use super::operator::{CommonArgs, Operator};
+use crate::receive::{self, ReceiveArgs};
+use crate::send::{self, SendArgs};
+
+// A subcommand with the flags that all share.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct With<T: Subcommand> {
+    #[command(subcommand)]
+    verb: T,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+// An operation with the flags that all share.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Flags<T: Args> {
+    #[command(flatten)]
+    operation: T,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+impl<T: Args + Operation> Flags<T> {
+    /// `addresses` are used if the flags name none.
+    async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
+        let addr = if self.common.addr.is_empty() { addresses.to_vec() } else { self.common.addr.clone() };
+        Operator::new(&CommonArgs { addr, ..self.common.clone() }, world).run(self.operation.clone()).await
+    }
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum Noun {
+    /// List, show, create, change or delete topics
+    Topic(With<TopicVerb>),
+    /// List, show, create, change or delete consumer groups; find out why one lags
+    Group(With<GroupVerb>),
+    /// Send, receive, list, search for or show messages
+    #[command(subcommand)]
+    Message(MessageVerb),
+    /// Show, reset or copy the offsets of a consumer group
+    Offset(With<OffsetVerb>),
+    /// List, resend or delete the dead letters of a consumer group
+    Dlq(With<DeadLetterVerb>),
+    /// List delayed messages
+    Delay(With<DelayVerb>),
+    /// List, commit or roll back open transactions
+    Transaction(With<TransactionVerb>),
+    /// List the connected producers and consumers
+    Client(With<ClientVerb>),
+    /// List or change the settings of a running cluster
+    Settings(With<SettingsVerb>),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum TopicVerb {
+    List(ListTopics),
+    Show(GetTopic),
+    Create(CreateTopic),
+    Change(ChangeTopic),
+    Delete(DeleteTopic),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum GroupVerb {
+    List(ListGroups),
+    Show(GetGroup),
+    Retries(ListRetries),
+    Create(CreateGroup),
+    Change(ChangeGroup),
+    Delete(DeleteGroup),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum MessageVerb {
+    /// Send one message, or one for each line of a file
+    Send(SendArgs),
+    /// Print a topic's messages, one per line
+    Receive(ReceiveArgs),
+    /// List the messages of a topic or a queue, the newest first or from a position on
+    List(Flags<ListMessages>),
+    /// Find the newest messages with a key or an id
+    Search(Flags<SearchMessages>),
+    /// Show a message with its body, its properties and the groups that have consumed it
+    Show {
+        topic: String,
+        /// BROKER/QUEUE/OFFSET, as lists show it
+        position: String,
+        /// Print only the body; byte for byte unless it goes to a terminal
+        #[arg(long, conflicts_with_all = ["json", "csv"])]
+        body: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum OffsetVerb {
+    /// List a consumer group's offset and lag in each queue
+    Show {
+        group: String,
+    },
+    Reset(ResetOffsets),
+    Copy(CopyOffsets),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum DeadLetterVerb {
+    List(ListDeadLetters),
+    Resend(ResendDeadLetters),
+    /// Delete all dead letters of a consumer group
+    Delete {
+        group: String,
+    },
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum DelayVerb {
+    List(ListDelayed),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum TransactionVerb {
+    List(ListTransactions),
+    /// Commit a transaction without asking its producer
+    Commit {
+        /// BROKER/OFFSET, as the list shows it
+        position: String,
+    },
+    /// Roll a transaction back without asking its producer
+    Rollback {
+        /// BROKER/OFFSET, as the list shows it
+        position: String,
+    },
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum ClientVerb {
+    List(ListClients),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum SettingsVerb {
+    List(ListSettings),
+    #[command(alias = "change")]
+    Set(ChangeSetting),
+}
+
+// The subcommands of `raftmq cluster` that work on any cluster.
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum ClusterVerb {
+    /// Show all brokers of any cluster with their members, and what needs attention
+    #[command(alias = "show")]
+    Overview(Flags<GetOverview>),
+    /// List the brokers of any cluster with their leaders
+    #[command(alias = "list")]
+    Brokers(Flags<ListBrokers>),
+    /// Move the leadership of all brokers off a node, as before maintenance
+    StepDown(Flags<StepDown>),
+}
+
+impl ClusterVerb {
+    /// `addresses` are used if the flags name none.
+    pub(crate) async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
+        match self {
+            Self::Overview(flags) => flags.run(addresses, world).await,
+            Self::Brokers(flags) => flags.run(addresses, world).await,
+            Self::StepDown(flags) => flags.run(addresses, world).await,
+        }
+    }
+}
+
+fn end_transaction(position: &str, end: TransactionEnd) -> Result<Request, Problem> {
+    let parts = position
+        .rsplit_once('/')
+        .and_then(|(broker, offset)| Some((broker.to_owned(), offset.parse().ok()?)));
+    let invalid = || {
+        ProblemKind::Invalid
+            .with(format!("{} is not of the form BROKER/OFFSET, as in broker-a/17", quoted(position)))
+    };
+    parts.map(|(broker, offset)| EndTransaction { broker, offset, end }.into()).ok_or_else(invalid)
+}
+
+pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
+    let (common, request): (CommonArgs, Request) = match noun {
+        Noun::Message(verb) => return Box::pin(run_message(verb, world)).await,
+        Noun::Topic(With { verb, common }) => (
+            common,
+            match verb {
+                TopicVerb::List(list) => list.into(),
+                TopicVerb::Show(get) => get.into(),
+                TopicVerb::Create(new) => new.into(),
+                TopicVerb::Change(change) => change.into(),
+                TopicVerb::Delete(old) => old.into(),
+            },
+        ),
+        Noun::Group(With { verb, common }) => (
+            common,
+            match verb {
+                GroupVerb::List(list) => list.into(),
+                GroupVerb::Show(get) => get.into(),
+                GroupVerb::Retries(list) => list.into(),
+                GroupVerb::Create(new) => new.into(),
+                GroupVerb::Change(change) => change.into(),
+                GroupVerb::Delete(old) => old.into(),
+            },
+        ),
+        Noun::Offset(With { verb, common }) => match verb {
+            OffsetVerb::Show { group } => return show_offsets(group, Operator::new(&common, &world)).await,
+            OffsetVerb::Reset(reset) => (common, reset.into()),
+            OffsetVerb::Copy(copy) => (common, copy.into()),
+        },
+        Noun::Dlq(With { verb, common }) => (
+            common,
+            match verb {
+                DeadLetterVerb::List(list) => list.into(),
+                DeadLetterVerb::Resend(resend) => resend.into(),
+                DeadLetterVerb::Delete { group } => {
+                    DeleteTopic { topic: dlq_topic(&group), broker: None }.into()
+                }
+            },
+        ),
+        Noun::Transaction(With { verb, common }) => (
+            common,
+            match verb {
+                TransactionVerb::List(list) => list.into(),
+                TransactionVerb::Commit { position } => end_transaction(&position, TransactionEnd::Commit)?,
+                TransactionVerb::Rollback { position } => {
+                    end_transaction(&position, TransactionEnd::Rollback)?
+                }
+            },
+        ),
+        Noun::Delay(With { verb: DelayVerb::List(list), common }) => (common, list.into()),
+        Noun::Client(With { verb: ClientVerb::List(list), common }) => (common, list.into()),
+        Noun::Settings(With { verb: SettingsVerb::List(list), common }) => (common, list.into()),
+        Noun::Settings(With { verb: SettingsVerb::Set(change), common }) => (common, change.into()),
+    };
+    Operator::new(&common, &world).run(request).await
+}
+
+async fn show_offsets(group: String, operator: Operator) -> anyhow::Result<()> {
+    let mut queues = split_answer::<Group>(&operator.fetch(GetGroup { group }).await?)?.0.queues;
+    queues.sort_by_key(|queue| (queue.topic.clone(), queue.broker.clone(), queue.queue));
+    operator.print_list(&Table::of(&queues), &json!(Page::whole(queues.clone())))
+}
+
+async fn run_message(verb: MessageVerb, world: World) -> anyhow::Result<()> {
+    match verb {
+        MessageVerb::Send(args) => send::run(&args, world).await,
+        MessageVerb::Receive(args) => receive::run(&args, world).await,
+        MessageVerb::List(flags) => flags.run(&[], &world).await,
+        MessageVerb::Search(flags) => flags.run(&[], &world).await,
+        MessageVerb::Show { topic, position, body, common } => {
+            let (operator, (broker, queue, offset)) =
+                (Operator::new(&common, &world), parse_position(&position)?);
+            let get = GetMessage { topic, broker: broker.to_owned(), queue, offset };
+            if body { operator.print_body(get).await } else { operator.run(get).await }
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Writes for people. Colour, wrapped tables, progress and questions appear only on a terminal.
+
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::time::Duration;
+
+use chrono::{DateTime, Local, TimeZone};
+use comfy_table::presets::NOTHING;
+use comfy_table::{Attribute, CellAlignment, Color, ColumnConstraint, ContentArrangement};
+use raftmq_api::table::{Cell, Row, Table};
+use raftmq_api::text::{name_of, one_line, shortened};
+use raftmq_api::{Finding, Problem, ProblemKind, Severity};
+use raftmq_world::print_line;
+use tokio::time::{Instant, sleep};
+
+/// A table shows this many characters of a text. JSON and CSV have the whole text.
+const CELL_CHARS_MAX: usize = 260;
+/// A column whose texts are all this short is not wrapped.
+const UNWRAPPED_CHARS_MAX: usize = 34;
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+fn has_colour() -> bool {
+    let variable = |name| std::env::var_os(name).unwrap_or_default();
+    io::stdout().is_terminal() && variable("NO_COLOR").is_empty() && variable("TERM") != "dumb"
+}
+
+/// Converts a time on the local clock, in ms since 1970, to UTC.
+pub(crate) fn local_to_utc_ms(local_ms: i64) -> i64 {
+    let local = DateTime::from_timestamp_millis(local_ms).map(|time| time.naive_utc());
+    local.map_or(local_ms, |local| {
+        // A time that the change to summer time skips gets the offset that applies around it.
+        let offset = Local
+            .offset_from_local_datetime(&local)
+            .earliest()
+            .unwrap_or_else(|| Local.offset_from_utc_datetime(&local));
+        local_ms - 1000 * i64::from(offset.local_minus_utc())
+    })
+}
+
+fn text_of(cell: &Cell) -> String {
+    match cell {
+        Cell::Time(ms) => match Local.timestamp_millis_opt(*ms).single() {
+            Some(time) => time.format("%Y-%m-%d %H:%M:%S").to_string(),
+            None => cell.readable(),
+        },
+        _ => cell.readable(),
+    }
+}
+
+fn colour_of(severity: Option<Severity>) -> Option<Color> {
+    match severity {
+        None => Some(Color::DarkGreen),
+        Some(Severity::Critical) => Some(Color::DarkRed),
+        Some(Severity::Warning) => Some(Color::DarkYellow),
+        Some(Severity::Info) => None,
+    }
+}
+
+fn styled(cell: &Cell, chars_max: usize) -> comfy_table::Cell {
+    let plain = comfy_table::Cell::new(shortened(&text_of(cell), chars_max));
+    match cell {
+        Cell::State(_, severity) if has_colour() => {
+            colour_of(*severity).into_iter().fold(plain, comfy_table::Cell::fg)
+        }
+        _ => plain,
+    }
+}
+
+fn print_laid_out(mut table: comfy_table::Table) -> io::Result<()> {
+    table.load_preset(NOTHING);
+    if io::stdout().is_terminal() {
+        table.set_content_arrangement(ContentArrangement::Dynamic);
+    } else {
+        table.force_no_tty();
+    }
+    let widths = table.column_max_content_widths();
+    for (column, width) in table.column_iter_mut().zip(widths) {
+        column.set_padding((0, 2));
+        if usize::from(width) <= UNWRAPPED_CHARS_MAX {
+            column.set_constraint(ColumnConstraint::ContentWidth);
+        }
+    }
+    print_line(table.trim_fmt())
+}
+
+pub(super) fn print_table(table: &Table) -> io::Result<()> {
+    let mut laid_out = comfy_table::Table::new();
+    let bold = if has_colour() { vec![Attribute::Bold] } else { Vec::new() };
+    laid_out.set_header(
+        table
+            .columns
+            .iter()
+            .map(|name| comfy_table::Cell::new(name.to_uppercase()).add_attributes(bold.clone())),
+    );
+    laid_out.add_rows(table.rows.iter().map(|row| row.iter().map(|cell| styled(cell, CELL_CHARS_MAX))));
+    for (_, column) in laid_out.column_iter_mut().enumerate().filter(|(at, _)| table.is_numeric(*at)) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    print_laid_out(laid_out)
+}
+
+/// Prints a table after an empty line, unless it has no rows.
+pub(super) fn print_section(table: &Table) -> io::Result<()> {
+    if table.rows.is_empty() { Ok(()) } else { print_line("").and_then(|()| print_table(table)) }
+}
+
+pub(super) fn print_facts(value: &impl Row) -> io::Result<()> {
+    let mut laid_out = comfy_table::Table::new();
+    laid_out.add_rows(
+        value
+            .cells()
+            .iter()
+            .map(|(name, cell)| [comfy_table::Cell::new(format!("{name}:")), styled(cell, CELL_CHARS_MAX)]),
+    );
+    print_laid_out(laid_out)
+}
+
+pub(super) fn print_findings(findings: &[Finding]) -> io::Result<()> {
+    findings.iter().try_for_each(|Finding { severity, text, remedy, .. }| {
+        let label = match (has_colour(), severity) {
+            (true, Severity::Critical) => format!("\x1b[1;31m{}\x1b[0m", name_of(severity)),
+            (true, Severity::Warning) => format!("\x1b[1;33m{}\x1b[0m", name_of(severity)),
+            _ => name_of(severity),
+        };
+        print_line(format_args!("\n{label}: {}\n  {}", one_line(text), one_line(remedy)))
+    })
+}
+
+/// Writes a line to standard error. The write fails if nobody reads that any more, which must not end the command.
+pub(crate) fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "{}", one_line(text));
+}
+
+/// Runs `work`. If it takes more than a second, a line on the terminal shows `status` and the time until it ends.
+pub(crate) async fn with_progress<T>(work: impl Future<Output = T>, status: impl Fn() -> String) -> T {
+    if !io::stderr().is_terminal() {
+        return work.await;
+    }
+    let began = Instant::now();
+    let show = async {
+        sleep(PROGRESS_DELAY).await;
+        loop {
+            let _ = write!(io::stderr(), "\r\x1b[K{} ({} s)\r", status(), began.elapsed().as_secs());
+            sleep(PROGRESS_INTERVAL).await;
+        }
+    };
+    let result = tokio::select! {
+        result = work => result,
+        never = show => never,
+    };
+    if began.elapsed() >= PROGRESS_DELAY {
+        let _ = write!(io::stderr(), "\r\x1b[K");
+    }
+    result
+}
+
+/// States the effect of an action, and asks whether to take it. Without a terminal, nobody can be asked.
+pub(super) fn confirm(effect: &str) -> anyhow::Result<()> {
+    if !io::stdin().is_terminal() {
+        return Err(ProblemKind::Invalid.with(format!("{effect} Add --yes to confirm this.")).into());
+    }
+    let _ = write!(io::stderr(), "{}\nContinue? [y/N] ", one_line(effect));
+    let mut answer = String::new();
+    io::stdin().lock().take(100).read_line(&mut answer)?;
+    let declined: Problem = ProblemKind::Refused.with("nothing is changed");
+    if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") { Ok(()) } else { Err(declined.into()) }
+}

@@ -1,0 +1,108 @@
+//! Describes settings for the HTTP API, the web UI and `raftmq settings`, and converts the values that they change.
+
+use raftmq_admin::SettingCatalog;
+
+use super::assignment::{Assignment, Origin};
+use super::settings::{SETTINGS, Scope, Setting};
+
+/// Describes every setting with the value that a node has read at its start.
+pub(super) fn describe_all(effective: &[Assignment]) -> Vec<raftmq_api::Setting> {
+    let describe = |setting: &Setting| {
+        let given = effective.iter().find(|given| given.setting.key == setting.key);
+        raftmq_api::Setting {
+            key: setting.key.to_owned(),
+            value: given.map(|given| given.value.to_string_lossy().into_owned()).unwrap_or_default(),
+            default: setting.default.to_owned(),
+            origin: match given.map(|given| &given.origin) {
+                None | Some(Origin::Default) => "default".to_owned(),
+                Some(Origin::File { path, line }) => format!("{}:{line}", path.display()),
+                Some(Origin::Environment) => "environment".to_owned(),
+                Some(Origin::Flag) => "flag".to_owned(),
+            },
+            brokers: Vec::new(),
+            unit: setting.unit.to_owned(),
+            meaning: setting.meaning.replace('`', ""),
+            rocketmq_name: Some(setting.rocketmq.to_owned()).filter(|name| !name.is_empty()),
+        }
+    };
+    SETTINGS.iter().map(describe).collect()
+}
+
+/// The result of [`describe_all`], which is in the order of [`SETTINGS`].
+pub(crate) struct Catalog(pub(crate) Vec<raftmq_api::Setting>);
+
+impl Catalog {
+    fn rows(&self) -> impl Iterator<Item = (&'static Setting, &raftmq_api::Setting)> {
+        SETTINGS.iter().zip(&self.0)
+    }
+}
+
+fn convert(setting: &'static Setting, value: &str) -> Result<(&'static str, String), String> {
+    let given = Assignment { setting, value: value.into(), origin: Origin::Flag };
+    let converted = given
+        .group_value()
+        .map_err(|problem| problem.replacen(&format!("--{}", setting.flag()), setting.key, 1))?;
+    Ok((converted.name, converted.value))
+}
+
+impl SettingCatalog for Catalog {
+    fn of_node(&self) -> Vec<raftmq_api::Setting> {
+        self.rows().filter(|(setting, _)| setting.scope != Scope::Group).map(|(_, own)| own.clone()).collect()
+    }
+
+    fn of_broker(&self, name: &str, value: &str, is_stored: bool) -> Option<raftmq_api::Setting> {
+        // Two keys can stand for one setting, in different units. The first one that can express the value is shown.
+        let in_own_notation = |(setting, own): (&'static Setting, &raftmq_api::Setting)| {
+            let mut candidates = [setting.default, &own.value]
+                .into_iter()
+                .chain(setting.unit.split('|'))
+                .chain([value, value.trim_end_matches("ms")]);
+            let text = candidates
+                .find(|text| convert(setting, text).is_ok_and(|(_, converted)| converted == value))?;
+            let origin = if is_stored { "broker".to_owned() } else { own.origin.clone() };
+            Some(raftmq_api::Setting { value: text.to_owned(), origin, ..own.clone() })
+        };
+        self.rows()
+            .filter(|(setting, _)| setting.scope == Scope::Group && setting.rocketmq == name)
+            .find_map(in_own_notation)
+    }
+
+    fn to_rocketmq(&self, key: &str, value: &str) -> Result<(&'static str, String), String> {
+        convert(
+            Setting::find(key).map_err(|problem| format!("{}: {problem}", raftmq_api::text::quoted(key)))?,
+            value,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_broker::dynamic_config::DynamicConfig;
+
+    use super::*;
+
+    #[test]
+    fn values_of_a_broker_are_shown_as_operators_write_them() {
+        let catalog = Catalog(describe_all(&[]));
+        for (name, value) in DynamicConfig::default().values() {
+            let shown = catalog.of_broker(name, &value, false).unwrap_or_else(|| panic!("{name} = {value}"));
+            assert_eq!((&shown.value, &*shown.origin), (&shown.default, "default"), "{name}");
+        }
+        for (key, value) in [
+            ("retention_hours", "24"),
+            ("retention_ms", "1500"),
+            ("permission", "read"),
+            ("no_forced_cleaning", "true"),
+        ] {
+            let (name, stored) = catalog.to_rocketmq(key, value).unwrap();
+            let shown = catalog.of_broker(name, &stored, true).unwrap();
+            assert_eq!((&*shown.key, &*shown.value, &*shown.origin), (key, value, "broker"));
+        }
+        assert!(
+            catalog
+                .to_rocketmq("retention_hours", "soon")
+                .unwrap_err()
+                .starts_with("retention_hours \"soon\": expected")
+        );
+    }
+}

@@ -1,0 +1,160 @@
+//! Executes the actions that forms ask for. The first request gets a page that states the effect, and the second one confirms it.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Request as HttpRequest, State};
+use axum::http::header::{COOKIE, SET_COOKIE};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use raftmq_api::table::Table;
+use raftmq_api::text::{one_line, shortened};
+use raftmq_api::*;
+use raftmq_message::topic::dlq_topic;
+use serde_json::Map;
+
+use crate::forms::{action_url, hidden_fields};
+use crate::http::{
+    Fields, Host, body_bytes_max, header, parse_fields, read_body, refuse_other_sites, take_field,
+};
+use crate::layout::{View, error_page, page};
+use crate::login::{begin_visit, own_url};
+use crate::visit::{UI_PREFIX, Visit, url_of};
+use crate::widgets::table;
+
+/// A cookie carries the outcome to the next page, so that a shared URL neither repeats it nor can make one up.
+const NOTICE_COOKIE: &str = "raftmq_notice";
+pub(crate) const NO_NOTICE: &str = "raftmq_notice=; Path=/ui; Max-Age=0";
+const NOTICE_CHARS_MAX: usize = 400;
+
+pub(crate) fn notice_of(head: &Parts) -> Option<String> {
+    // The script's requests must not take the notice from the page that is about to load.
+    let cookies = header(head, COOKIE.as_str()).filter(|_| header(head, "x-refresh").is_none())?;
+    cookies
+        .split(';')
+        .find_map(|cookie| take_field(&mut parse_fields(cookie.trim().as_bytes()), NOTICE_COOKIE))
+}
+
+pub(crate) async fn handle(
+    State(host): State<Arc<dyn Host>>,
+    Path(name): Path<String>,
+    request: HttpRequest,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let mut visit = match begin_visit(&*host, &head, UI_PREFIX.to_owned()).await {
+        Ok(visit) => visit,
+        Err(refusal) => return refusal,
+    };
+    let handled = async {
+        refuse_other_sites(&head)?;
+        let spec = Spec::find(&name).ok_or_else(|| ProblemKind::NotFound.with("there is no such action"))?;
+        let fields = parse_fields(&read_body(body, body_bytes_max(spec)).await?);
+        confirm_or_execute(&mut visit, spec, fields, host.now_ms()).await
+    };
+    Box::pin(handled).await.unwrap_or_else(|problem| error_page(Some(&visit), &problem, &visit.url))
+}
+
+async fn confirm_or_execute(
+    visit: &mut Visit,
+    spec: &Spec,
+    mut fields: Fields,
+    now_ms: i64,
+) -> Result<Response, Problem> {
+    visit.url = own_url(take_field(&mut fields, "back"));
+    let is_confirmed = take_field(&mut fields, "confirmed").is_some();
+    // Browsers send each line break as two characters.
+    fields.iter_mut().for_each(|(_, value)| *value = value.replace("\r\n", "\n"));
+    let action = spec.request(Map::new(), &fields)?.with_absolute_times(now_ms, |utc_ms| utc_ms);
+    let effect = action.effect().ok_or_else(|| ProblemKind::Invalid.with("this is no action"))?;
+    if is_confirmed {
+        return execute(visit, action).await;
+    }
+    visit.service.check(&action)?;
+    let preview = match &action {
+        Request::ResetOffsets(reset) => {
+            let reset = visit.call(ResetOffsets { preview: true, ..reset.clone() }).await?;
+            html! { p.notice.warning { (reset.summary()) } (table("queues", &Table::of(&reset.queues))) }
+        }
+        Request::ResendDeadLetters(resend) if !resend.all && resend.positions.is_empty() => {
+            return Err(ProblemKind::Invalid.with("no dead letter is selected: tick at least one"));
+        }
+        Request::ResendDeadLetters(resend) if !resend.all => Box::pin(dead_letters(visit, resend)).await,
+        _ => html! {},
+    };
+    let content =
+        html! { p.effect { (one_line(&effect)) } (preview) (confirmation(visit, &action, "Confirm")) };
+    Ok(page(Some(visit), None, &View::new("", "Please confirm", content)))
+}
+
+/// Shows the first of the chosen dead letters, as far as the user may read them.
+async fn dead_letters(visit: &mut Visit, resend: &ResendDeadLetters) -> Markup {
+    const SHOWN_MAX: usize = 10;
+    let mut messages = Vec::new();
+    for (broker, queue, offset) in
+        resend.positions.iter().take(SHOWN_MAX).filter_map(|position| parse_position(position).ok())
+    {
+        let get = GetMessage { topic: dlq_topic(&resend.group), broker: broker.to_owned(), queue, offset };
+        if visit.may(get.clone()) {
+            messages.extend(visit.call(get).await.map(|details| details.message));
+        }
+    }
+    html! { @if !messages.is_empty() { (table("dead letters", &Table::of_dead_letters(&messages).without(&["Resent"]))) } }
+}
+
+fn confirmation(visit: &Visit, action: &Request, label: &str) -> Markup {
+    html! {
+        form.controls method="post" action=(action_url(action)) {
+            (hidden_fields(action.fields()))
+            input type="hidden" name="back" value=(visit.url);
+            button class=(if action.is_destructive() { "primary danger" } else { "primary" }) name="confirmed" value="true" { (label) }
+            a href=(visit.url) { "Cancel" }
+        }
+    }
+}
+
+async fn execute(visit: &mut Visit, action: Request) -> Result<Response, Problem> {
+    let (notice, next) = match action.clone() {
+        Request::ResetOffsets(reset) => {
+            (format!("The offsets are reset. {}", visit.call(reset).await?.summary()), None)
+        }
+        Request::SendMessage(send) => {
+            let topic = send.topic.clone();
+            let Sent { id, broker, queue, offset } = visit.call(send).await?;
+            let next = match offset {
+                Some(_) => url_of(ListMessages { topic, ..Default::default() }),
+                None => url_of(ListDelayed { topic: Some(topic), ..Default::default() }),
+            };
+            (format!("The message {id} is stored for the queue {broker}/{queue}."), Some(next))
+        }
+        Request::ResendDeadLetters(resend) => {
+            let resent = visit.call(resend).await?;
+            if let Some(after) = &resent.after {
+                let rest = confirmation(visit, &action.with("after", after)?, "Resend the next ones");
+                return Ok(page(
+                    Some(visit),
+                    Some(&resent.summary()),
+                    &View::new("", "More dead letters remain", rest),
+                ));
+            }
+            (resent.summary(), None)
+        }
+        _ => (split_answer::<Done>(&visit.execute(action.clone()).await?)?.0.message, page_after(action)),
+    };
+    let notice = [notice].into_iter().chain(visit.warnings.clone()).collect::<Vec<_>>().join(" ");
+    let notice = percent_encoded(&shortened(&notice, NOTICE_CHARS_MAX));
+    let cookie = format!("{NOTICE_COOKIE}={notice}; Path=/ui; Max-Age=30; HttpOnly; SameSite=Strict");
+    Ok(([(SET_COOKIE, cookie)], Redirect::to(next.as_ref().unwrap_or(&visit.url))).into_response())
+}
+
+/// Returns the page that follows an action, unless it is the one with the action's form.
+fn page_after(action: Request) -> Option<String> {
+    Some(match action {
+        Request::CreateTopic(new) => url_of(GetTopic { topic: new.topic }),
+        Request::CreateGroup(new) => url_of(GetGroup { group: new.group }),
+        Request::PutUser(user) => url_of(GetUser { name: user.name }),
+        Request::DeleteTopic(_) => url_of(ListTopics::default()),
+        Request::DeleteGroup(_) => url_of(ListGroups::default()),
+        Request::DeleteUser(_) => url_of(ListUsers::default()),
+        _ => return None,
+    })
+}

@@ -1,0 +1,161 @@
+//! The pages of consumer groups, with their retries and dead letters.
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+use raftmq_api::table::Table;
+use raftmq_api::text::{format_number, one_line};
+use raftmq_api::*;
+use raftmq_message::topic::RETRY_PREFIX;
+
+use super::list::{List, live_list};
+use crate::forms::{action_url, checkbox, input, select, select_name, switch};
+use crate::layout::View;
+use crate::plot::{Series, plot};
+use crate::visit::{Visit, url_of};
+use crate::widgets::{facts, findings, table, table_with, tabs};
+
+const SECTION: &str = "Consumer groups";
+/// A group's page lists this many queues, those with the largest lag first.
+const SHOWN_QUEUES_MAX: usize = 100;
+
+pub(super) async fn groups(visit: &mut Visit, list: ListGroups) -> Result<View, Problem> {
+    let content = html! {
+        (visit.filter("Filter", html! {
+            (input("Name contains", "search").value(&list.search))
+            (checkbox("Only groups that lag", "lagging", list.lagging))
+        }))
+        div.actions {
+            (visit.form("Create a consumer group", CreateGroup::default(), &[], html! {
+                (input("Name", "group").required())
+                (input("Max retries", "max_retries").number().hint("Empty for 16"))
+            }))
+        }
+        (live_list(visit, "such consumer groups", list).await?)
+    };
+    Ok(View::new(SECTION, SECTION, content))
+}
+
+fn group_tabs(visit: &Visit, group: &GroupSummary, current: &str) -> Markup {
+    let name = || group.name.clone();
+    let dead_letters = ListDeadLetters { group: name(), ..Default::default() };
+    let mut pages = vec![
+        ("Details".to_owned(), url_of(GetGroup { group: name() })),
+        ("Retries".to_owned(), url_of(ListRetries { group: name(), ..Default::default() })),
+    ];
+    if visit.may(dead_letters.clone()) {
+        pages.push((format!("Dead letters ({})", format_number(group.dead_letters)), url_of(dead_letters)));
+    }
+    tabs("Consumer group", current, &pages)
+}
+
+pub(super) async fn group(visit: &mut Visit, get: GetGroup) -> Result<View, Problem> {
+    let (name, group) = (get.group.clone(), visit.call(get).await?);
+    let lag = Series {
+        name: "Lag",
+        points: group.history.iter().map(|sample| (sample.time_ms, sample.lag as f64)).collect(),
+    };
+    let queues = &group.queues[..group.queues.len().min(SHOWN_QUEUES_MAX)];
+    let next_message = |at: usize| {
+        let QueueProgress { topic, broker, queue, max_offset, lag, .. } = queues[at].clone();
+        let next = GetMessage { topic, broker, queue, offset: max_offset - lag };
+        html! { @if lag > 0 && visit.may(next.clone()) { a.short href=(url_of(next.clone())) { "Offset " (next.offset) } } }
+    };
+    let content = html! {
+        (group_tabs(visit, &group.summary, "Details"))
+        div #state data-live { (findings(&group.findings)) (facts(&group)) (plot("Lag in messages", &[lag])) }
+        div.actions { (actions(visit, &group)) }
+        div #tables data-live {
+            h2 { "Consumers" } (table("connected consumers", &Table::of(&group.clients).without(&["Group"])))
+            @if !group.subscriptions.is_empty() { h2 { "Subscriptions" } (table("subscriptions", &Table::of(&group.subscriptions))) }
+            @if !group.conflicts.is_empty() {
+                h2 { "Conflicts" }
+                p { "The consumers of each line subscribe alike, and differently from those of the other lines." }
+                ol { @for party in &group.conflicts { li { bdi.long { (one_line(party.join(", "))) } } } }
+            }
+            h2 { "Queues" } (table_with("queues", &Table::of(queues), Some("Next message"), next_message))
+            @if queues.len() < group.queues.len() { p.hint { "These are the " (SHOWN_QUEUES_MAX) " queues with the largest lag." } }
+        }
+    };
+    Ok(View::new(SECTION, format!("Consumer group {name}"), content))
+}
+
+fn actions(visit: &Visit, group: &Group) -> Markup {
+    let name = || group.summary.name.clone();
+    let topics: BTreeSet<_> = group.queues.iter().map(|queue| queue.topic.as_str()).collect();
+    let (retries, topics): (Vec<_>, Vec<_>) =
+        topics.into_iter().partition(|topic| topic.starts_with(RETRY_PREFIX));
+    let reset = ResetOffsets {
+        group: name(),
+        topic: topics.first().copied().unwrap_or_default().to_owned(),
+        ..Default::default()
+    };
+    html! {
+        (visit.form("Reset offsets", reset, &["group"], html! {
+            @if topics.is_empty() {
+                (input("Topic", "topic").required())
+            } @else {
+                (select("Topic", "topic", topics.iter().chain(&retries).map(|topic| (topic, topic)), None))
+            }
+            (input("To", "to").required().hint("first, last, 2026-03-01 14:30, an age such as 15m, or an offset"))
+            (select_name("Broker", "broker", "all", &group.summary.brokers, None))
+            (input("Queue", "queue").number().hint("Empty for all"))
+        }))
+        (visit.form("Change the group's settings", ChangeGroup { group: name(), ..Default::default() }, &["group"], html! {
+            (switch("Enabled", "enabled", group.summary.is_enabled))
+            (switch("May broadcast", "may_broadcast", group.may_broadcast))
+            (input("Max retries", "max_retries").number().hint("Empty for unchanged"))
+        }))
+        (visit.form("Copy offsets from another group", CopyOffsets { source: name(), group: name(), topic: None }, &["group"], html! {
+            (input("Other group", "source").required()) (input("Topic", "topic").hint("Empty for all"))
+        }))
+        (visit.button("Delete the group", "", DeleteGroup { group: name(), broker: None }))
+    }
+}
+
+pub(super) async fn retries(visit: &mut Visit, list: ListRetries) -> Result<View, Problem> {
+    let group = visit.call(GetGroup { group: list.group.clone() }).await?.summary;
+    let content = html! {
+        (group_tabs(visit, &group, "Retries"))
+        p.hint { "The consumers have failed to process these messages. Each is delivered again when it is due." }
+        (live_list(visit, "waiting retries", list).await?)
+    };
+    Ok(View::new(SECTION, format!("Retries of {}", group.name), content))
+}
+
+pub(super) async fn dead_letters(visit: &mut Visit, query: ListDeadLetters) -> Result<View, Problem> {
+    let group = visit.call(GetGroup { group: query.group.clone() }).await?.summary;
+    let list = List::<Message>::fetch(visit, query.clone()).await?;
+    let resend = |positions: Vec<String>| ResendDeadLetters {
+        group: group.name.clone(),
+        all: positions.is_empty(),
+        positions,
+        after: None,
+    };
+    let may_resend = visit.may(resend(Vec::new())) && !list.page.items.is_empty();
+    let controls = |at: usize| {
+        let position = list.page.items[at].position();
+        html! {
+            input type="checkbox" form="selected" name="positions" value=(position) aria-label={ "Select " (one_line(&position)) };
+            (visit.button("Resend", &position, resend(vec![position.clone()])))
+        }
+    };
+    let content = html! {
+        (group_tabs(visit, &group, "Dead letters"))
+        p.hint { "The consumers have given up on these messages. A dead letter stays in this list when it is resent, until it expires." }
+        (visit.filter("Filter", html! { (input("Key or body contains", "contains").value(&query.contains)) }))
+        @if may_resend {
+            div.controls {
+                form.inline #selected method="post" action=(action_url(&resend(Vec::new()).into())) {
+                    input type="hidden" name="group" value=(group.name);
+                    input type="hidden" name="back" value=(visit.url);
+                    button { "Resend the selected" }
+                }
+                @if query.contains.is_none() { (visit.button("Resend all", "", resend(Vec::new()))) }
+            }
+        }
+        (table_with("dead letters", &list.table, may_resend.then_some("Actions"), controls))
+        (list.pager())
+    };
+    Ok(View::new(SECTION, format!("Dead letters of {}", group.name), content))
+}

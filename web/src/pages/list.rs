@@ -1,0 +1,72 @@
+//! One page of a list, with the links to the next page and to a CSV file.
+
+use maud::{Markup, html};
+use raftmq_api::table::Table;
+use raftmq_api::{Page, Problem, ProblemKind, Request, split_answer};
+use serde::de::DeserializeOwned;
+
+use crate::layout::alert;
+use crate::visit::{Visit, url_of};
+use crate::widgets::table;
+
+pub(super) struct List<T> {
+    query: Request,
+    pub(super) page: Page<T>,
+    pub(super) table: Table,
+}
+
+impl<T: DeserializeOwned> List<T> {
+    pub(super) async fn fetch(visit: &mut Visit, query: impl Into<Request>) -> Result<Self, Problem> {
+        let query = query.into();
+        let answer = visit.execute(query.clone()).await?;
+        let table =
+            query.table_of(&answer)?.ok_or_else(|| ProblemKind::Failed.with("the query has no list"))?;
+        Ok(Self { query, page: split_answer(&answer)?.0, table })
+    }
+
+    pub(super) fn pager(&self) -> Markup {
+        let own = url_of(self.query.clone());
+        let mut parameters = self.query.parameters();
+        let first = parameters.remove("after").and_then(|_| self.query.spec().request(parameters, &[]).ok());
+        let next = self.page.after.as_ref().and_then(|after| self.query.with("after", after).ok());
+        html! {
+            p.controls {
+                @if let Some(first) = first { a href=(url_of(first)) { "First page" } }
+                @if let Some(next) = next { a rel="next" href=(url_of(next)) { "Next page" } }
+                @if !self.page.items.is_empty() { a href={ (own) (if own.contains('?') { "&" } else { "?" }) "format=csv" } { "Download CSV" } }
+            }
+        }
+    }
+}
+
+/// Renders a list without controls. A mistake in its filter is shown in its place, so that the form stays at hand.
+pub(super) async fn list(
+    visit: &mut Visit,
+    name: &str,
+    query: impl Into<Request>,
+) -> Result<Markup, Problem> {
+    match List::<serde::de::IgnoredAny>::fetch(visit, query).await {
+        Ok(list) if list.page.items.is_empty() && list.page.after.is_some() => Ok(
+            html! { p.empty { "Nothing matches in this part. The search goes on with the next page." } (list.pager()) },
+        ),
+        Ok(list) => Ok(html! { (table(name, &list.table)) (list.pager()) }),
+        Err(problem)
+            if matches!(
+                problem.kind,
+                ProblemKind::Invalid | ProblemKind::NotFound | ProblemKind::Refused
+            ) =>
+        {
+            Ok(alert(&problem))
+        }
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Like [`list`], and keeps the list current.
+pub(super) async fn live_list(
+    visit: &mut Visit,
+    name: &str,
+    query: impl Into<Request>,
+) -> Result<Markup, Problem> {
+    Ok(html! { div #list data-live { (list(visit, name, query).await?) } })
+}

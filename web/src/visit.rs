@@ -1,0 +1,50 @@
+//! The state of one page view: its caller, its query, and the warnings that its operations have returned.
+
+use std::sync::Arc;
+
+use raftmq_api::{API_PREFIX, GetSession, Operation, Problem, Request, Service, Session, split_answer};
+use serde_json::Value;
+
+pub(crate) const UI_PREFIX: &str = "/ui";
+
+/// Returns the URL of the page that shows a query.
+pub(crate) fn url_of(query: impl Into<Request>) -> String {
+    match query.into() {
+        Request::GetOverview(_) => UI_PREFIX.to_owned(),
+        query => query.to_http().target.replacen(API_PREFIX, UI_PREFIX, 1),
+    }
+}
+
+pub(crate) struct Visit {
+    pub(crate) service: Arc<dyn Service>,
+    pub(crate) session: Session,
+    /// The URL to which an action returns.
+    pub(crate) url: String,
+    /// The form in which a body is shown.
+    pub(crate) body_view: Option<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Visit {
+    pub(crate) async fn begin(service: Arc<dyn Service>, url: String) -> Result<Self, Problem> {
+        let session = split_answer(&service.execute(GetSession {}.into()).await?)?.0;
+        Ok(Self { service, session, url, body_view: None, warnings: Vec::new() })
+    }
+
+    pub(crate) async fn execute(&mut self, request: Request) -> Result<Value, Problem> {
+        let answer = self.service.execute(request).await?;
+        let warnings =
+            answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned);
+        let new: Vec<_> = warnings.filter(|warning| !self.warnings.contains(warning)).collect();
+        self.warnings.extend(new);
+        Ok(answer)
+    }
+
+    pub(crate) async fn call<O: Operation>(&mut self, operation: O) -> Result<O::Output, Problem> {
+        Ok(split_answer(&self.execute(operation.into()).await?)?.0)
+    }
+
+    pub(crate) fn may(&self, operation: impl Into<Request>) -> bool {
+        self.service.check(&operation.into()).is_ok()
+    }
+}
