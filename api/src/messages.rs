@@ -37,7 +37,7 @@ pub struct ListMessages {
     pub sql: Option<String>,
     /// Only messages whose keys or whose body's first KiB contain this text
     #[arg(long)]
-    pub contains: Option<String>,
+    pub containing: Option<String>,
     /// The largest number of items
     #[arg(long)]
     pub limit: Option<u32>,
@@ -106,7 +106,7 @@ pub struct ListDeadLetters {
     pub group: String,
     /// Only messages whose keys or whose body's first KiB contain this text
     #[arg(long)]
-    pub contains: Option<String>,
+    pub containing: Option<String>,
     /// The largest number of items
     #[arg(long)]
     pub limit: Option<u32>,

@@ -38,8 +38,8 @@ export class Tab {
    * @param {string | RegExp} text */
   async expect(text) {
     const where = `${this.page.url()} (${this.mode.name})`;
-    await this.page.locator("main").getByText(text).filter({ visible: true }).first().waitFor().catch(async () => {
-      assert.fail(`${where} lacks ${text}:\n${await this.page.locator("main").innerText()}`);
+    await this.page.locator("main").getByText(text).filter({ visible: true }).first().waitFor().catch(async (error) => {
+      assert.fail(`${where} lacks ${text}: ${error}\n${await this.page.locator("main").innerText()}`);
     });
     assert.deepEqual(this.#mishaps, [], where);
     assert(!/[\x1b\u202e]/.test(await this.page.locator("body").innerText()), `${where} has active characters`);

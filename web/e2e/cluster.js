@@ -50,7 +50,7 @@ export class Cluster {
 
   #logIn() {
     this.scheme = "https";
-    for (const [, name, value] of readFileSync(join(this.dir, "security/admin.env"), "utf8").matchAll(/export (\w+)='(.*)'/g)) {
+    for (const [, name, value] of readFileSync(join(this.dir, "security/admin.env"), "utf8").matchAll(/export (\w+)='?([^'\n]*)/g)) {
       this.environment[name] = value;
     }
   }

@@ -46,7 +46,8 @@ async function checkShop(cluster) {
     console.log(`serving ${cluster.url(1)}/ui`);
     await sleep(1000 * Number(options.serve));
   }
-  await inEachMode("views", cluster, (tab) => checkViews(tab, options.screenshots));
+  // The modes with most screenshots come last, when the plots have some minutes to show.
+  await inEachMode("views", cluster, (tab) => checkViews(tab, options.screenshots), [...modes].reverse());
   await inEachMode("views", cluster, (tab) => checkBehaviour(tab, cluster), [MODES[0]]);
   await inEachMode("actions", cluster, (tab) => checkActions(tab, cluster));
   await inEachMode("faults", cluster, async (tab) => {

@@ -32,7 +32,7 @@ const VIEWS = [
   ["/ui/groups/mail", HOSTILE_TEXT],
   ["/ui/groups/shipping/retries", "7F00000100A129"],
   ["/ui/groups/shipping/dead-letters", "order-1026", "dead-letters wide-light"],
-  ["/ui/groups/shipping/dead-letters?contains=order-1007", "broker-a/0/7"],
+  ["/ui/groups/shipping/dead-letters?containing=order-1007", "broker-a/0/7"],
   ["/ui/delayed-messages", "7F00000100C30"],
   ["/ui/transactions", "checkout"],
   ["/ui/clients", HOSTILE_TEXT],

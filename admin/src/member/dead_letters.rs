@@ -39,9 +39,9 @@ impl LocalMember {
         if !self.state().topics.has(&topic) {
             return self.existing_group(&list.group).map(|_| Page::whole(Vec::new()));
         }
-        let ListDeadLetters { contains, limit, after, .. } = list.clone();
+        let ListDeadLetters { containing, limit, after, .. } = list.clone();
         let mut page =
-            self.list_messages(&ListMessages { topic, contains, limit, after, ..Default::default() })?;
+            self.list_messages(&ListMessages { topic, containing, limit, after, ..Default::default() })?;
         for message in &mut page.items {
             let record = self.broker().replica.store().record_at(message.physical_offset);
             message.resent_ms = record

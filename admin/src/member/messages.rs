@@ -174,7 +174,7 @@ impl LocalMember {
             work += RECORD_WORK;
             if filters.iter().all(|filter| filter.matches(&record, &mut work)) {
                 let message = self.decode(&record, LISTED_BODY_BYTES_MAX, &mut work)?;
-                if list.contains.as_deref().is_none_or(|text| contains(&message, text)) {
+                if list.containing.as_deref().is_none_or(|text| contains(&message, text)) {
                     property_bytes += property_bytes_of(&message);
                     items.push(message);
                 }

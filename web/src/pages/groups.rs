@@ -143,7 +143,7 @@ pub(super) async fn dead_letters(visit: &mut Visit, query: ListDeadLetters) -> R
     let content = html! {
         (group_tabs(visit, &group, "Dead letters"))
         p.hint { "The consumers have given up on these messages. A dead letter stays in this list when it is resent, until it expires." }
-        (visit.filter("Filter", html! { (input("Key or body contains", "contains").value(&query.contains)) }))
+        (visit.filter("Filter", html! { (input("Key or body contains", "containing").value(&query.containing)) }))
         @if may_resend {
             div.controls {
                 form.inline #selected method="post" action=(action_url(&resend(Vec::new()).into())) {
@@ -151,7 +151,7 @@ pub(super) async fn dead_letters(visit: &mut Visit, query: ListDeadLetters) -> R
                     input type="hidden" name="back" value=(visit.url);
                     button { "Resend the selected" }
                 }
-                @if query.contains.is_none() { (visit.button("Resend all", "", resend(Vec::new()))) }
+                @if query.containing.is_none() { (visit.button("Resend all", "", resend(Vec::new()))) }
             }
         }
         (table_with("dead letters", &list.table, may_resend.then_some("Actions"), controls))

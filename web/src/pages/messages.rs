@@ -27,7 +27,7 @@ pub(super) async fn browse(visit: &mut Visit, query: ListMessages) -> Result<Vie
             (input("From", "from").value(&query.from).hint("first, an offset, a time or an age; empty for the newest"))
             (input("Until", "until").value(&query.until).hint(TIME_HINT))
             (input("Tag", "tag").value(&query.tag).hint("Such as new || paid"))
-            (input("Key or body contains", "contains").value(&query.contains))
+            (input("Key or body contains", "containing").value(&query.containing))
             (input("SQL92 filter", "sql").value(&query.sql).hint("Such as amount > 10"))
         }))
         div.actions { (send_form(visit, &name)) }
