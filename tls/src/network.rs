@@ -103,13 +103,16 @@ impl Tls {
             None => return Err(io::ErrorKind::UnexpectedEof.into()),
         }
         let config = self.certificates.incoming(self.peers).ok_or(io::ErrorKind::Unsupported)?;
-        let tls = ServerConnection::new(config).map_err(session_error)?;
-        let (_pending, replaced) = self.pending.add(peer.ip());
+        let (pending, replaced) = self.pending.add(peer.ip());
         let turns = (self.peers == PeerKind::Clients).then_some(&self.turns);
+        let accepting = async {
+            pending.admitted().await;
+            handshake(stream, ServerConnection::new(config).map_err(session_error)?.into(), turns).await
+        };
         tokio::select! {
             biased;
             _ = replaced => Err(io::Error::other("newer handshakes have replaced this unfinished one")),
-            accepted = handshake(stream, tls.into(), turns) => accepted,
+            accepted = accepting => accepted,
         }
     }
 }
