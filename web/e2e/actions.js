@@ -76,7 +76,9 @@ export async function checkMembers(tab, cluster, first) {
   const waitFor = async (expected) => {
     /** @type {() => Promise<{ node: number, votes: boolean }[]>} */
     const members = async () => (await cluster.api("GET", "/brokers/broker-a")).members.slice(3);
-    await waitUntil(`the members ${expected}`, async () => (await members()).map(({ node, votes }) => `${node}:${votes}`).join() === expected);
+    await waitUntil(`the members ${expected}`, async () => (await members()).map(({ node, votes }) => `${node}:${votes}`).join() === expected).catch(async (error) => {
+      assert.fail(`${error}: ${JSON.stringify(await cluster.api("GET", "/brokers/broker-a"))}`);
+    });
     await tab.visit("/ui/brokers/broker-a", "Members");
   };
   await waitFor("");

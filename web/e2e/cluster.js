@@ -74,11 +74,15 @@ export class Cluster {
   /** Starts a further node that joins broker-a once it is added.
    * @param {number} node */
   join(node) {
-    /** @param {number} port */
-    const address = (port) => `127.0.0.1:${12000 + PORT_OFFSET + 10 * node + port}`;
+    /** The ports stay below 32768, from where Linux gives them to outgoing connections.
+     * @param {number} port */
+    const address = (port) => `127.0.0.1:${9000 + PORT_OFFSET + 10 * node + port}`;
     const flags = ["--id", String(node), "--dir", join(this.dir, `joined-${node}`), "--join", this.address(1)];
     const addresses = ["--listen", address(3), "--raft", address(4), "--admin", address(5), "--secret-file", join(this.dir, "secret")];
-    const child = spawn(BINARY, ["broker", ...flags, ...addresses], { stdio: "ignore" });
+    const child = spawn(BINARY, ["broker", ...flags, ...addresses], { stdio: ["ignore", "ignore", "pipe"] });
+    let log = "";
+    child.stderr.on("data", (text) => (log += text));
+    child.on("close", () => child.killed || console.error(`node ${node} has stopped:\n${log}`));
     const stop = () => child.kill("SIGKILL");
     this.#cleanUps.push(stop);
     return stop;
