@@ -36,7 +36,14 @@ fn build_binary() -> Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     // The whole workspace gives the dependencies the features that `cargo test --workspace` has built them with already.
     let packages = if profile == "dev" { "--workspace" } else { "--package=raftmq" };
-    let output = Command::new(cargo)
+    let mut command = Command::new(cargo);
+    // Cargo sets these variables for a test. The build script of ring watches them, so ring and all its users would be built again.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    let output = command
         .args(["build", packages, "--bin", "raftmq", "--message-format", "json-render-diagnostics"])
         .args(["--profile", profile, "--target-dir"])
         .arg(target)
