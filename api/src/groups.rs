@@ -51,10 +51,10 @@ pub struct CreateGroup {
 #[serde(deny_unknown_fields)]
 pub struct ChangeGroup {
     pub group: String,
-    /// Whether the group gets messages
+    /// The group gets messages
     #[arg(long, value_name = "true|false")]
     pub enabled: Option<bool>,
-    /// Whether the group may consume in broadcasting mode
+    /// The group may consume in broadcasting mode
     #[arg(long, value_name = "true|false")]
     pub may_broadcast: Option<bool>,
     /// The number of retries after which a message becomes a dead letter, unless the consumer sets another

@@ -23,7 +23,7 @@ use crate::users::*;
 
 pub const API_PREFIX: &str = "/api/v1";
 
-/// What a caller needs for an operation. A right to a topic or group comes on top of the role `view`, and is the right that
+/// A caller needs this for an operation. A right to a topic or group comes on top of the role `view`, and is the right that
 /// RocketMQ's requests need for the same effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {

@@ -42,7 +42,7 @@ pub struct CreateTopic {
     /// The number of queues on each broker. Default: 8
     #[arg(long)]
     pub queues: Option<u32>,
-    /// What clients may do. Default: both
+    /// Clients have this access to the topic. Default: both
     #[arg(long)]
     pub permission: Option<TopicPermission>,
     /// Mark the topic as ordered
@@ -69,10 +69,10 @@ pub struct ChangeTopic {
     /// The number of queues on each broker to which producers send
     #[arg(long)]
     pub write_queues: Option<u32>,
-    /// What clients may do
+    /// Clients have this access to the topic
     #[arg(long)]
     pub permission: Option<TopicPermission>,
-    /// Whether the topic is ordered
+    /// The topic is ordered
     #[arg(long, value_name = "true|false")]
     pub ordered: Option<bool>,
     /// An attribute as NAME=VALUE; NAME= removes it
