@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::call::{Answer, Call};
 use crate::member::{LocalMember, Members};
-use crate::polling::Poller;
+use crate::polling::{Polled, Poller};
 
 /// The time limit for connecting, and for the answer to a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,8 +23,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const NEXT_MEMBER_DELAY: Duration = Duration::from_millis(40);
 /// A query waits this long for name servers, and then uses their earlier answers.
 const NAME_SERVER_PATIENCE: Duration = Duration::from_millis(30);
-/// An action waits longer, as it must not miss a broker.
-const ACTION_NAME_SERVER_PATIENCE: Duration = Duration::from_millis(500);
+/// Without an earlier answer, an operation waits this long, as it would miss the brokers of other nodes.
+const FIRST_ANSWER_PATIENCE: Duration = Duration::from_secs(1);
 /// The answer of a name server is used up to this age.
 const DIRECTORY_AGE_MAX: Duration = Duration::from_secs(60);
 const ACTION_TIMEOUT: Duration = Duration::from_secs(6);
@@ -85,19 +85,14 @@ impl Brokers {
                 fastjson::parse(&answer.body).ok()
             };
             let address = address.clone();
-            async move { self.name_servers.poll(&address, patience, request).await.answer() }
+            async move { self.name_servers.poll(&address, patience, request).await }
         };
-        let ask_all = async |patience| -> Vec<Arc<ClusterInfo>> {
-            join_all(node.name_servers.iter().map(|address| ask(address, patience)))
-                .await
-                .into_iter()
-                .flatten()
-                .collect()
-        };
-        let mut answers = ask_all(NAME_SERVER_PATIENCE).await;
-        if is_for_action && answers.is_empty() {
-            answers = ask_all(ACTION_NAME_SERVER_PATIENCE).await;
+        let ask_all = |patience| join_all(node.name_servers.iter().map(move |address| ask(address, patience)));
+        let mut polled = ask_all(NAME_SERVER_PATIENCE).await;
+        if is_worth_waiting(&polled, is_for_action) {
+            polled = ask_all(FIRST_ANSWER_PATIENCE).await;
         }
+        let answers: Vec<_> = polled.into_iter().filter_map(Polled::answer).collect();
         let mut registered: BTreeMap<_, BTreeSet<_>> =
             node.members.iter().map(|member| (member.broker_name(), BTreeSet::new())).collect();
         let brokers = answers.iter().flat_map(|answer| answer.broker_addr_table.values());
@@ -210,6 +205,12 @@ impl Brokers {
     }
 }
 
+/// Returns true if no name server has answered yet, but one may. A query does not wait for those that have failed recently.
+fn is_worth_waiting<T>(name_servers: &[Polled<T>], is_for_action: bool) -> bool {
+    let has_answer = name_servers.iter().any(|polled| matches!(polled, Polled::Answered(_)));
+    !has_answer && (is_for_action || name_servers.iter().any(|polled| matches!(polled, Polled::Late)))
+}
+
 fn no_member(broker: &str) -> Problem {
     ProblemKind::Unavailable.with(format!("no member of {broker} runs"))
 }
@@ -229,5 +230,18 @@ async fn wait_until_applied(member: &LocalMember, index: Option<u64>) {
     let deadline = Instant::now() + APPLY_TIMEOUT;
     while member.status().applied_index < index && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_waits_for_first_answer_of_slow_name_server_but_not_for_failed_ones() {
+        assert!(is_worth_waiting::<()>(&[Polled::Failed, Polled::Late], false));
+        assert!(!is_worth_waiting::<()>(&[Polled::Failed, Polled::Failed], false));
+        assert!(is_worth_waiting::<()>(&[Polled::Failed, Polled::Failed], true));
+        assert!(!is_worth_waiting(&[Polled::Late, Polled::Answered(Arc::new(()))], true));
     }
 }

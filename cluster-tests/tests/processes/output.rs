@@ -40,7 +40,9 @@ fn command_with_closed_output_pipe_succeeds() {
         drop(reader);
         let mut process = Command::new(raftmq_binary().unwrap());
         let output = process.args([command, "--addr", &admin, argument]).stdout(writer).output().unwrap();
-        assert!(output.status.success() && output.stderr.is_empty(), "{command}: {output:?}");
+        // A group that has only just started may have a warning.
+        let has_error = String::from_utf8_lossy(&output.stderr).lines().any(|line| !line.starts_with("warning: "));
+        assert!(output.status.success() && !has_error, "{command}: {output:?}");
     }
 }
 
