@@ -69,9 +69,11 @@ pub(crate) const PEEK_BYTES_MAX: usize = 32 * 1024;
 /// A partly received request shorter than this is copied to its own small buffer, so that the read buffer can be reused.
 pub(crate) const PARTIAL_REQUEST_COPY_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of free I/O buffers in each thread's pool.
-pub(crate) const BUFFERS_PER_THREAD_MAX: usize = 4;
+pub(crate) const BUFFERS_PER_THREAD_MAX: usize = 8;
 /// A buffer larger than this is freed after use instead of being returned to the thread's pool.
 pub(crate) const REUSED_BUFFER_BYTES_MAX: usize = 1024 * 1024;
+/// Batches of sends from this size on use buffers of the pool. The allocator of the static binary would map new pages for each.
+pub(crate) const POOLED_BATCH_BYTES_MIN: usize = 64 * 1024;
 /// Limits the message ids in the answer to a batch. Each needs 57 bytes, and a header must stay below 256 KiB.
 pub(crate) const BATCH_REPLY_IDS_MAX: usize = 4096;
 

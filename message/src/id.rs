@@ -26,12 +26,11 @@ impl HexId {
 
     fn push_hex_digits(&mut self, bytes: &[u8]) {
         const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-        for byte in bytes {
-            let at = usize::from(self.len);
-            self.digits[at] = DIGITS[usize::from(byte >> 4)];
-            self.digits[at + 1] = DIGITS[usize::from(byte & 15)];
-            self.len += 2;
+        let (pairs, _) = self.digits[usize::from(self.len)..].as_chunks_mut::<2>();
+        for (pair, byte) in pairs.iter_mut().zip(bytes) {
+            *pair = [byte >> 4, byte & 15].map(|half| DIGITS[usize::from(half)]);
         }
+        self.len += 2 * bytes.len() as u8;
     }
 
     fn push_ip(&mut self, ip: IpAddr) {

@@ -96,7 +96,11 @@ pub mod names {
 
 /// Iterates over the `(key, value)` pairs of a list in order, skipping malformed entries.
 pub fn iter(properties: &str) -> impl Iterator<Item = (&str, &str)> {
-    let pairs = split_short_entries(properties).filter_map(|entry| entry.split_once(KEY_END_CHAR));
+    // Names are short, so a plain loop finds their end sooner than `split_once`.
+    let pairs = split_short_entries(properties).filter_map(|entry| {
+        let at = entry.bytes().position(|byte| byte == KEY_END)?;
+        Some((&entry[..at], &entry[at + 1..]))
+    });
     pairs.filter(|(key, value)| !key.is_empty() && !value.is_empty())
 }
 

@@ -334,7 +334,9 @@ impl<'a> VariableFieldReader<'a> {
 
 /// Decodes a field as UTF-8. `what` names the field in the error.
 fn utf8<'a>(what: &'static str, bytes: &'a [u8]) -> Result<&'a str, RecordError> {
-    std::str::from_utf8(bytes).map_err(|error| RecordError::NotUtf8 { what, at: error.valid_up_to() })
+    // The fast check does not tell where the error is.
+    let checked = simdutf8::basic::from_utf8(bytes).or_else(|_| std::str::from_utf8(bytes));
+    checked.map_err(|error| RecordError::NotUtf8 { what, at: error.valid_up_to() })
 }
 
 /// Checks that the four-byte port at byte offset `at` is between 0 and 65535.

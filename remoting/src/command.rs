@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::ext::{EXT_FIELDS_MAX, Ext, parse_i64, validated_str};
+use crate::ext::{EXT_FIELDS_MAX, Ext, validated_str};
 use crate::fastjson::{TextError, Value, ValueTypeError};
 use crate::frame::{RawFrame, Serialization};
-use crate::json::{JsonType, Scanner, TextSpan, UnusualJson, unescape};
+use crate::json::{JsonType, Scanner, TextSpan, UnusualJson, parse_i64, unescape};
 
 /// Bit of `flag`: the command is a response.
 pub const FLAG_RESPONSE: i32 = 1;
@@ -204,7 +204,7 @@ fn decode_json(header: Bytes) -> Result<Command, CommandError> {
 
 /// Returns the header unchanged if it is UTF-8. Otherwise U+FFFD replaces the invalid bytes, as in Java.
 fn to_utf8_lossy(header: Bytes) -> Bytes {
-    match std::str::from_utf8(&header) {
+    match simdutf8::basic::from_utf8(&header) {
         Ok(_) => header,
         Err(_) => Bytes::from(String::from_utf8_lossy(&header).into_owned()),
     }
@@ -220,11 +220,11 @@ fn scan_json(header: &Bytes) -> Result<Command, UnusualJson> {
         match scanner.bytes(key) {
             b"code" => {
                 has_code = true;
-                command.code = read_integer(scanner)?;
+                command.code = scanner.integer()?;
             }
-            b"version" => command.version = read_integer(scanner)?,
-            b"opaque" => command.opaque = read_integer(scanner)?,
-            b"flag" => command.flag = read_integer(scanner)?,
+            b"version" => command.version = scanner.integer()?,
+            b"opaque" => command.opaque = scanner.integer()?,
+            b"flag" => command.flag = scanner.integer()?,
             b"language" => {
                 let value = read_string(scanner)?;
                 command.language = language::language_number(scanner.bytes(value));
@@ -257,21 +257,13 @@ fn code_and_opaque(header: &[u8]) -> Result<(i32, i32), UnusualJson> {
     let mut scanner = Scanner::new(header);
     scanner.object(|scanner, key| {
         match scanner.bytes(key) {
-            b"code" => code = Some(read_integer(scanner)?),
-            b"opaque" => opaque = read_integer(scanner)?,
+            b"code" => code = Some(scanner.integer()?),
+            b"opaque" => opaque = scanner.integer()?,
             _ => drop(scanner.value()?),
         }
         Ok(())
     })?;
     code.filter(|_| scanner.at_end()).map(|code| (code, opaque)).ok_or(UnusualJson)
-}
-
-fn read_integer(scanner: &mut Scanner<'_>) -> Result<i32, UnusualJson> {
-    if scanner.kind() != JsonType::Number {
-        return Err(UnusualJson);
-    }
-    let value = scanner.value()?;
-    parse_i64(scanner.bytes(value)).and_then(|n| i32::try_from(n).ok()).ok_or(UnusualJson)
 }
 
 fn read_string(scanner: &mut Scanner<'_>) -> Result<TextSpan, UnusualJson> {

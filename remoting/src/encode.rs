@@ -9,7 +9,7 @@ use crate::command::{Command, FLAG_ONEWAY, FLAG_RESPONSE, ROCKETMQ_VERSION_ORDIN
 use crate::ext::Ext;
 use crate::frame::{FRAME_LEN_MAX, FRAME_PREFIX_LEN, HEADER_LEN_MAX, Serialization};
 use crate::header::{PullResponse, SendHeader, SendResponse};
-use crate::json::{DecimalDigits, put_string};
+use crate::json::{is_plain, put_number, put_string};
 
 /// Reasons for which a command cannot be encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,7 +71,52 @@ pub fn write_send_response(
     remark: Option<&str>,
     fields: &SendResponse<'_>,
 ) -> Result<(), EncodeError> {
-    write_frame(out, serialization, &FixedHeader::response(opaque, code, remark), 0, |header| {
+    let is_usual = serialization == Serialization::Json && code == response::SUCCESS && remark.is_none();
+    if is_usual && write_send_response_from_template(out, opaque, fields) {
+        return Ok(());
+    }
+    write_send_response_by_fields(out, serialization, &FixedHeader::response(opaque, code, remark), fields)
+}
+
+/// Appends the JSON response to a successful send of one message, as a few constant pieces with the values between them. The bytes
+/// equal those of [`write_send_response_by_fields`]. Returns false, and writes nothing, if a text is absent, long or needs escapes.
+fn write_send_response_from_template(out: &mut BytesMut, opaque: i32, fields: &SendResponse<'_>) -> bool {
+    const TEXT_BYTES_MAX: usize = 256;
+    const { assert!(ROCKETMQ_VERSION_ORDINAL == 493, "the template names the version") };
+    let SendResponse { msg_id, transaction_id: Some(key), region: Some(region), .. } = fields else {
+        return false;
+    };
+    if ![msg_id, key, region].into_iter().all(|text| text.len() <= TEXT_BYTES_MAX && is_plain(text)) {
+        return false;
+    }
+    let start = out.len();
+    out.extend_from_slice(b"\0\0\0\0\0\0\0\0{\"code\":0,\"flag\":1,\"language\":\"JAVA\",\"opaque\":");
+    put_number(out, opaque);
+    out.extend_from_slice(br#","serializeTypeCurrentRPC":"JSON","version":493,"extFields":{"msgId":""#);
+    out.extend_from_slice(msg_id.as_bytes());
+    out.extend_from_slice(br#"","queueId":""#);
+    put_number(out, fields.queue_id);
+    out.extend_from_slice(br#"","queueOffset":""#);
+    put_number(out, fields.queue_offset);
+    out.extend_from_slice(br#"","transactionId":""#);
+    out.extend_from_slice(key.as_bytes());
+    out.extend_from_slice(br#"","MSG_REGION":""#);
+    out.extend_from_slice(region.as_bytes());
+    match fields.trace_on {
+        true => out.extend_from_slice(br#"","TRACE_ON":"true"}}"#),
+        false => out.extend_from_slice(br#"","TRACE_ON":"false"}}"#),
+    }
+    set_lengths(&mut out[start..], Serialization::Json, 0);
+    true
+}
+
+fn write_send_response_by_fields(
+    out: &mut BytesMut,
+    serialization: Serialization,
+    fixed: &FixedHeader<'_>,
+    fields: &SendResponse<'_>,
+) -> Result<(), EncodeError> {
+    write_frame(out, serialization, fixed, 0, |header| {
         header.put_text_field("msgId", &fields.msg_id);
         header.put_number_field("queueId", i64::from(fields.queue_id));
         header.put_number_field("queueOffset", fields.queue_offset);
@@ -234,10 +279,15 @@ fn write_frame_unchecked(
     if len > FRAME_LEN_MAX {
         return Err(EncodeError::FrameTooLong { len });
     }
-    let word = header_len as u32 | (serialization as u32) << 24;
-    out[start..start + 4].copy_from_slice(&((len - 4) as u32).to_be_bytes());
-    out[start + 4..start + 8].copy_from_slice(&word.to_be_bytes());
+    set_lengths(&mut out[start..], serialization, body_len);
     Ok(())
+}
+
+/// Fills in the length fields of a frame that is written up to the end of its header.
+fn set_lengths(frame: &mut [u8], serialization: Serialization, body_len: usize) {
+    let (len, header_len) = (frame.len() - 4 + body_len, frame.len() - FRAME_PREFIX_LEN);
+    frame[..4].copy_from_slice(&(len as u32).to_be_bytes());
+    frame[4..8].copy_from_slice(&(header_len as u32 | (serialization as u32) << 24).to_be_bytes());
 }
 
 /// Writes a header in either serialization. The ext fields come last.
@@ -257,15 +307,15 @@ impl HeaderWriter<'_> {
         match self.serialization {
             Serialization::Json => {
                 out.put_slice(b"{\"code\":");
-                out.put_slice(DecimalDigits::new(i64::from(fixed.code)).as_bytes());
+                put_number(out, fixed.code);
                 out.put_slice(b",\"flag\":");
-                out.put_slice(DecimalDigits::new(i64::from(fixed.flag)).as_bytes());
+                put_number(out, fixed.flag);
                 out.put_slice(b",\"language\":\"");
                 out.put_slice(language::language_name(fixed.language).as_bytes());
                 out.put_slice(b"\",\"opaque\":");
-                out.put_slice(DecimalDigits::new(i64::from(fixed.opaque)).as_bytes());
+                put_number(out, fixed.opaque);
                 out.put_slice(b",\"serializeTypeCurrentRPC\":\"JSON\",\"version\":");
-                out.put_slice(DecimalDigits::new(i64::from(fixed.version)).as_bytes());
+                put_number(out, fixed.version);
                 if let Some(remark) = fixed.remark {
                     out.put_slice(b",\"remark\":");
                     put_string(out, remark);
@@ -316,7 +366,8 @@ impl HeaderWriter<'_> {
     }
 
     fn put_number_field(&mut self, key: &str, value: i64) {
-        let digits = DecimalDigits::new(value);
+        let mut buffer = itoa::Buffer::new();
+        let digits = buffer.format(value);
         match self.serialization {
             Serialization::Json => {
                 self.put_json_name(key);

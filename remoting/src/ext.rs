@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::json;
+use crate::json::{self, parse_i64};
 
 /// A header may have at most this many ext fields. Headers from real clients have up to about 25.
 pub const EXT_FIELDS_MAX: usize = 128;
@@ -131,8 +131,14 @@ impl Ext {
     }
 
     /// Parses a value as an integer without unescaping it. Returns `None` if it is not a valid integer.
+    #[inline]
     pub(crate) fn resolve_i64(&self, value: RawValue) -> Option<i64> {
         parse_i64(self.bytes(value.0))
+    }
+
+    /// Parses a value as a boolean, see [`parse_bool`].
+    pub(crate) fn resolve_bool(&self, value: RawValue) -> bool {
+        self.bytes(value.0) != b"false" && parse_bool(&self.resolve(value))
     }
 
     pub fn get_i32(&self, field: &'static str) -> Result<Option<i32>, FieldError> {
@@ -182,6 +188,7 @@ impl Ext {
         TextRange { text: TextSource::Copied, start, len: text.len() as u32 }
     }
 
+    #[inline]
     fn bytes(&self, range: TextRange) -> &[u8] {
         let (start, end) = (range.start as usize, (range.start + range.len) as usize);
         match range.text {
@@ -209,7 +216,7 @@ impl Ext {
 /// Converts bytes that are known to be valid UTF-8, because the decoder has checked them or they came from a string. Panics
 /// otherwise.
 pub(crate) fn validated_str(bytes: &[u8]) -> &str {
-    std::str::from_utf8(bytes).expect("checked when it was decoded")
+    simdutf8::basic::from_utf8(bytes).expect("checked when it was decoded")
 }
 
 /// A reference to a field's value, see [`Ext::raw_fields`].
@@ -237,36 +244,6 @@ impl<'a> FromIterator<(&'a str, &'a str)> for Ext {
         }
         ext
     }
-}
-
-/// Parses a decimal number with an optional sign, as Java does. Spaces around it and numbers out of range give `None`.
-#[inline]
-pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
-    if digits.is_empty() {
-        return None;
-    }
-    // A number with more digits than this may overflow. The value is accumulated as a negative number, because `i64::MIN` has no
-    // positive counterpart.
-    const DIGITS_WITHOUT_OVERFLOW_MAX: usize = 18;
-    let mut value = 0_i64;
-    for (at, digit) in digits.iter().enumerate() {
-        let digit = digit.wrapping_sub(b'0');
-        if digit > 9 {
-            return None;
-        }
-        let digit = i64::from(digit);
-        value = if at < DIGITS_WITHOUT_OVERFLOW_MAX {
-            value * 10 - digit
-        } else {
-            value.checked_mul(10)?.checked_sub(digit)?
-        };
-    }
-    if negative { Some(value) } else { value.checked_neg() }
 }
 
 /// Parses a boolean as Java does: `true` (case-insensitive) is true, and everything else is false, including the 0 and 1 that

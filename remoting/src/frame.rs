@@ -3,7 +3,7 @@
 //! A frame has a `u32` with the length of the rest, one byte for the serialization, 24 bits for the header's length,
 //! the header and the body.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// A frame may have at most this many bytes, including its length field. RocketMQ's own limit is the same.
 pub const FRAME_LEN_MAX: usize = 16 * 1024 * 1024;
@@ -88,9 +88,9 @@ pub fn decode(buf: &mut BytesMut, max_frame: usize) -> Result<Option<RawFrame>, 
     if buf.len() < 4 + len {
         return Ok(None);
     }
-    let mut frame = buf.split_to(4 + len).freeze();
-    let body = frame.split_off(FRAME_PREFIX_LEN + header);
-    let header = frame.split_off(FRAME_PREFIX_LEN);
+    buf.advance(FRAME_PREFIX_LEN);
+    let mut body = buf.split_to(4 + len - FRAME_PREFIX_LEN).freeze();
+    let header = body.split_to(header);
     Ok(Some(RawFrame { serialization, header, body }))
 }
 

@@ -94,7 +94,7 @@ impl<'a> Scanner<'a> {
 
     /// Reads an object, starting at its opening brace. Calls `member` with each key, and `member` must consume the value that
     /// follows.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn object(
         &mut self,
         mut member: impl FnMut(&mut Self, TextSpan) -> Result<(), UnusualJson>,
@@ -104,8 +104,7 @@ impl<'a> Scanner<'a> {
             return Ok(());
         }
         loop {
-            let key = self.string()?;
-            self.expect(b':')?;
+            let key = self.key()?;
             member(self, key)?;
             if self.accept(b'}') {
                 return Ok(());
@@ -114,36 +113,46 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Consumes a key with its colon, and returns the key's range.
+    #[inline(always)]
+    fn key(&mut self) -> Result<TextSpan, UnusualJson> {
+        // Most keys of a send are single letters.
+        if let Some([b'"', b'a'..=b'z', b'"', b':']) = self.text[self.at..].first_chunk() {
+            self.at += 4;
+            return Ok(TextSpan { start: self.at as u32 - 3, len: 1, escaped: false });
+        }
+        let key = self.string()?;
+        self.expect(b':').map(|()| key)
+    }
+
     /// Consumes a string and returns its range, without the quotes.
     #[inline(always)]
     pub(crate) fn string(&mut self) -> Result<TextSpan, UnusualJson> {
         self.expect(b'"')?;
-        let start = self.at;
-        let mut escaped = false;
+        let (start, mut rest, mut escaped) = (self.at, &self.text[self.at..], false);
         loop {
-            self.at += quote_or_backslash(&self.text[self.at..]);
-            match self.peek() {
-                Some(b'"') => break,
-                Some(_) => {
-                    escaped = true;
-                    self.skip_escape()?;
+            rest = match &rest[quote_or_backslash(rest)..] {
+                [b'"', after @ ..] => {
+                    self.at = self.text.len() - after.len();
+                    return Ok(TextSpan { start: start as u32, len: (self.at - 1 - start) as u32, escaped });
                 }
-                None => return Err(UnusualJson),
-            }
+                // Each property of a message has two of these.
+                [_, b'u', b'0', b'0', b'0', b'1' | b'2', after @ ..] => after,
+                [_, b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', after @ ..] => after,
+                [_, b'u', digits @ ..] if parse_four_hex_digits(digits).is_some() => &digits[4..],
+                _ => return Err(UnusualJson),
+            };
+            escaped = true;
         }
-        let span = TextSpan { start: start as u32, len: (self.at - start) as u32, escaped };
-        self.at += 1;
-        Ok(span)
     }
 
-    /// Moves past one escape sequence.
-    fn skip_escape(&mut self) -> Result<(), UnusualJson> {
-        match self.text.get(self.at + 1) {
-            Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't') => self.at += 2,
-            Some(b'u') if parse_four_hex_digits(&self.text[self.at + 2..]).is_some() => self.at += 6,
-            _ => return Err(UnusualJson),
-        }
-        Ok(())
+    /// Consumes an integer and returns its value.
+    #[inline]
+    pub(crate) fn integer(&mut self) -> Result<i32, UnusualJson> {
+        self.skip_space();
+        let start = self.at;
+        self.skip_number()?;
+        parse_i64(&self.text[start..self.at]).and_then(|number| number.try_into().ok()).ok_or(UnusualJson)
     }
 
     /// Returns the type of the next value without consuming the value.
@@ -208,6 +217,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Moves past an integer. A fraction, an exponent or a letter after it is not supported.
+    #[inline]
     fn skip_number(&mut self) -> Result<(), UnusualJson> {
         self.at += usize::from(self.peek() == Some(b'-'));
         let digits = self.text[self.at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -244,6 +254,36 @@ fn quote_or_backslash(text: &[u8]) -> usize {
     at + rest.iter().position(|byte| matches!(byte, b'"' | b'\\')).unwrap_or(rest.len())
 }
 
+/// Parses a decimal number with an optional sign, as Java does. Spaces around it and numbers out of range give `None`.
+#[inline]
+pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
+    let (negative, digits) = match text {
+        [b'-', digits @ ..] => (true, digits),
+        [b'+', digits @ ..] => (false, digits),
+        digits => (false, digits),
+    };
+    if digits.is_empty() {
+        return None;
+    }
+    // A number with more digits than this may overflow. The value is accumulated as a negative number, because `i64::MIN` has no
+    // positive counterpart.
+    const DIGITS_WITHOUT_OVERFLOW_MAX: usize = 18;
+    let mut value = 0_i64;
+    for (at, digit) in digits.iter().enumerate() {
+        let digit = digit.wrapping_sub(b'0');
+        if digit > 9 {
+            return None;
+        }
+        let digit = i64::from(digit);
+        value = if at < DIGITS_WITHOUT_OVERFLOW_MAX {
+            value * 10 - digit
+        } else {
+            value.checked_mul(10)?.checked_sub(digit)?
+        };
+    }
+    if negative { Some(value) } else { value.checked_neg() }
+}
+
 fn parse_four_hex_digits(text: &[u8]) -> Option<u32> {
     let digits = text.first_chunk::<4>()?;
     digits.iter().try_fold(0, |value, digit| Some(value << 4 | (*digit as char).to_digit(16)?))
@@ -259,6 +299,11 @@ pub(crate) fn unescape(text: &str) -> String {
         out.push_str(plain);
         let Some(escape) = escape.get(1..) else { return out };
         let bytes = escape.as_bytes();
+        if let [b'u', b'0', b'0', b'0', digit @ (b'1' | b'2'), ..] = bytes {
+            out.push(char::from(digit & 3));
+            rest = &escape[5..];
+            continue;
+        }
         let (found, used) = match bytes.first() {
             Some(b'u') => unescape_unicode(bytes),
             Some(b'b') => ('\u{8}', 1),
@@ -298,7 +343,7 @@ pub(crate) fn put_string(out: &mut BytesMut, text: &str) {
     let bytes = text.as_bytes();
     let mut done = 0;
     for (at, byte) in bytes.iter().enumerate() {
-        if *byte >= 0x20 && *byte != b'"' && *byte != b'\\' {
+        if !needs_escape(*byte) {
             continue;
         }
         out.put_slice(&bytes[done..at]);
@@ -316,39 +361,21 @@ pub(crate) fn put_string(out: &mut BytesMut, text: &str) {
     out.put_u8(b'"');
 }
 
-/// The decimal digits of a number, stored without an allocation.
-pub(crate) struct DecimalDigits {
-    digits: [u8; 20],
-    start: usize,
+/// Returns true if a string needs no escapes. The loop has no early exit, so that the compiler uses vector instructions.
+#[inline]
+pub(crate) fn is_plain(text: &str) -> bool {
+    text.bytes().fold(true, |is_plain, byte| is_plain & !needs_escape(byte))
 }
 
-impl DecimalDigits {
-    pub(crate) fn new(value: i64) -> Self {
-        let mut digits = [0; 20];
-        let mut start = digits.len();
-        let mut rest = value.unsigned_abs();
-        loop {
-            start -= 1;
-            digits[start] = b'0' + (rest % 10) as u8;
-            rest /= 10;
-            if rest == 0 {
-                break;
-            }
-        }
-        if value < 0 {
-            start -= 1;
-            digits[start] = b'-';
-        }
-        Self { digits, start }
-    }
+#[inline]
+fn needs_escape(byte: u8) -> bool {
+    (byte < 0x20) | (byte == b'"') | (byte == b'\\')
+}
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        &self.digits[self.start..]
-    }
-
-    pub(crate) fn as_str(&self) -> &str {
-        std::str::from_utf8(self.as_bytes()).expect("digits are ASCII")
-    }
+/// Writes a number in decimal digits.
+#[inline]
+pub(crate) fn put_number(out: &mut BytesMut, value: impl itoa::Integer) {
+    out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
 #[cfg(test)]
@@ -397,12 +424,6 @@ mod tests {
             if serde_json::from_str::<serde_json::Value>(&text).is_ok() {
                 prop_assert!(skipped);
             }
-        }
-
-        #[test]
-        fn numbers_print_as_usual(value in any::<i64>()) {
-            let (decimal, text) = (DecimalDigits::new(value), value.to_string());
-            prop_assert_eq!(decimal.as_str(), text.as_str());
         }
     }
 }

@@ -14,6 +14,7 @@
 //! If the file is corrupt or missing, every key counts as possibly used until the messages within the
 //! deduplication window have been read from the log.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use raftmq_message::id::{ID_LEN_V4, ID_LEN_V6};
 use raftmq_message::properties::names;
 use raftmq_store::{CommittedRecord, Store, StoreError, View, ViewCounters};
 use raftmq_world::Disk;
-use raftmq_world::hash::{HashMap, hash_of};
+use raftmq_world::hash::hash_of;
 
 /// Limits on the detection of retried sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,12 +59,14 @@ pub struct ProducerKeys {
 /// more often, but no duplicate is missed.
 #[derive(Debug, Default)]
 struct ProducerProcesses {
-    recent: HashMap<u64, Box<ProcessKeys>>,
+    recent: BTreeMap<u64, Box<ProcessKeys>>,
     /// The previous generation of `recent`: processes that have used no key since `recent` last filled up. They are forgotten
     /// when it fills up again.
-    silent: HashMap<u64, Box<ProcessKeys>>,
+    silent: BTreeMap<u64, Box<ProcessKeys>>,
     /// True if keys from before the last checkpoint are missing.
     is_incomplete: bool,
+    /// The id and hash of the process that used the last key. The next key is usually from the same one.
+    last: (String, u64),
 }
 
 /// The subdirectory of the store that contains `KEYS_FILE`.
@@ -228,9 +231,9 @@ fn checksum_of(processes: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Splits a key into the hash of its process, and its time and counter. Returns `None` for keys in another
+/// Splits a key into the id of its process, and its time and counter. Returns `None` for keys in another
 /// format.
-fn parse_key(key: &str) -> Option<(u64, KeyStamp)> {
+fn parse_key(key: &str) -> Option<(&str, KeyStamp)> {
     /// Hexadecimal digits of the time and the counter.
     const TIME_AND_COUNTER_DIGITS: usize = 12;
     if ![ID_LEN_V4, ID_LEN_V6].contains(&key.len()) {
@@ -238,7 +241,7 @@ fn parse_key(key: &str) -> Option<(u64, KeyStamp)> {
     }
     let (process, tail) = key.split_at_checked(key.len() - TIME_AND_COUNTER_DIGITS)?;
     let tail = u64::from_str_radix(tail, 16).ok()?;
-    Some((hash_of(process), ((tail >> 16) as u32, tail as u16)))
+    Some((process, ((tail >> 16) as u32, tail as u16)))
 }
 
 impl ProducerKeys {
@@ -279,7 +282,7 @@ impl ProducerKeys {
         // Times wrap around, so a comparison is valid only within half of their range.
         let span_ms = u32::try_from(span.as_millis()).unwrap_or(u32::MAX).min(u32::MAX / 4);
         let mut processes = self.processes.lock();
-        let is_incomplete = processes.is_incomplete;
+        let (process, is_incomplete) = (processes.hash_of_id(process), processes.is_incomplete);
         // The fast path for nearly every message.
         if let Some(counters) = processes.recent.get_mut(&process) {
             return counters.add(key, is_sent, span_ms) || is_incomplete;
@@ -320,6 +323,14 @@ impl ProducerKeys {
 }
 
 impl ProducerProcesses {
+    fn hash_of_id(&mut self, id: &str) -> u64 {
+        if self.last.0 != id {
+            id.clone_into(&mut self.last.0);
+            self.last.1 = hash_of(id);
+        }
+        self.last.1
+    }
+
     /// Moves a process's entry from `silent` to `recent`, or creates it there with `new`, and returns it. If `recent` already has
     /// half of the `max` processes, it first replaces `silent`, whose processes are forgotten.
     fn keys_of_process(

@@ -105,7 +105,10 @@ impl SendDispatcher {
         command: &Command,
         sends: &mut SendBatch,
     ) -> Result<(), SendRejection> {
-        self.context.leader_term()?;
+        // The sends of a batch are proposed together, so one check covers all of them.
+        if sends.is_empty() {
+            self.context.leader_term()?;
+        }
         sends.admit_send(&self.context, command.body.len())?;
         match spec.handler {
             Handler::SendBack => self.encode_send_back(command, sends),

@@ -15,7 +15,8 @@ use raftmq_remoting::{Command, Serialization};
 use tokio::time::Instant;
 
 use crate::group::group_context::GroupContext;
-use crate::limits::{BATCH_REPLY_IDS_MAX, LATE_REPLY_THRESHOLD};
+use crate::limits::{BATCH_REPLY_IDS_MAX, LATE_REPLY_THRESHOLD, POOLED_BATCH_BYTES_MIN};
+use crate::network::buffers;
 use crate::network::channel::Channel;
 use crate::network::in_flight::InFlightGuard;
 use crate::reply::Refusal;
@@ -54,6 +55,10 @@ impl SendBatch {
         Self { capacity: bytes, ..Self::default() }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.replies.is_empty()
+    }
+
     /// Returns a refusal if `bytes` more would exceed the process's limit on the total size of unanswered requests, or if the
     /// broker is overloaded. Has to be called before anything about the request is recorded, because the client repeats a refused
     /// request.
@@ -69,6 +74,9 @@ impl SendBatch {
     pub(crate) fn records(&mut self, context: &GroupContext) -> &mut RecordBuffer {
         self.in_flight_guard.get_or_insert_with(|| context.open_sends.begin());
         if self.records.bytes.capacity() == 0 {
+            if self.capacity >= POOLED_BATCH_BYTES_MIN {
+                self.records.bytes = buffers::take_buffer();
+            }
             self.records.bytes.reserve(self.capacity);
         }
         &mut self.records
@@ -110,7 +118,7 @@ impl SendBatch {
             return;
         }
         let Self {
-            records: RecordBuffer { bytes: records, keys },
+            records: RecordBuffer { bytes: mut records, keys },
             replies,
             count,
             capacity,
@@ -118,6 +126,7 @@ impl SendBatch {
         } = std::mem::take(self);
         self.capacity = capacity;
         let bytes = records.len();
+        let buffer = (capacity >= POOLED_BATCH_BYTES_MIN).then(|| records.split_off(bytes));
         let (own, channel) = (context.clone(), channel.clone());
         let pending_sends = Box::new(PendingSends {
             context: own,
@@ -126,6 +135,7 @@ impl SendBatch {
             keys,
             count,
             bytes,
+            buffer,
             _in_flight_guard: in_flight_guard,
             submitted_at: Instant::now(),
         });
@@ -150,13 +160,21 @@ struct PendingSends {
     count: u32,
     /// Bytes of all encoded messages.
     bytes: usize,
+    /// The unused end of a large buffer of records. It keeps the whole buffer for the pool.
+    buffer: Option<BytesMut>,
     /// Counts the sends as in flight until they are answered.
     _in_flight_guard: Option<InFlightGuard>,
     submitted_at: Instant,
 }
 
 impl BatchCompletion for PendingSends {
-    fn complete(self: Box<Self>, outcome: Result<&[MessagePosition], &ProposeError>) {
+    fn complete(mut self: Box<Self>, outcome: Result<&[MessagePosition], &ProposeError>) {
+        // The log has dropped the records after writing them.
+        if let Some(mut buffer) = self.buffer.take()
+            && buffer.try_reclaim(buffer.capacity() + 1)
+        {
+            buffers::recycle(buffer);
+        }
         match outcome {
             Ok(positions) => self.complete_stored(positions),
             Err(error) => {
@@ -358,6 +376,7 @@ mod tests {
             keys,
             count: 2,
             bytes: 0,
+            buffer: None,
             _in_flight_guard: in_flight_guard,
             submitted_at: Instant::now(),
         };

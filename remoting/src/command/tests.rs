@@ -155,6 +155,18 @@ fn errors_describe_invalid_binary_headers() {
 
 proptest! {
     #[test]
+    fn scanner_reads_a_send_as_the_general_parser_does(
+        opaque in "-?[1-9][0-9]{0,10}",
+        key in "[a-nA\\\\\"]{1,2}",
+        properties in r#"(KEYS|ü|\\u000[0-3]|\\u00[1e][12]|\\n|\\"|\\\\|\\u0|\\|"){0,8}"#,
+    ) {
+        let header = format!(r#"{{"code":310,"extFields":{{"{key}":"{properties}"}},"opaque":{opaque}}}"#);
+        if scan_json(&Bytes::from(header.clone())).is_ok() {
+            prop_assert_eq!(decode_json(header.clone().into()), decode_unusual(&header));
+        }
+    }
+
+    #[test]
     fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60), kind in any::<bool>()) {
         let serialization = if kind { Serialization::Json } else { Serialization::RocketMq };
         let _ = Command::decode(raw_frame(serialization, &bytes));

@@ -137,6 +137,20 @@ fn any_command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
+    fn template_writes_the_same_send_response_as_the_general_encoder(
+        (opaque, queue_id, queue_offset, trace_on) in any::<(i32, i32, i64, bool)>(),
+        key in proptest::option::of("[0-9A-F]{0,40}[\u{0}-\u{ff}]?"),
+    ) {
+        let (msg_id, region) = ("7F0000010000F5BF00000000000043E8".into(), Some("DefaultRegion".into()));
+        let fields = SendResponse { msg_id, queue_id, queue_offset, transaction_id: key.map(Into::into), region, trace_on };
+        let [mut fast, mut general] = [(); 2].map(|()| BytesMut::from("earlier"));
+        write_send_response(&mut fast, Serialization::Json, opaque, 0, None, &fields).unwrap();
+        let fixed = FixedHeader::response(opaque, 0, None);
+        write_send_response_by_fields(&mut general, Serialization::Json, &fixed, &fields).unwrap();
+        prop_assert_eq!(fast, general);
+    }
+
+    #[test]
     fn commands_round_trip(command in any_command()) {
         let mut out = BytesMut::new();
         encode_command(&command, &mut out).unwrap();

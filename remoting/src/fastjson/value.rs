@@ -17,7 +17,7 @@ use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{Error, IntoDeserializer, Unexpected, Visitor};
 use serde::forward_to_deserialize_any;
 
-use crate::ext::parse_i64;
+use crate::json::parse_i64;
 
 /// A JSON value whose strings are borrowed from the parsed text.
 #[derive(Debug, Clone, PartialEq)]

@@ -35,7 +35,6 @@ pub use transaction::*;
 use std::borrow::Cow;
 
 use crate::ext::{Ext, FieldError};
-use crate::json::DecimalDigits;
 
 /// The error of a header with a missing or invalid field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -61,7 +60,7 @@ impl FieldValue for i32 {
         ext.get_i32(field)
     }
     fn write(&self, ext: &mut Ext, field: &'static str) {
-        ext.set(field, DecimalDigits::new(i64::from(*self)).as_str());
+        ext.set(field, itoa::Buffer::new().format(*self));
     }
 }
 
@@ -70,7 +69,7 @@ impl FieldValue for i64 {
         ext.get_i64(field)
     }
     fn write(&self, ext: &mut Ext, field: &'static str) {
-        ext.set(field, DecimalDigits::new(*self).as_str());
+        ext.set(field, itoa::Buffer::new().format(*self));
     }
 }
 

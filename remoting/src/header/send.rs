@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::HeaderError;
 use crate::codes::request;
 use crate::command::Command;
-use crate::ext::{Ext, FieldError, RawValue, parse_bool};
+use crate::ext::{Ext, FieldError, RawValue};
 use crate::header::FieldValue;
 
 /// Fields of a send request. All request codes for sends share them.
@@ -192,7 +192,10 @@ impl<'a> SendFields<'a> {
 
     /// Returns the undecoded value of a mandatory field, or an error if it is missing.
     fn required(&self, field: SendField) -> Result<RawValue, FieldError> {
-        self.value(field).ok_or(FieldError::Missing { field: LONG_NAMES[field as usize] })
+        let Some(value) = self.value(field) else {
+            return Err(FieldError::Missing { field: LONG_NAMES[field as usize] });
+        };
+        Ok(value)
     }
 
     fn optional_text(&self, field: SendField) -> Option<Cow<'a, str>> {
@@ -205,6 +208,7 @@ impl<'a> SendFields<'a> {
     }
 
     /// Builds the error for a field whose value is not of the `expected` type.
+    #[cold]
     fn invalid(&self, field: SendField, value: RawValue, expected: &'static str) -> FieldError {
         FieldError::invalid(LONG_NAMES[field as usize], &self.ext.resolve(value), expected)
     }
@@ -215,6 +219,7 @@ impl<'a> SendFields<'a> {
     }
 
     /// Reads a mandatory field as an `i32`.
+    #[inline]
     fn i32(&self, field: SendField) -> Result<i32, FieldError> {
         let value = self.required(field)?;
         let number = self.ext.resolve_i64(value).and_then(|n| i32::try_from(n).ok());
@@ -227,7 +232,7 @@ impl<'a> SendFields<'a> {
 
     /// Reads a boolean field. An absent field is false.
     fn bool(&self, field: SendField) -> bool {
-        self.value(field).is_some_and(|value| parse_bool(&self.ext.resolve(value)))
+        self.value(field).is_some_and(|value| self.ext.resolve_bool(value))
     }
 }
 
