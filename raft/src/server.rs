@@ -36,7 +36,7 @@ use crate::leadership::lease::{GrantedNodeLease, Leases};
 use crate::log::log_purger::SnapshotInstaller;
 use crate::log::repair_server::FrameSource;
 use crate::network::handshake::{Handshake, ReceivedHello};
-use crate::network::hello::NOT_JOINED_REASON;
+use crate::network::hello::{DISK_FULL_REASON, NOT_JOINED_REASON};
 use crate::network::hello::{Hello, PeerRegistry};
 use crate::network::transport::Transport;
 use crate::network::wire::{
@@ -339,10 +339,7 @@ impl MemberSession {
                 return Ok(Some(message));
             }
             if since.elapsed() >= DISK_SPACE_TIMEOUT {
-                let disk_full = io::Error::new(
-                    io::ErrorKind::StorageFull,
-                    "the member's disk is full: it accepts no entries",
-                );
+                let disk_full = io::Error::new(io::ErrorKind::StorageFull, DISK_FULL_REASON);
                 return self.send_refusal(disk_full).await.map(|()| None);
             }
         }

@@ -11,7 +11,7 @@ use openraft::entry::{RaftEntry, RaftPayload};
 use openraft::impls::leader_id_std;
 use openraft::{BasicNode, OptionalSend};
 use parking_lot::Mutex;
-use raftmq_store::{EntryId, FrameHeader, FrameKind, LogFrame, LogSlice, MessagePosition};
+use raftmq_store::{EntryId, FrameHeader, FrameKind, LogFrame, LogSlice, MessagePosition, VerifiedFrame};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -160,14 +160,14 @@ pub(crate) struct Frame {
 #[derive(Clone)]
 pub(crate) enum FrameBytes {
     Log(LogSlice),
-    Wire(Bytes),
+    Wire(VerifiedFrame<Bytes>),
 }
 
 impl AsRef<[u8]> for FrameBytes {
     fn as_ref(&self) -> &[u8] {
         match self {
             Self::Log(slice) => slice,
-            Self::Wire(bytes) => bytes,
+            Self::Wire(frame) => frame.bytes(),
         }
     }
 }

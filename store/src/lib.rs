@@ -44,7 +44,8 @@ pub use log::commit_log::{AppendedFrame, CommitLog, NewEntry};
 pub use log::disk_space::{DiskFull, DiskState, default_disk_reserve};
 pub use log::flush::{ASYNC_FLUSH_INTERVAL, FlushMode};
 pub use log::frame::{
-    FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameError, FrameHeader, FrameKind, decode_frame,
+    FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameError, FrameHeader, FrameKind, VerifiedFrame,
+    decode_frame,
 };
 pub use log::integrity::CorruptFrame;
 pub use log::log_cursor::{LogCursor, LogFrame};

@@ -13,6 +13,9 @@ use std::sync::Arc;
 
 use crate::occupant::Occupant;
 
+/// A write of whole pages of this size does not have to read their old content from the disk.
+pub const PAGE_BYTES: u64 = 4096;
+
 pub trait DiskFile: Send + Sync + Debug {
     /// Returns the path under which the file was opened, for error messages.
     fn path(&self) -> &Path;
@@ -45,6 +48,9 @@ pub trait DiskFile: Send + Sync + Debug {
     /// cannot tell.
     fn in_memory(&self, position: u64, len: u64) -> u64;
 
+    /// Asks the system to drop the durable pages of a range from the page cache. The content stays the same.
+    fn evict(&self, _position: u64, _len: u64) {}
+
     /// Allocates disk space for a range and keeps its content, so that later writes to it can neither fail on a full disk nor
     /// move its blocks. Without this call, space is allocated at each write. The range must not be written concurrently: on file
     /// systems without `fallocate`, this rewrites the blocks that it has read as all zeros.
@@ -56,8 +62,8 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Returns when all earlier writes are durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// Writes zeros over a range that nobody else uses at the same time, and then prefetches the range into the page cache. The
-    /// write bypasses the page cache where the file system supports that. Written blocks are cheaper to sync later than blocks
+    /// Writes zeros over a range that nobody else uses at the same time. The write bypasses the page cache where the file system
+    /// supports that, so later writes should fill whole [pages](PAGE_BYTES). Written blocks are cheaper to sync later than blocks
     /// that are only allocated. The zeros are not durable until the next [`sync`](Self::sync).
     fn write_zeros(&self, position: u64, len: u64) -> io::Result<()>;
 

@@ -141,6 +141,9 @@ impl<T: FileLayer> DiskFile for T {
     fn in_memory(&self, position: u64, len: u64) -> u64 {
         FileLayer::in_memory(self, position, len)
     }
+    fn evict(&self, position: u64, len: u64) {
+        self.below().evict(position, len);
+    }
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
         self.below().allocate(position, len)
     }

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use memmap2::{Mmap, MmapOptions};
+use memmap2::{Mmap, MmapOptions, UncheckedAdvice};
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, flock};
 use rustix::io::Errno;
 
-use crate::disk::{Disk, DiskFile, DiskUsage, WriteWatch};
+use crate::disk::{Disk, DiskFile, DiskUsage, PAGE_BYTES, WriteWatch};
 use crate::occupant::Occupant;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -139,6 +139,19 @@ impl DiskFile for MappedFile {
         len
     }
 
+    #[allow(unsafe_code)]
+    fn evict(&self, position: u64, len: u64) {
+        if len == 0 || self.check_range(position, len as usize).is_err() {
+            return;
+        }
+        // The kernel keeps mapped pages, so they are unmapped first. A failure of either call only leaves them in the cache.
+        // SAFETY: the range lies within the map, which is shared and read-only. So a later access gets the same bytes from the file.
+        let _ = unsafe {
+            self.map.unchecked_advise_range(UncheckedAdvice::DontNeed, position as usize, len as usize)
+        };
+        let _ = rustix::fs::fadvise(&self.file, position, NonZeroU64::new(len), Advice::DontNeed);
+    }
+
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
         self.check_range(position, usize::try_from(len).unwrap_or(usize::MAX))?;
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), position, len) {
@@ -173,7 +186,9 @@ impl DiskFile for MappedFile {
         };
         match written {
             Ok(()) => {
-                self.read_ahead(position, len);
+                if rustix::param::page_size() as u64 > PAGE_BYTES {
+                    self.read_ahead(position, len);
+                }
                 Ok(())
             }
             // Some file systems let a file be opened for direct writes but refuse the writes, or need a larger alignment.

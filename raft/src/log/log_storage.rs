@@ -150,7 +150,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let entries = if self.store.log().is_position_cached(start) {
+        let entries = if self.store.log().is_entry_in_memory(start) {
             retry_after_repair(&self.store, || {
                 ready(self.read_entries(start, end, REPLICATION_READ_BYTES_MAX))
             })

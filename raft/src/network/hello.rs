@@ -21,6 +21,8 @@ use crate::types::NodeId;
 
 /// The reasons for refusing a connection that occur at every start and stop, and need no operator.
 pub(crate) const NOT_JOINED_REASON: &str = "one of the two members has not joined a group yet";
+/// The reason with which a member refuses entries for which it has no space.
+pub(crate) const DISK_FULL_REASON: &str = "the member's disk is full: it accepts no entries";
 pub(crate) const NO_MEMBER_REASON: &str = "this process has no member of the group";
 
 /// A member's description of itself at the start of a connection.

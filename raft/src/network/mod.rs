@@ -7,7 +7,9 @@
 //! | `hello` | a member's description of itself, and the last hellos of its peers |
 //! | `foreign_hellos` | hellos from other groups of the same name |
 //! | `transport` | sending side: connections, and openraft's network client |
+//! | `commit_notices` | lets the commit index travel with the next entries |
 
+pub(crate) mod commit_notices;
 pub(crate) mod foreign_hellos;
 pub(crate) mod handshake;
 pub(crate) mod hello;

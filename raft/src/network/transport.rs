@@ -30,9 +30,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::clock::Clocks;
 use crate::log::log_purger::RestartingMembers;
 use crate::membership::directory_copies::{HelloProbe, register_restarted};
+use crate::network::commit_notices::CommitNotices;
 use crate::network::handshake::Handshake;
+use crate::network::hello::{DISK_FULL_REASON, NO_MEMBER_REASON, NOT_JOINED_REASON};
 use crate::network::hello::{Hello, PeerRegistry};
-use crate::network::hello::{NO_MEMBER_REASON, NOT_JOINED_REASON};
 use crate::network::wire::{
     self, AppendRequest, AppendResponse, ElectionRequest, MembershipReply, Message, MessageKind,
     SnapshotChunk, SnapshotChunkReply, VoteRequest, VoteResponse,
@@ -289,6 +290,8 @@ impl Transport {
                     node,
                     "this member and node {node} cannot communicate at the moment: {reason}"
                 );
+            } else if reason.contains(DISK_FULL_REASON) {
+                tracing::warn!(event = "disk-full", node, "node {node} refuses entries: {reason}");
             } else {
                 tracing::warn!(
                     event = "member-refused",
@@ -555,6 +558,7 @@ struct AppendStream<'a, S> {
     peer_client: &'a mut PeerClient,
     /// `None` once the stream of requests has ended.
     requests: Option<S>,
+    commit_notices: CommitNotices,
     in_flight: VecDeque<InFlightAppend>,
     bytes: usize,
     ended: bool,
@@ -564,6 +568,7 @@ struct AppendStream<'a, S> {
 enum StreamEvent {
     Reply(io::Result<Message>),
     Request(Option<AppendRequest>),
+    CommitNoticeDue,
     TimedOut,
 }
 
@@ -581,12 +586,14 @@ where
                 StreamEvent::Reply(Ok(message)) => self.on_reply(message).transpose(),
                 StreamEvent::Reply(Err(e)) => Some(Err(unreachable_error(&e))),
                 StreamEvent::Request(Some(request)) => {
-                    self.send(request).await.err().map(|e| Err(unreachable_error(&e)))
+                    let request = self.commit_notices.pass(request, Instant::now());
+                    self.send_if_any(request).await
                 }
                 StreamEvent::Request(None) => {
                     self.requests = None;
-                    None
+                    self.send_held_notice().await
                 }
+                StreamEvent::CommitNoticeDue => self.send_held_notice().await,
                 StreamEvent::TimedOut => Some(Err(self
                     .peer_client
                     .timeout_error(RPCTypes::AppendEntries, REPLICATION_REPLY_TIMEOUT))),
@@ -617,6 +624,7 @@ where
         };
         let deadline = self.in_flight.front().map(|oldest| oldest.sent_at + REPLICATION_REPLY_TIMEOUT);
         let waiting = deadline.is_some();
+        let notice_due = self.commit_notices.due();
         let requests = &mut self.requests;
         let next_request = async {
             match requests {
@@ -628,8 +636,22 @@ where
             biased;
             reply = connection.receive(&transport), if waiting => StreamEvent::Reply(reply),
             request = next_request, if has_window => StreamEvent::Request(request),
+            () = tokio::time::sleep_until(notice_due.unwrap_or_else(Instant::now)), if notice_due.is_some() => StreamEvent::CommitNoticeDue,
             () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if waiting => StreamEvent::TimedOut,
         }
+    }
+
+    async fn send_held_notice(&mut self) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
+        let notice = self.commit_notices.release();
+        self.send_if_any(notice).await
+    }
+
+    /// Returns an outcome only if sending fails.
+    async fn send_if_any(
+        &mut self,
+        request: Option<AppendRequest>,
+    ) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
+        self.send(request?).await.err().map(|e| Err(unreachable_error(&e)))
     }
 
     async fn send(&mut self, request: AppendRequest) -> io::Result<()> {
@@ -724,6 +746,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let stream = AppendStream {
                 peer_client: self,
                 requests: Some(requests),
+                commit_notices: CommitNotices::default(),
                 in_flight: VecDeque::new(),
                 bytes: 0,
                 ended: false,

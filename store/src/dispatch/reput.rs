@@ -20,6 +20,7 @@ use crate::error::StoreError;
 use crate::log::commit_log::CommitLog;
 use crate::log::frame::FrameKind;
 use crate::log::log_cursor::LogFrame;
+use crate::log::page_cache::CacheTrimmer;
 use crate::log::queue_offsets::NO_QUEUE_OFFSET;
 use crate::log::segment::Segment;
 use crate::log::topic_changes::{self, TopicChange};
@@ -40,6 +41,8 @@ const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKPOINT_BYTES: u64 = 64 << 20;
 /// Time between two attempts to dispatch a corrupt frame that is being repaired.
 const REPAIR_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause between two batches of a log that [nobody reads](crate::log::usage). It saves a thread switch for each entry.
+const UNREAD_PAUSE: Duration = Duration::from_millis(5);
 /// The largest number of callbacks that wait for dispatch.
 const WAITERS_MAX: usize = 64;
 
@@ -132,6 +135,7 @@ impl Reput {
                 let refused = (target.waiters.len() == WAITERS_MAX).then(|| target.waiters.remove(0).1);
                 target.waiters.push((physical_offset, callback));
                 drop(target);
+                self.worker.wake();
                 if let Some(refused) = refused {
                     refused(Err(StoreError::Illegal(
                         "too many callers wait for messages to be dispatched".into(),
@@ -311,6 +315,7 @@ pub(crate) struct ReputStep {
     clock: Arc<dyn Clock>,
     /// Position and time of the last checkpoint.
     recorded: (u64, Duration),
+    cache_trimmer: CacheTrimmer,
     on_failure: FailureReporter,
 }
 
@@ -322,7 +327,7 @@ impl ReputStep {
         on_failure: FailureReporter,
     ) -> Self {
         let recorded = (reput.dispatched(), clock.monotonic());
-        Self { reput, checkpoints, clock, recorded, on_failure }
+        Self { reput, checkpoints, clock, recorded, cache_trimmer: CacheTrimmer::default(), on_failure }
     }
 
     /// Dispatches the next batch, if there is one, and schedules a checkpoint if one is due.
@@ -345,7 +350,11 @@ impl ReputStep {
         drop(target);
         self.reput.dispatch(committed)?;
         self.schedule_checkpoint_if_due();
-        Ok(Next::Again)
+        let (log, dispatched) = (&self.reput.log, self.reput.dispatched());
+        self.cache_trimmer.trim(log, dispatched, self.clock.monotonic());
+        // `is_awake` stays set, so commits do not end the pause.
+        let may_pause = dispatched >= committed && log.is_unread();
+        Ok(if may_pause { Next::WaitFor(UNREAD_PAUSE) } else { Next::Again })
     }
 
     /// Schedules a checkpoint if one is due. Returns how long the step can sleep before it has to check again.

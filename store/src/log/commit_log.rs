@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, RwLock};
-use raftmq_world::Mutation;
+use raftmq_world::{Mutation, PAGE_BYTES};
 
 use crate::error::StoreError;
 use crate::files::block_set::BlockSet;
-use crate::log::frame::{FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameHeader, FrameKind, decode_frame};
+use crate::log::frame::{FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameHeader, FrameKind, VerifiedFrame};
 use crate::log::frame_index::{EntryPosition, FrameIndex};
 use crate::log::growth_notifier::GrowthNotifier;
 use crate::log::integrity::LogIntegrity;
@@ -25,6 +25,7 @@ use crate::log::queue_offsets::{MessagePosition, QueueOffsets};
 use crate::log::recycled_segments::SECTOR;
 use crate::log::segment::{LogSlice, Segments};
 use crate::log::topic_changes::{self, TopicChanges};
+use crate::log::usage::LogUsage;
 use crate::log::watermarks::{EntryId, LogEnd, Tail};
 use crate::log::zero_ahead::ZeroAhead;
 
@@ -73,6 +74,7 @@ pub struct CommitLog {
     pub(crate) growth_notifier: GrowthNotifier,
     pub(crate) integrity: LogIntegrity,
     pub(crate) resident_blocks: BlockSet,
+    pub(crate) usage: LogUsage,
 }
 
 /// The state that the next append depends on.
@@ -117,6 +119,7 @@ impl CommitLog {
             zero_ahead: ZeroAhead::default(),
             growth_notifier: GrowthNotifier::default(),
             resident_blocks: BlockSet::default(),
+            usage: LogUsage::default(),
         }
     }
 
@@ -264,6 +267,7 @@ impl CommitLog {
                 "an entry of kind {kind:?} cannot have a separate command"
             )));
         }
+        self.usage.note_append(false);
         let mut writer = self.writer.lock();
         writer.check_next_entry(id)?;
         let payload_len = command.len() + pieces.iter().map(|p| p.len()).sum::<usize>();
@@ -317,7 +321,22 @@ impl CommitLog {
     /// # Errors
     /// As [`append`](Self::append).
     pub fn append_frame(&self, id: EntryId, frame: &[u8]) -> Result<AppendedFrame, StoreError> {
-        let (header, checksum, payload) = decode_received(id, frame)?;
+        let EntryId { term, index } = id;
+        let broken =
+            |e| StoreError::Illegal(format!("entry {index} of term {term} was received broken: {e}"));
+        self.append_verified(id, &VerifiedFrame::new(frame).map_err(broken)?)
+    }
+
+    /// Does the same as [`append_frame`](Self::append_frame) without computing the checksums again.
+    pub fn append_verified(
+        &self,
+        id: EntryId,
+        frame: &VerifiedFrame<impl AsRef<[u8]>>,
+    ) -> Result<AppendedFrame, StoreError> {
+        let (header, checksum, frame) = (frame.header(), frame.header_checksum(), frame.bytes());
+        check_received(id, &header, frame)?;
+        let payload = &frame[FRAME_HEADER_BYTES..];
+        self.usage.note_append(true);
         let mut writer = self.writer.lock();
         writer.check_next_entry(id)?;
         self.check_size(payload.len())?;
@@ -413,7 +432,8 @@ impl CommitLog {
     }
 
     /// Writes `pieces` at a physical offset. In a recycled segment, the old bytes after them are replaced by zeros up to
-    /// `zeros_end`.
+    /// `zeros_end`. In other segments, the first write to a page repeats the zeros up to its end, so that the kernel need not read
+    /// them from the disk.
     fn write_at(
         &self,
         physical_offset: u64,
@@ -425,14 +445,22 @@ impl CommitLog {
         let len: usize = pieces.iter().map(|p| p.len()).sum();
         let (position, end) = (physical_offset - segment.base, physical_offset + len as u64);
         self.zero_ahead.wait_until_idle_below(end);
+        let begins_page = position.next_multiple_of(PAGE_BYTES) < position + len as u64;
+        let zeros_end = match segment.is_recycled {
+            true => zeros_end,
+            false if begins_page => {
+                segment.end().min(segment.base + (end - segment.base).next_multiple_of(PAGE_BYTES))
+            }
+            false => end,
+        };
         let written = match pieces {
-            _ if segment.is_recycled => {
-                let mut pieces = pieces.to_vec();
+            _ if zeros_end > end => {
                 let zeros = (end..zeros_end).step_by(ZEROS.len());
-                pieces.extend(
-                    zeros.map(|at| IoSlice::new(&ZEROS[..ZEROS.len().min((zeros_end - at) as usize)])),
-                );
-                segment.file.write_vectored_at(position, &pieces)
+                let zeros =
+                    zeros.map(|at| IoSlice::new(&ZEROS[..ZEROS.len().min((zeros_end - at) as usize)]));
+                segment
+                    .file
+                    .write_vectored_at(position, &pieces.iter().copied().chain(zeros).collect::<Vec<_>>())
             }
             [one] => segment.file.write_at(position, one),
             many => segment.file.write_vectored_at(position, many),
@@ -508,11 +536,9 @@ fn check_layout(
     )))
 }
 
-/// Decodes a frame that another member sent as entry `id`. Returns the header, its checksum and the payload.
-fn decode_received(id: EntryId, frame: &[u8]) -> Result<(FrameHeader, u32, &[u8]), StoreError> {
+/// Checks that `frame`, which another member sent, is entry `id` and nothing more.
+fn check_received(id: EntryId, header: &FrameHeader, frame: &[u8]) -> Result<(), StoreError> {
     let EntryId { term, index } = id;
-    let (header, checksum, payload) = decode_frame(frame)
-        .map_err(|e| StoreError::Illegal(format!("entry {index} of term {term} was received broken: {e}")))?;
     if header.kind == FrameKind::Filler {
         return Err(StoreError::Illegal(format!("received a filler as entry {index} of term {term}")));
     }
@@ -526,7 +552,7 @@ fn decode_received(id: EntryId, frame: &[u8]) -> Result<(FrameHeader, u32, &[u8]
             header.term
         )));
     }
-    Ok((header, checksum, payload))
+    Ok(())
 }
 
 /// Returns the command in an entry, or an empty slice if there is none.

@@ -246,6 +246,34 @@ pub fn decode_frame(bytes: &[u8]) -> Result<(FrameHeader, u32, &[u8]), FrameErro
     Ok((header, checksum, payload))
 }
 
+/// Bytes that start with a frame whose checksums are verified, so that nobody has to read the payload for that again.
+#[derive(Clone, Debug)]
+pub struct VerifiedFrame<B> {
+    header: FrameHeader,
+    checksum: u32,
+    bytes: B,
+}
+
+impl<B: AsRef<[u8]>> VerifiedFrame<B> {
+    /// Verifies the frame as [`decode_frame`] does.
+    pub fn new(bytes: B) -> Result<Self, FrameError> {
+        let (header, checksum, _) = decode_frame(bytes.as_ref())?;
+        Ok(Self { header, checksum, bytes })
+    }
+
+    pub fn header(&self) -> FrameHeader {
+        self.header
+    }
+
+    pub(crate) fn header_checksum(&self) -> u32 {
+        self.checksum
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        self.bytes.as_ref()
+    }
+}
+
 /// Guesses whether `bytes` are a damaged copy of the frame expected at `physical_offset`, whose predecessor has the header
 /// checksum `chain`. At least two of the fields magic, physical offset and chain must match. A stale frame in a reused segment
 /// file matches only the magic.

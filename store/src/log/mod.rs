@@ -24,6 +24,7 @@
 //! | `recycled_segments` | reuse of the files of expired segments |
 //! | `growth_notifier` | waker for idle background work when the log grows |
 //! | `page_cache` | log blocks in the page cache |
+//! | `usage` | detection of a follower's log that nobody reads |
 
 pub(crate) mod commit_log;
 pub(crate) mod disk_space;
@@ -44,6 +45,7 @@ pub(crate) mod resync;
 pub(crate) mod segment;
 pub(crate) mod topic_changes;
 pub(crate) mod truncation;
+pub(crate) mod usage;
 pub(crate) mod verify_on_read;
 pub(crate) mod watermarks;
 pub(crate) mod zero_ahead;

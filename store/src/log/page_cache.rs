@@ -1,6 +1,8 @@
-//! Tells which bytes of the log can be read without waiting for the disk, and loads others into the page cache.
+//! Tells which bytes of the log can be read without waiting for the disk, loads others into the page cache, and evicts
+//! those that nobody reads.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use crate::error::StoreError;
 use crate::files::block_set::BLOCK_BYTES;
@@ -10,11 +12,66 @@ use crate::log::commit_log::CommitLog;
 const RECENT_BYTES: u64 = 64 << 20;
 /// Pages are loaded into the page cache in chunks of this size.
 const READ_CHUNK_BYTES: u64 = 64 << 10;
+/// Pages are evicted in chunks of this size.
+const EVICTED_CHUNK_BYTES: u64 = 4 << 20;
+/// A chunk is evicted only if the log has grown by as much within this time, which is 16 MiB/s. A slower log does not strain the
+/// cache, and its pages help the member's consumers after a failover.
+const EVICTED_CHUNK_TIME_MAX: Duration = Duration::from_millis(250);
+
+/// Evicts the pages of a log that grows fast and that [nobody reads](crate::log::usage). New entries then reuse these pages, and
+/// neither wait for the kernel to reclaim others nor displace those that are read.
+#[derive(Debug, Default)]
+pub(crate) struct CacheTrimmer {
+    /// Pages below this physical offset have been evicted or passed over.
+    end: u64,
+    /// The monotonic time at which `end` last moved.
+    moved_at: Duration,
+}
+
+impl CacheTrimmer {
+    /// Evicts the chunks that have left the recent part of the log. The member has no more use for the log below `dispatched`.
+    pub(crate) fn trim(&mut self, log: &CommitLog, dispatched: u64, now: Duration) {
+        let until = dispatched.saturating_sub(RECENT_BYTES) / EVICTED_CHUNK_BYTES * EVICTED_CHUNK_BYTES;
+        if until <= self.end {
+            return;
+        }
+        let is_fast = self.end > 0 && now.saturating_sub(self.moved_at) <= EVICTED_CHUNK_TIME_MAX;
+        if is_fast && log.is_unread() {
+            log.evict_pages(self.end..until);
+        }
+        *self = Self { end: until, moved_at: now };
+    }
+}
 
 impl CommitLog {
+    /// Returns true for a follower's log from which no consumer has read lately.
+    pub(crate) fn is_unread(&self) -> bool {
+        self.usage.is_unread(self.end())
+    }
+
+    /// Returns true if an entry can be read without a search and without waiting for the disk, or does not exist yet.
+    pub fn is_entry_in_memory(&self, index: u64) -> bool {
+        let position = self.frames.read().find(index);
+        self.is_position_cached(index)
+            && position.is_none_or(|at| self.end().saturating_sub(at.physical_offset) <= RECENT_BYTES)
+    }
+
+    /// Drops a range of the log from the page cache, as far as it is durable.
+    pub(crate) fn evict_pages(&self, mut range: Range<u64>) {
+        while !range.is_empty() {
+            let end = range.end.min(self.segments.end_of(range.start));
+            if let Ok(segment) = self.segments.segment_at(range.start) {
+                segment.file.evict(range.start - segment.base, end - range.start);
+            }
+            range.start = end;
+        }
+        self.resident_blocks.clear();
+    }
+
     /// Returns how many of `len` bytes from a physical offset on can be read without waiting for the disk. Returns `len` if the
-    /// first byte is not in the log.
+    /// first byte is not in the log. Readers ask before they read, so a call also marks the log as read.
     pub fn bytes_in_memory(&self, physical_offset: u64, len: u64) -> u64 {
+        self.usage.note_read(self.end());
         if self.end().saturating_sub(physical_offset) <= RECENT_BYTES.min(self.segment_bytes()) {
             return len;
         }

@@ -23,5 +23,6 @@ mod steps;
 mod support;
 mod topic_drop;
 mod topic_drop_crashes;
+mod unread_log;
 mod unsynced_views;
 mod view_rebuild;

@@ -14,7 +14,7 @@ use crate::clock::Clocks;
 use crate::state::member_identity::MemberIdentity;
 use crate::tables::table::Change;
 use crate::types::{
-    AppendedEntry, ChangeProposal, Entry, Frame, Membership, MessageProposal, Payload, Proposal,
+    AppendedEntry, ChangeProposal, Entry, Frame, FrameBytes, Membership, MessageProposal, Payload, Proposal,
     decode_membership, encode_membership, entry_id,
 };
 
@@ -48,7 +48,10 @@ impl EntryWriter {
                 )));
             }
         }
-        self.store.append_frame(id, frame.bytes.as_ref()).map(drop)
+        match &frame.bytes {
+            FrameBytes::Wire(verified) => self.store.log().append_verified(id, verified).map(drop),
+            FrameBytes::Log(slice) => self.store.append_frame(id, slice).map(drop),
+        }
     }
 
     fn append_blank(&self, id: EntryId) -> Result<(), StoreError> {

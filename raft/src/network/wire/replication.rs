@@ -3,7 +3,7 @@
 //! A *frame* is a log entry as stored on disk.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use raftmq_store::{EntryId, FrameKind, decode_frame};
+use raftmq_store::{EntryId, FrameKind, VerifiedFrame};
 
 use super::fields::{INDEX_MAX, TERM_MAX, put_log_id, put_vote};
 use super::message::{Message, MessageKind, WireError, put_head, put_message, set_length};
@@ -84,13 +84,13 @@ fn check_order(request: &AppendRequest) -> Result<(), WireError> {
 /// bytes. Rejecting them here only ends the connection; later they would look like a corrupt log and stop this member.
 pub(super) fn entry_of(bytes: Bytes) -> Result<Entry, WireError> {
     let bad = WireError::Bad { kind: MessageKind::Append, what: "frame" };
-    match decode_frame(&bytes) {
-        Ok((header, _, _))
+    match VerifiedFrame::new(bytes).map(|frame| (frame.header(), frame)) {
+        Ok((header, frame))
             if header.kind != FrameKind::Filler && header.index < INDEX_MAX && header.term <= TERM_MAX =>
         {
             Ok(Entry {
                 log_id: log_id(EntryId { term: header.term, index: header.index }),
-                payload: Payload::Frame(Frame::new(&header, FrameBytes::Wire(bytes))),
+                payload: Payload::Frame(Frame::new(&header, FrameBytes::Wire(frame))),
             })
         }
         _ => Err(bad),
