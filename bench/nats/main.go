@@ -1,26 +1,37 @@
-// Sends to a NATS JetStream stream with three replicas, as `raftmq bench` sends to a broker: each connection keeps a number of
-// sends in flight, and begins the next one when one is acknowledged. scripts/bench-vs-nats runs it.
+// Loads a NATS JetStream stream with three replicas as `raftmq bench` loads a broker, with the same subcommands, flags and
+// names of figures. The benchmark scripts run it.
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"flag"
 	"log"
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 )
 
-const subject = "bench"
+var (
+	server      = flag.String("server", "127.0.0.1:4222", "any server of the cluster")
+	topic       = flag.String("topic", "bench", "name and subject of the stream")
+	connections = flag.Int("connections", 1, "number of connections")
+	inFlight    = flag.Int("in-flight", 64, "sends in flight on each connection")
+	bodySize    = flag.Int("body-size", 128, "bytes of each body")
+	seconds     = flag.Float64("seconds", 3, "duration of the load")
+	rate        = flag.Int("rate", 0, "sends a second; 0 sends as fast as they are acknowledged")
+	fill        = flag.Int("fill", 0, "drain: send messages first until the stream holds this many")
+	batch       = flag.Int("batch", 32, "most messages for each pull")
+	repeats     = flag.Int("repeats", 1000, "latency: measured messages")
+	pauseMs     = flag.Int("pause-ms", 10, "latency: time from a pull to the send that answers it")
+	groups      = flag.Int("groups", 1000, "fanout: number of consumers")
+)
 
-type send struct {
-	future nats.PubAckFuture
-	began  time.Time
-}
+type report map[string]any
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -29,16 +40,22 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// leaderOf creates the stream if it is missing, and returns the address of its leader, which is that server's name.
-func leaderOf(server string) string {
-	config := &nats.StreamConfig{Name: subject, Subjects: []string{subject}, Replicas: 3, Storage: nats.FileStorage}
-	connection := must(nats.Connect(server, nats.RetryOnFailedConnect(true), nats.ReconnectWait(100*time.Millisecond)))
-	defer connection.Close()
-	streams := must(connection.JetStream(nats.MaxWait(time.Second)))
+func connect() jetstream.JetStream {
+	connection := must(nats.Connect(*server, nats.RetryOnFailedConnect(true), nats.ReconnectWait(100*time.Millisecond)))
+	return must(jetstream.New(connection, jetstream.WithPublishAsyncMaxPending(1<<20), jetstream.WithDefaultTimeout(20*time.Second)))
+}
+
+// findLeader creates the stream if it is missing, and returns the address of its leader, which is that server's name.
+func findLeader() string {
+	config := jetstream.StreamConfig{Name: *topic, Replicas: 3, Storage: jetstream.FileStorage}
+	streams := connect()
+	defer streams.Conn().Close()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(200 * time.Millisecond) {
-		info, err := streams.AddStream(config)
-		if err == nil && info.Cluster.Leader != "" {
-			return strings.Replace(info.Cluster.Leader, "port-", "127.0.0.1:", 1)
+		attempt, cancel := context.WithTimeout(context.Background(), time.Second)
+		stream, err := streams.CreateStream(attempt, config)
+		cancel()
+		if err == nil && stream.CachedInfo().Cluster.Leader != "" {
+			return strings.Replace(stream.CachedInfo().Cluster.Leader, "port-", "127.0.0.1:", 1)
 		}
 		if time.Now().After(deadline) {
 			log.Fatal("the stream has no leader: ", err)
@@ -46,58 +63,33 @@ func leaderOf(server string) string {
 	}
 }
 
-// load sends over one connection until the end, and returns the latencies of the sends that were acknowledged by then.
-func load(server string, inFlight int, body []byte, end time.Time) []time.Duration {
-	connection := must(nats.Connect(server))
-	defer connection.Close()
-	streams := must(connection.JetStream(nats.PublishAsyncMaxPending(2 * inFlight)))
-	var latencies []time.Duration
-	for open := make(chan send, inFlight); time.Now().Before(end); {
-		for len(open) < inFlight {
-			began := time.Now()
-			open <- send{must(streams.PublishAsync(subject, body)), began}
-		}
-		oldest := <-open
-		select {
-		case <-oldest.future.Ok():
-			latencies = append(latencies, time.Since(oldest.began))
-		case err := <-oldest.future.Err():
-			log.Fatal("a send has failed: ", err)
-		}
+func duration() time.Duration {
+	return time.Duration(*seconds * float64(time.Second))
+}
+
+func percentiles(latencies []time.Duration) report {
+	if len(latencies) == 0 {
+		log.Fatal("nothing was answered")
 	}
-	return latencies
+	slices.Sort(latencies)
+	at := func(permille int) int64 { return latencies[len(latencies)*permille/1000].Microseconds() }
+	return report{"p50_us": at(500), "p99_us": at(990), "p999_us": at(999)}
 }
 
 func main() {
-	server := flag.String("server", "127.0.0.1:4222", "any server of the cluster")
-	connections := flag.Int("connections", 1, "number of connections")
-	inFlight := flag.Int("in-flight", 64, "sends in flight on each connection")
-	bodySize := flag.Int("body-size", 128, "bytes of each body")
-	seconds := flag.Float64("seconds", 3, "duration of the load")
-	flag.Parse()
-
-	leader := leaderOf(*server)
-	began := time.Now()
-	end := began.Add(time.Duration(*seconds * float64(time.Second)))
-	parts := make([][]time.Duration, *connections)
-	var running sync.WaitGroup
-	for number := range parts {
-		running.Go(func() { parts[number] = load(leader, *inFlight, make([]byte, *bodySize), end) })
+	measure, arguments := measureSends, os.Args[1:]
+	modes := map[string]func() report{"drain": measureDrain, "latency": measureDelivery, "fanout": measureFanout}
+	if len(arguments) > 0 && modes[arguments[0]] != nil {
+		measure, arguments = modes[arguments[0]], arguments[1:]
 	}
-	running.Wait()
-	elapsed := time.Since(began).Seconds()
-	latencies := slices.Concat(parts...)
-	if len(latencies) == 0 {
-		log.Fatal("nothing was acknowledged")
+	if err := flag.CommandLine.Parse(arguments); err != nil || flag.NArg() > 0 {
+		log.Fatal("unknown arguments: ", flag.Args())
 	}
-	slices.Sort(latencies)
-	report := map[string]any{
-		"acked_per_s": float64(len(latencies)) / elapsed,
-		"p50_us":      latencies[len(latencies)/2].Microseconds(),
-		"errors":      0,
-		"leader":      leader,
-	}
-	if err := json.NewEncoder(os.Stdout).Encode(report); err != nil {
+	*server = findLeader()
+	figures := measure()
+	// Any failure has ended the program.
+	figures["errors"], figures["leader"] = 0, *server
+	if err := json.NewEncoder(os.Stdout).Encode(figures); err != nil {
 		log.Fatal(err)
 	}
 }

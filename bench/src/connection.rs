@@ -1,4 +1,5 @@
-//! One connection of the load generator: a closed loop with a fixed number of requests in flight.
+//! One connection of the load generator: a closed loop with a fixed number of requests in flight, or an open one with a
+//! [`Schedule`].
 //!
 //! In each round, the connection reads the responses that have arrived and sends one new request for each, all in a single write.
 //! The clock is read only once per round.
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use raftmq_world::Stream;
 
 use super::frames::{OPAQUE_END, OPAQUE_MIN, SendTemplate, remark, timestamp_digits};
+use super::schedule::Schedule;
 use super::tally::Tally;
 use super::target::Target;
 use super::wire::{ConnectionBuffers, STALL_TIMEOUT};
@@ -46,8 +48,9 @@ pub(super) struct SendLoop<'a> {
     counter: u64,
     /// Number of requests that may still be sent, shared by all connections of a thread.
     budget: &'a Cell<u64>,
-    /// Number of slots that have no request in flight because `budget` is used up.
-    idle: usize,
+    /// The slots that have no request in flight, because `budget` is used up or no send is due.
+    idle: Vec<usize>,
+    schedule: Option<Schedule>,
     wire: ConnectionBuffers,
     errors_in_round: bool,
 }
@@ -70,10 +73,16 @@ impl<'a> SendLoop<'a> {
             slots,
             counter: u64::from(index) << 48,
             budget,
-            idle: 0,
+            idle: Vec::new(),
+            schedule: None,
             wire: ConnectionBuffers::new(READ_BUFFER_BYTES),
             errors_in_round: false,
         }
+    }
+
+    /// Makes the loop send by a schedule, as far as it has idle slots.
+    pub(super) fn with_schedule(self, schedule: Option<Schedule>) -> Self {
+        Self { schedule, ..self }
     }
 
     /// Connects and runs until the measurement ends, `budget` is used up or the connection breaks. If it breaks, each request in
@@ -84,7 +93,7 @@ impl<'a> SendLoop<'a> {
         self.start();
         let outcome = self.exchange(&mut stream, tally).await;
         if outcome.is_err() {
-            tally.errors += (self.slots.len() - self.idle) as u64;
+            tally.errors += (self.slots.len() - self.idle.len()) as u64;
         }
         outcome.map_err(|e| format!("{}: {e}", target.addr))
     }
@@ -92,24 +101,34 @@ impl<'a> SendLoop<'a> {
     /// Resets the buffers for a new connection and queues the first request of every slot.
     fn start(&mut self) {
         self.wire.clear();
-        self.idle = 0;
-        let now = Instant::now();
-        let timestamp = timestamp_now();
-        for slot in 0..self.slots.len() {
-            self.write_request(slot, now, &timestamp);
-        }
+        self.idle = (0..self.slots.len()).rev().collect();
+        self.write_requests(Instant::now());
     }
 
     /// Sends requests and handles their responses until the measurement ends or no request is in flight.
     async fn exchange(&mut self, stream: &mut Stream, tally: &mut Tally) -> Result<(), String> {
-        while self.idle < self.slots.len() {
-            let exchanged = tokio::time::timeout(STALL_TIMEOUT, self.wire.exchange(stream)).await;
+        while self.idle.len() < self.slots.len() || self.schedule.is_some() {
+            let exchange = tokio::time::timeout(STALL_TIMEOUT, self.wire.exchange(stream));
+            let exchanged = match &mut self.schedule {
+                Some(schedule) => tokio::select! {
+                    biased;
+                    exchanged = exchange => exchanged,
+                    () = schedule.next_tick() => Ok(Ok(())),
+                },
+                None => exchange.await,
+            };
             exchanged.map_err(|_| format!("no response for {} s", STALL_TIMEOUT.as_secs()))??;
             let now = Instant::now();
             if now >= self.window.until {
                 break;
             }
+            let acked = tally.latency_count();
             self.handle_responses(now, tally)?;
+            tally.count_in_second(
+                now.saturating_duration_since(self.window.measure_from),
+                tally.latency_count() - acked,
+            );
+            self.write_requests(now);
             if std::mem::take(&mut self.errors_in_round) {
                 tokio::time::sleep(PAUSE_AFTER_ERRORS).await;
             }
@@ -117,9 +136,8 @@ impl<'a> SendLoop<'a> {
         Ok(())
     }
 
-    /// Counts every complete response in the input and sends a new request for each.
+    /// Counts every complete response in the input, and frees its slot.
     fn handle_responses(&mut self, now: Instant, tally: &mut Tally) -> Result<(), String> {
-        let timestamp = timestamp_now();
         let now_ns = self.nanos_since_epoch(now);
         let counts = now >= self.window.measure_from;
         while let Some(response) = self.wire.input.next()? {
@@ -135,20 +153,28 @@ impl<'a> SendLoop<'a> {
                 tally.record_latency(now_ns - sent_ns);
             }
             self.slots[slot].opaque = next_opaque(opaque, self.slots.len() as u32);
-            self.write_request(slot, now, &timestamp);
+            self.idle.push(slot);
         }
         Ok(())
     }
 
-    /// Appends a send request for `slot` to the output buffer, or counts the slot as idle if the send budget is used up.
+    /// Appends a send request for each idle slot to the output buffer, as far as budget and schedule allow.
+    fn write_requests(&mut self, now: Instant) {
+        let (timestamp, now_ns) = (timestamp_now(), self.nanos_since_epoch(now));
+        while let Some(&slot) = self.idle.last()
+            && let Some(rest) = self.budget.get().checked_sub(1)
+            && let Some(due_ns) =
+                self.schedule.as_mut().map_or(Some(now_ns), |schedule| schedule.take_due(now_ns))
+        {
+            self.idle.pop();
+            self.budget.set(rest);
+            self.slots[slot].sent_ns = due_ns;
+            self.write_request(slot, &timestamp);
+        }
+    }
+
     #[inline]
-    fn write_request(&mut self, slot: usize, now: Instant, timestamp: &[u8; 13]) {
-        let Some(rest) = self.budget.get().checked_sub(1) else {
-            self.idle += 1;
-            return;
-        };
-        self.budget.set(rest);
-        self.slots[slot].sent_ns = self.nanos_since_epoch(now);
+    fn write_request(&mut self, slot: usize, timestamp: &[u8; 13]) {
         self.templates[self.next_template].write(
             &mut self.wire.output,
             self.slots[slot].opaque,

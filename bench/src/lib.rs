@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `send` | closed loop of sends; also fills topics for the other benchmarks |
+//! | `send` | sends in a closed loop or at a fixed rate; also fills topics for the other benchmarks |
 //! | `drain` | reading of a backlog |
 //! | `latency` | time from a send until a waiting long poll (a held pull) returns the message |
 //! | `transactions` | closed loop of transactions |
@@ -15,6 +15,7 @@
 //! | `frames`, `pulls` | pre-encoded send and pull requests, and minimal decoding of their responses |
 //! | `wire` | buffers of a connection |
 //! | `connection` | loop of one sending connection |
+//! | `schedule` | times of sends at a fixed rate |
 //! | `tally` | counters and percentiles |
 //! | `report` | output as text or JSON |
 //! | `thread` | runtime and CPU time of a generator thread |
@@ -40,6 +41,7 @@ mod pulls;
 mod queries;
 mod report;
 mod requests;
+mod schedule;
 mod send;
 mod tally;
 mod target;

@@ -1,4 +1,4 @@
-//! A closed loop of sends: every response is followed by a new request.
+//! Sends in a closed loop, in which every response is followed by a new request, or at a fixed rate.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use super::args::{CONNECTIONS_MAX, RunDuration};
 use super::connection::{MeasurementWindow, SendLoop, now_ms};
 use super::frames::{GROUP_NAME_PREFIX, MessageKind, RequestShape, SendTemplate};
 use super::report::print;
+use super::schedule::Schedule;
 use super::tally::{SendReport, Tally};
 use super::target::{Target, TargetArgs};
 use super::thread::{current_thread_runtime, thread_cpu_ns};
@@ -36,6 +37,9 @@ pub(super) struct SendArgs {
     /// Requests in flight on each connection
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=IN_FLIGHT_MAX as i64))]
     in_flight: u32,
+    /// Sends a second over all connections; a latency then counts from the time at which the send was due
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
     /// Bytes of each body
     #[arg(long, default_value_t = 128)]
     body_size: usize,
@@ -175,6 +179,8 @@ fn run_thread(
     let runtime = current_thread_runtime()?;
     let mine = (0..args.connections).filter(|connection| connection % args.threads == thread);
     let unlimited = Cell::new(u64::MAX);
+    let schedule =
+        args.rate.map(|rate| Schedule::start(window.epoch, f64::from(rate) / f64::from(args.connections)));
     runtime.block_on(async {
         let cpu = async {
             tokio::time::sleep_until(window.measure_from.into()).await;
@@ -182,7 +188,7 @@ fn run_thread(
         };
         let loops = mine.map(|index| {
             let state = SendLoop::new(templates, args.in_flight, index, window, &unlimited);
-            run_with_reconnects(state, target, window)
+            run_with_reconnects(state.with_schedule(schedule.clone()), target, window)
         });
         let (before, tallies) = futures_util::future::join(cpu, futures_util::future::join_all(loops)).await;
         let mut total = Tally::new();
@@ -239,6 +245,16 @@ mod tests {
     }
 
     #[test]
+    fn open_loop_keeps_to_its_rate() {
+        let report = with_server(|addr| {
+            let line = format!("--addr {addr} --connections 2 --rate 100 --seconds 1 --warmup 0");
+            measure(&args(&line), &World::system()).unwrap()
+        });
+        assert!((2..=100).contains(&report.acked) && report.errors == 0, "{report}");
+        assert_eq!(report.acked_by_second, [report.acked]);
+    }
+
+    #[test]
     fn missing_server_is_reported_when_the_time_ends() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
@@ -251,7 +267,9 @@ mod tests {
 
     #[test]
     fn impossible_arguments_are_refused() {
-        for line in ["--connections 0", "--in-flight 0", "--seconds -1", "--warmup nan", "--queues 0"] {
+        for line in
+            ["--connections 0", "--in-flight 0", "--seconds -1", "--warmup nan", "--queues 0", "--rate 0"]
+        {
             assert!(
                 CommandLine::try_parse_from(std::iter::once("bench").chain(line.split(' '))).is_err(),
                 "{line}"

@@ -1,6 +1,7 @@
 //! The latencies and error counts that a benchmark collects, and the report of the send benchmark.
 
 use std::fmt::{Display, Formatter};
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
@@ -13,6 +14,7 @@ const SIGNIFICANT_DIGITS: u8 = 3;
 /// The latencies and errors of one connection, or the merged results of several.
 pub(super) struct Tally {
     latencies_ns: Histogram<u64>,
+    by_second: Vec<u64>,
     pub(super) errors: u64,
     /// Text of the first error.
     first_error: Option<String>,
@@ -24,12 +26,19 @@ impl Tally {
     pub(super) fn new() -> Self {
         let latencies_ns = Histogram::new_with_bounds(1, LATENCY_NS_MAX, SIGNIFICANT_DIGITS)
             .expect("constant bounds that the histogram documents as valid");
-        Self { latencies_ns, errors: 0, first_error: None, cpu_ns: 0 }
+        Self { latencies_ns, by_second: Vec::new(), errors: 0, first_error: None, cpu_ns: 0 }
     }
 
     #[inline]
     pub(super) fn record_latency(&mut self, latency_ns: u64) {
         self.latencies_ns.saturating_record(latency_ns);
+    }
+
+    /// Counts sends that were acknowledged this long after the start of the measurement.
+    pub(super) fn count_in_second(&mut self, elapsed: Duration, acked: u64) {
+        let second = elapsed.as_secs() as usize;
+        self.by_second.resize(self.by_second.len().max(second + 1), 0);
+        self.by_second[second] += acked;
     }
 
     /// Counts a response with the error code `code`. Only the first error's text is kept.
@@ -51,6 +60,9 @@ impl Tally {
 
     pub(super) fn merge(&mut self, other: Self) {
         self.latencies_ns.add(&other.latencies_ns).expect("both have the same bounds");
+        for (second, acked) in (0..).zip(other.by_second) {
+            self.count_in_second(Duration::from_secs(second), acked);
+        }
         self.errors += other.errors;
         self.cpu_ns += other.cpu_ns;
         if self.first_error.is_none() {
@@ -84,6 +96,7 @@ impl Tally {
         SendReport {
             acked,
             acked_per_s: (acked as f64 / measured_s).round(),
+            acked_by_second: self.by_second.clone(),
             errors: self.errors,
             latencies: self.latencies(),
             generator_ns_per_message: (self.cpu_ns as f64 / acked.max(1) as f64).round(),
@@ -120,6 +133,9 @@ pub(super) struct SendReport {
     pub(super) acked: u64,
     /// Acknowledged sends per second.
     pub(super) acked_per_s: f64,
+    /// The acknowledged sends of each second, up to the last one with a response.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) acked_by_second: Vec<u64>,
     /// Refused sends, sends in flight on connections that broke, and failed connection attempts, including
     /// the warm-up.
     pub(super) errors: u64,

@@ -22,8 +22,10 @@ set_workloads() {
   fill_load="drain --topic drain --fill $backlog --connections 8 --batch 32 --body-size 128"
   workloads=(
     "send 1 x 64 x 128 B|acked_per_s|--topic send --connections 1 --in-flight 64 --body-size 128 $timed 1"
+    "send 4 x 64 x 128 B|acked_per_s|--topic send --connections 4 --in-flight 64 --body-size 128 $timed 1"
     "send 4 x 256 x 128 B|acked_per_s|--topic send --connections 4 --in-flight 256 --body-size 128 $timed 1"
     "send 4 x 256 x 1024 B|acked_per_s|--topic send --connections 4 --in-flight 256 --body-size 1024 $timed 1"
+    "send 4 x 64 x 4096 B|acked_per_s|--topic send --connections 4 --in-flight 64 --body-size 4096 $timed 1"
     "send 1 x 1 x 128 B|p50_us p99_us|--topic send --connections 1 --in-flight 1 --body-size 128 $timed 1"
     "drain 8 x 32 x 128 B|messages_per_s|$fill_load $timed 2"
     "delivery, 128 B|p50_us p99_us|latency --topic latency --repeats $repeats --body-size 128"
