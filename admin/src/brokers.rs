@@ -87,7 +87,8 @@ impl Brokers {
             let address = address.clone();
             async move { self.name_servers.poll(&address, patience, request).await }
         };
-        let ask_all = |patience| join_all(node.name_servers.iter().map(move |address| ask(address, patience)));
+        let ask_all =
+            |patience| join_all(node.name_servers.iter().map(move |address| ask(address, patience)));
         let mut polled = ask_all(NAME_SERVER_PATIENCE).await;
         if is_worth_waiting(&polled, is_for_action) {
             polled = ask_all(FIRST_ANSWER_PATIENCE).await;

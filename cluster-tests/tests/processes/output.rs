@@ -41,7 +41,8 @@ fn command_with_closed_output_pipe_succeeds() {
         let mut process = Command::new(raftmq_binary().unwrap());
         let output = process.args([command, "--addr", &admin, argument]).stdout(writer).output().unwrap();
         // A group that has only just started may have a warning.
-        let has_error = String::from_utf8_lossy(&output.stderr).lines().any(|line| !line.starts_with("warning: "));
+        let has_error =
+            String::from_utf8_lossy(&output.stderr).lines().any(|line| !line.starts_with("warning: "));
         assert!(output.status.success() && !has_error, "{command}: {output:?}");
     }
 }
