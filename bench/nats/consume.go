@@ -54,6 +54,7 @@ func measureDrain() report {
 func measureDelivery() report {
 	const warmUp = 100
 	producer, consumer := connect(), newConsumer(connect(), jetstream.DeliverNewPolicy)
+	defer producer.DeleteConsumer(context.Background(), *topic, consumer.CachedInfo().Name)
 	time.Sleep(settleTime)
 	var latencies []time.Duration
 	for range warmUp + *repeats {

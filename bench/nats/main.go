@@ -47,7 +47,7 @@ func connect() jetstream.JetStream {
 
 // findLeader creates the stream if it is missing, and returns the address of its leader, which is that server's name.
 func findLeader() string {
-	config := jetstream.StreamConfig{Name: *topic, Replicas: 3, Storage: jetstream.FileStorage}
+	config := jetstream.StreamConfig{Name: *topic, Replicas: 3, Storage: jetstream.FileStorage, MaxConsumers: 100_000}
 	streams := connect()
 	defer streams.Conn().Close()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(200 * time.Millisecond) {
