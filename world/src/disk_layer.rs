@@ -111,6 +111,9 @@ pub trait FileLayer: Send + Sync + Debug {
     fn in_memory(&self, position: u64, len: u64) -> u64 {
         self.below().in_memory(position, len)
     }
+    fn evict(&self, position: u64, len: u64) {
+        self.below().evict(position, len);
+    }
     fn sync(&self) -> io::Result<()> {
         self.below().sync()
     }
@@ -142,7 +145,7 @@ impl<T: FileLayer> DiskFile for T {
         FileLayer::in_memory(self, position, len)
     }
     fn evict(&self, position: u64, len: u64) {
-        self.below().evict(position, len);
+        FileLayer::evict(self, position, len);
     }
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
         self.below().allocate(position, len)

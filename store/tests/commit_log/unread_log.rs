@@ -1,23 +1,51 @@
 //! A follower whose log nobody reads dispatches in larger batches, and evicts the log from the page cache.
 
+use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use raftmq_store::{FrameKind, Identity, StoreOptions, decode_frame};
-use raftmq_world::{Next, OsDisk};
+use raftmq_world::{Disk, DiskFile, DiskLayer, FileLayer, Next, OsDisk};
 
 use crate::manual_scheduler::ManualScheduler;
 use crate::support::{
-    TestStore, append_pieces, frames, id, identity, open_with, options, wait_dispatched, world,
+    TestStore, append_pieces, flush, frames, id, identity, open_with, options, wait_dispatched, world,
 };
 
 const MIB: u64 = 1 << 20;
 
-fn open(dir: &Path) -> TestStore {
+/// Records the evicted ranges of its files, as start and length in MiB. The page cache itself would be no proof, as the kernel can
+/// evict any page.
+#[derive(Clone, Debug, Default)]
+struct Evictions(Arc<Mutex<Vec<(u64, u64)>>>);
+
+#[derive(Debug)]
+struct WatchedFile(Arc<dyn DiskFile>, Evictions);
+
+impl DiskLayer for Evictions {
+    fn below(&self) -> &dyn Disk {
+        &OsDisk
+    }
+    fn create(&self, path: &Path, len: u64) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(WatchedFile(OsDisk.create(path, len)?, self.clone())))
+    }
+}
+
+impl FileLayer for WatchedFile {
+    fn below(&self) -> &dyn DiskFile {
+        &*self.0
+    }
+    fn evict(&self, position: u64, len: u64) {
+        self.1.0.lock().unwrap().push((position / MIB, len / MIB));
+        self.0.evict(position, len);
+    }
+}
+
+fn open(dir: &Path, disk: &Evictions) -> TestStore {
     let identity = Identity { segment_bytes: 48 * MIB, ..identity() };
-    open_with(StoreOptions { identity, ..options(dir) }, &world(Arc::new(OsDisk))).unwrap()
+    open_with(StoreOptions { identity, ..options(dir) }, &world(Arc::new(disk.clone()))).unwrap()
 }
 
 /// Appends an entry of 1 MiB on the leader and on its followers, and returns the log's end.
@@ -34,9 +62,9 @@ fn replicate(leader: &TestStore, followers: &[&TestStore], index: u64) -> u64 {
 #[test]
 fn reput_pauses_until_a_consumer_reads_or_a_caller_waits() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = open(&dir.path().join("leader"));
+    let leader = open(&dir.path().join("leader"), &Evictions::default());
     let (scheduler, _guard) = ManualScheduler::install(1);
-    let follower = open(&dir.path().join("follower"));
+    let follower = open(&dir.path().join("follower"), &Evictions::default());
     let mut indexes = 0..;
     let mut commit_next = || follower.commit(replicate(&leader, &[&follower], indexes.next().unwrap()));
     let mut dispatch_next = || {
@@ -56,15 +84,15 @@ fn reput_pauses_until_a_consumer_reads_or_a_caller_waits() {
 
 #[test]
 fn only_fast_and_unread_log_is_evicted() {
-    // The pages of a file system in memory cannot be evicted, so this test uses the disk of the build directory.
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (scheduler, _guard) = ManualScheduler::install(1);
-    let [leader, unread, read] = ["leader", "unread", "read"].map(|name| open(&dir.path().join(name)));
+    let disks = [(); 3].map(|()| Evictions::default());
+    let [leader, unread, read] = [0, 1, 2].map(|at| open(&dir.path().join(at.to_string()), &disks[at]));
     for index in 0..86 {
         let end = replicate(&leader, &[&unread, &read], index);
         read.log().bytes_in_memory(end - 1, 1);
         for store in [&leader, &unread, &read] {
-            crate::support::flush(store).unwrap();
+            flush(store).unwrap();
             store.commit(end);
             assert!(wait_dispatched(store, end));
         }
@@ -73,10 +101,10 @@ fn only_fast_and_unread_log_is_evicted() {
             scheduler.advance_clock(Duration::from_secs(1));
         }
     }
-    let is_cached = |store: &TestStore, at: u64| store.log().bytes_in_memory(at * MIB, 1) == 1;
-    let cached = |store| [6, 10, 14, 18, 22].map(|at| is_cached(store, at));
-    assert_eq!(cached(&unread), [false, false, true, false, true]);
-    assert_eq!([cached(&leader), cached(&read)], [[true; 5]; 2]);
+    assert_eq!(
+        disks.map(|disk| disk.0.lock().unwrap().clone()),
+        [vec![], vec![(4, 4), (8, 4), (16, 4)], vec![]]
+    );
     assert!(!unread.log().is_entry_in_memory(18) && unread.log().is_entry_in_memory(85));
     assert_eq!(frames(&unread).iter().filter(|frame| decode_frame(&frame.bytes).is_ok()).count(), 86);
 }
