@@ -3,10 +3,12 @@
 //! The blocks lie below the ephemeral port range. Otherwise a client that tries to reach a stopped node could be given that
 //! node's port as its source port, and the node could not start again.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Result, bail};
+use tokio::net::TcpSocket;
 
 /// The first port of the first block.
 const FIRST_PORT: u16 = 20_000;
@@ -50,9 +52,7 @@ impl PortBlock {
                 start.wrapping_mul(37).wrapping_add(NEXT_BLOCK.fetch_add(1, Ordering::Relaxed)) % BLOCK_COUNT;
             let base = FIRST_PORT + block * BLOCK_PORTS;
             let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, base)) else { continue };
-            let is_free =
-                |kind: PortKind| TcpListener::bind((Ipv4Addr::LOCALHOST, base + kind as u16)).is_ok();
-            if PortKind::ALL.into_iter().all(is_free) {
+            if PortKind::ALL.into_iter().all(|kind| probe(base + kind as u16).is_ok()) {
                 return Ok(Self { base, _listener: listener });
             }
         }
@@ -65,9 +65,27 @@ impl PortBlock {
     }
 }
 
+/// Binds a port to see if it is free, but does not listen on it. A process that another thread starts has a copy of the socket until
+/// its `exec`, and a listening copy would keep the port in use.
+fn probe(port: u16) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+    Ok(socket)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn probe_finds_a_listener_but_does_not_hinder_one() {
+        let block = PortBlock::reserve().unwrap();
+        let address = block.addr(PortKind::Client);
+        let _copy_in_child = probe(address.port()).unwrap();
+        let _listener = TcpListener::bind(address).unwrap();
+        assert!(probe(address.port()).is_err());
+    }
 
     #[test]
     fn blocks_do_not_overlap_and_can_be_listened_on() {
