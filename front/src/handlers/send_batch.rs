@@ -136,7 +136,7 @@ impl SendBatch {
             count,
             bytes,
             buffer,
-            _in_flight_guard: in_flight_guard,
+            in_flight_guard,
             submitted_at: Instant::now(),
         });
         pending_sends.count_as_open();
@@ -162,8 +162,9 @@ struct PendingSends {
     bytes: usize,
     /// The unused end of a large buffer of records. It keeps the whole buffer for the pool.
     buffer: Option<BytesMut>,
-    /// Counts the sends as in flight until they are answered.
-    _in_flight_guard: Option<InFlightGuard>,
+    /// Counts the sends as in flight. It is released before they are answered, as the client's next send would otherwise be refused
+    /// for the age of one that no longer waits.
+    in_flight_guard: Option<InFlightGuard>,
     submitted_at: Instant,
 }
 
@@ -181,7 +182,8 @@ impl BatchCompletion for PendingSends {
                 if matches!(error, ProposeError::OutcomeUnknown | ProposeError::Stopped(_)) {
                     self.record_timely_replies(None);
                 }
-                self.refuse(&self.context.replica.store_error(error).into());
+                let refusal = self.context.replica.store_error(error).into();
+                self.refuse(&refusal);
             }
         }
     }
@@ -203,7 +205,7 @@ impl PendingSends {
 
     /// Answers the sends whose messages are stored. *Invariant 5* of `ARCHITECTURE.md`: a send is acknowledged only
     /// with the position of its stored message.
-    fn complete_stored(&self, positions: &[MessagePosition]) {
+    fn complete_stored(&mut self, positions: &[MessagePosition]) {
         if positions.len() != self.count as usize {
             tracing::error!(
                 event = "internal-error",
@@ -219,6 +221,7 @@ impl PendingSends {
         let stored = positions.iter().filter(|position| position.is_in_queue()).count();
         self.context.stats.count_put(stored as u64, self.bytes as u64);
         self.record_replies(positions);
+        self.in_flight_guard = None;
         let trace_on = self.context.broker.dynamic_config.current().trace_on;
         self.channel.append(|out| {
             let (mut at, mut key_start) = (0, 0);
@@ -282,7 +285,8 @@ impl PendingSends {
     }
 
     /// Counts all of these sends as failed, and answers each with `refusal` unless it is one-way.
-    fn refuse(&self, refusal: &Refusal) {
+    fn refuse(&mut self, refusal: &Refusal) {
+        self.in_flight_guard = None;
         self.context.stats.count_put_failed(self.replies.len() as u64);
         self.context.stats.count_refusals(true, refusal, self.replies.len() as u64);
         self.channel.append(|out| {
@@ -369,7 +373,7 @@ mod tests {
         context.connections.add(channel.clone());
         let (own, keys) = (context.clone(), String::new());
         let (replies, in_flight_guard) = (vec![reply], Some(context.open_sends.begin()));
-        let pending_sends = PendingSends {
+        let mut pending_sends = PendingSends {
             context: own,
             channel,
             replies,
@@ -377,14 +381,14 @@ mod tests {
             count: 2,
             bytes: 0,
             buffer: None,
-            _in_flight_guard: in_flight_guard,
+            in_flight_guard,
             submitted_at: Instant::now(),
         };
         assert_eq!(context.connections.count_with_open_work(), 0);
         pending_sends.count_as_open();
         assert_eq!(context.connections.count_with_open_work(), 1, "a stop waits for it");
         pending_sends.complete_stored(&[MessagePosition { queue_offset: 0, physical_offset: 0 }]);
-        assert_eq!(context.connections.count_with_open_work(), 0);
+        assert_eq!((context.connections.count_with_open_work(), context.open_sends.count()), (0, 0));
         let mut input = BytesMut::new();
         let answer = loop {
             if let Some(frame) = frame::decode(&mut input, FRAME_LEN_MAX).unwrap() {
