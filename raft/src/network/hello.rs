@@ -404,9 +404,11 @@ impl PeerRegistry {
     }
 
     /// Returns the address that a directory had before its restart, or `None` if it has not restarted. If a member with the
-    /// earlier start count still answers there, the new directory is a [copy](Self::record_copy).
-    pub(crate) fn address_before_restart(&self, theirs: &Hello) -> Option<String> {
-        let (boot, address) = self.last_boot(theirs)?;
+    /// earlier start count still answers there, the new directory is a [copy](Self::record_copy). A follower may never have heard of an
+    /// earlier start. It then assumes the node's `configured` address, if the directory has another one.
+    pub(crate) fn address_before_restart(&self, theirs: &Hello, configured: Option<&str>) -> Option<String> {
+        let first_boot = || configured.filter(|at| *at != theirs.raft).map(|at| ((1, 0), at.to_owned()));
+        let (boot, address) = self.last_boot(theirs).or_else(first_boot)?;
         let is_known_copy =
             || self.copies.lock().get(&theirs.id).is_some_and(|copy| copy.boot == theirs.boot);
         (boot.0 < theirs.boot.0 && !is_known_copy()).then_some(address)
@@ -690,18 +692,20 @@ mod tests {
         with_registry(1, |own, _| {
             let original = hello(2, 1);
             let copy = Hello { boot: (2, 8), raft: "r:2".into(), ..original.clone() };
-            assert_eq!(own.address_before_restart(&original), None, "nothing is known of it");
+            let before = |hello, configured| own.address_before_restart(hello, Some(configured));
+            assert_eq!(before(&original, "r:0"), None, "it is at its first start");
+            assert_eq!((before(&copy, "r:0"), before(&copy, "r:2")), (Some("r:0".into()), None));
             own.register(original.clone()).unwrap();
-            assert_eq!(own.address_before_restart(&original), None);
-            assert_eq!(own.address_before_restart(&copy), Some("r:1".into()));
+            assert_eq!(before(&original, "r:0"), None);
+            assert_eq!(before(&copy, "r:0"), Some("r:1".into()));
             own.record_copy(&copy, &original, "r:1");
-            assert_eq!(own.address_before_restart(&copy), None, "it need not be looked for again");
+            assert_eq!(before(&copy, "r:0"), None, "it need not be looked for again");
             let reason = own.register(copy.clone()).unwrap_err();
             assert!(reason.contains("r:1") && reason.contains("r:2"), "{reason}");
             assert!(own.has_current_hello(original.id, original.boot));
             let restarted = Hello { boot: (2, 9), ..original.clone() };
-            assert!(own.address_before_restart(&restarted).is_some());
-            assert_eq!(own.register(restarted), Ok(()));
+            assert!(before(&restarted, "r:0").is_some());
+            assert_eq!(own.register(restarted.clone()), Ok(()));
             assert!(own.is_superseded(original.id, original.boot));
         });
     }

@@ -167,7 +167,7 @@ impl Transport {
     pub(crate) async fn register_peer(&self, theirs: Hello, dialed: Option<&str>) -> Result<(), String> {
         let peer_registry = self.handshake.peer_registry.clone();
         let before = peer_registry
-            .address_before_restart(&theirs)
+            .address_before_restart(&theirs, self.seeds.get(&theirs.node()).map(String::as_str))
             .filter(|_| !Mutation::AcceptClonedDirectory.is_on());
         let Some(before) = before else { return peer_registry.register(theirs) };
         let mut addresses = self.addresses(theirs.id, &before);

@@ -175,6 +175,8 @@ async fn try_start_at(
     config: GroupConfig,
     max_feature_level: FeatureLevel,
 ) -> Result<RunningMember, StartError> {
+    // The members' log appears with the output of a test that fails.
+    let _ = tracing_subscriber::fmt().with_test_writer().with_env_filter("raftmq=info").try_init();
     let (plain, message_table) = (Arc::<PlainTable>::default(), Arc::<MessageTable>::default());
     let tables = Tables::new(max_feature_level).with(plain.clone()).with(message_table.clone());
     Ok(RunningMember { group: Group::start(config, tables, endpoint).await?, plain, message_table })
