@@ -99,6 +99,10 @@ impl StateImage {
                 Self::from_newest_snapshot(store)
             }
             Ok(None) if store.log().last().is_some() => Self::from_newest_snapshot(store),
+            // Earlier releases wrote a membership without its content if the directory had lost its identity.
+            Ok(Some(image)) if image.membership_at.is_some() && image.membership.is_empty() => {
+                Self::from_newest_snapshot(store)
+            }
             read => read,
         }
     }
@@ -301,6 +305,9 @@ mod tests {
             assert!(StateImage::read(&store).is_err_and(|error| error.is_lost_data()), "byte {at}");
             assert!(StateImage::read_or_rebuild(&store).unwrap().is_none(), "byte {at}");
         }
+        let empty = StateImage::new(None, None, &none, Vec::new()).unwrap();
+        StateImage { membership_at: Some((0, 0)), ..empty }.write(&store).unwrap();
+        assert!(StateImage::read_or_rebuild(&store).unwrap().is_none(), "the membership has no content");
         record_file::write_record(&store, STATE_FILE, &(STATE_FILE_VERSION + 1, "another")).unwrap();
         let reason = StateImage::read_or_rebuild(&store).err().unwrap().to_string();
         assert!(reason.contains("layout 5"), "{reason}");

@@ -25,7 +25,8 @@ use crate::state::member_identity::{MemberIdentity, node_of};
 use crate::state::state_image::{StateImage, StateSnapshotMeta};
 use crate::tables::table::{Outcomes, TableImage, Tables};
 use crate::types::{
-    CommittedLeaderId, Entry, LogId, NodeId, Payload, StoredMembership, TypeConfig, entry_id,
+    CommittedLeaderId, Entry, LogId, NodeId, Payload, StoredMembership, TypeConfig, decode_membership,
+    entry_id,
 };
 
 /// A changed state is checkpointed at least this often.
@@ -70,6 +71,9 @@ pub(crate) struct AppliedState {
 struct AppliedPosition {
     last: Option<LogId>,
     membership: StoredMembership,
+    /// The group of the last membership entry that was applied since startup. A directory that has lost its identity knows no
+    /// other until its next start.
+    group: Option<GroupId>,
     /// Physical offset after the last entry that was applied since startup.
     end: u64,
 }
@@ -153,7 +157,7 @@ impl AppliedState {
                 ))
                 .into());
             }
-            applied = AppliedPosition { last: image.last_applied(), membership: image.members()?, end: 0 };
+            applied = AppliedPosition { last: image.last_applied(), membership: image.members()?, ..applied };
             tables.restore(&image.tables)?;
         }
         let snapshot = match store.log().last_removed() {
@@ -187,9 +191,10 @@ impl AppliedState {
 
     /// Captures the current state. Must not be called while an entry is being applied.
     fn capture_state(&self) -> CapturedState {
+        let applied = self.applied.lock().clone();
         CapturedState {
-            group: self.member_identity.group(),
-            applied: self.applied.lock().clone(),
+            group: self.member_identity.group().or(applied.group),
+            applied,
             tables: Box::new(self.tables.capture_images()),
         }
     }
@@ -286,6 +291,9 @@ impl AppliedState {
         let mut applied = self.applied.lock();
         if let Some(membership) = entry.payload.get_membership() {
             applied.membership = StoredMembership::new(Some(entry.log_id), membership);
+            if let Payload::Frame(frame) = &entry.payload {
+                applied.group = decode_membership(frame.payload()).ok().map(|(group, _)| group);
+            }
         }
         applied.last = Some(entry.log_id);
         Ok(outcome)
@@ -445,8 +453,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             SnapshotContent::State(image) => image,
         };
-        let applied =
-            AppliedPosition { last: meta.last_log_id, membership: meta.last_membership.clone(), end: 0 };
+        let applied = AppliedPosition {
+            last: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+            group: image.group,
+            end: 0,
+        };
         image.write(&self.state.store)?;
         self.state.tables.restore(&image.tables)?;
         *self.state.applied.lock() = applied;
