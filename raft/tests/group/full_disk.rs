@@ -86,7 +86,7 @@ async fn leader_refuses_writes_only_when_a_majority_is_full() {
     assert!(reason.contains(&format!("nodes are full: {}, {}", others[0], others[1])), "{reason}");
     let change = leader.propose(PlainTable::change(&SumCommand::Add(1))).await;
     assert!(matches!(change, Err(ProposeError::DiskFull(_))), "{change:?}");
-    assert_eq!(read_all(&leader, 0), expected, "reads go on");
+    wait_until("reads to go on", || read_all(&leader, 0) == expected).await;
     disks[index_of(others[1])].set_free_bytes(1 << 40);
     wait_until("free disk space", || leader.check_disk_space().is_ok()).await;
     let more = bodies("again", 10);
@@ -213,7 +213,7 @@ async fn old_leader_with_a_full_disk_follows_a_leader_that_lacks_its_last_entry(
     let second = wait_for_leader(&followers).await;
     let freeing = second.propose_freeing_space(second.status().term, PlainTable::change(&SumCommand::Add(7)));
     timeout(TIMEOUT, freeing).await.unwrap().unwrap();
-    assert_eq!(read_all(&second, 0).len(), 40);
+    wait_until("every message", || read_all(&second, 0).len() == 40).await;
     stop_all(&groups).await;
 }
 
@@ -234,7 +234,7 @@ async fn group_with_full_disks_elects_a_leader() {
     groups.retain(|group| group.status().node_id != stopped);
     let second = wait_for_leader(&groups).await;
     assert!(refusal_reason(&second).await.contains("0 bytes are free"));
-    assert_eq!(read_all(&second, 0), expected);
+    wait_until("every message", || read_all(&second, 0) == expected).await;
     disks.iter().for_each(|disk| disk.set_free_bytes(1 << 40));
     wait_until("free disk space", || second.check_disk_space().is_ok()).await;
     send_messages(&second, 0, &bodies("second", 1)).await;

@@ -23,7 +23,8 @@ async fn emptied_member_is_ready_once_it_votes_and_has_the_log() {
         status.ready
     })
     .await;
-    assert_eq!(read_all(&back, 0).len(), 2000);
+    assert!(back.store().log().end() > 2000 * 100, "it has the log, though maybe not its views");
+    wait_until("every message", || read_all(&back, 0).len() == 2000).await;
     let of_leader = first.status();
     let member = of_leader.members.iter().find(|member| member.id == node).unwrap();
     assert!(member.voter && member.raft_id == back.status().members[node as usize - 1].raft_id);

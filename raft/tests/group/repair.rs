@@ -96,7 +96,7 @@ async fn member_without_identity_and_founding_entry_is_repaired() {
     };
     groups.push(tokio::time::timeout(Duration::from_secs(60), repaired).await.unwrap());
     wait_until("the member to count again", || groups[2].status().ready).await;
-    assert_eq!(read_all(&groups[2], 0), bodies("a", 3));
+    wait_until("every message", || read_all(&groups[2], 0) == bodies("a", 3)).await;
     stop_all(&groups).await;
 }
 

@@ -42,7 +42,7 @@ async fn permanent_learner_is_ready_once_it_has_the_log() {
     first.set_desired_roles(&[(4, DesiredRole::Learner)], false).await.unwrap();
     let (_, learner) = start_joining_node(4, &members, dir.path()).await;
     wait_until("a learner that is ready", || learner.status().ready).await;
-    assert_eq!(read_all(&learner, 0).len(), 500);
+    wait_until("every message", || read_all(&learner, 0).len() == 500).await;
     assert_eq!(voters(&first), [1, 2, 3]);
     learner.shutdown().await;
     stop_all(&groups).await;
