@@ -107,8 +107,9 @@ impl<'a> SendLoop<'a> {
 
     /// Sends requests and handles their responses until the measurement ends or no request is in flight.
     async fn exchange(&mut self, stream: &mut Stream, tally: &mut Tally) -> Result<(), String> {
+        let mut last_progress = tokio::time::Instant::now();
         while self.idle.len() < self.slots.len() || self.schedule.is_some() {
-            let exchange = tokio::time::timeout(STALL_TIMEOUT, self.wire.exchange(stream));
+            let exchange = tokio::time::timeout_at(last_progress + STALL_TIMEOUT, self.wire.exchange(stream));
             let exchanged = match &mut self.schedule {
                 Some(schedule) => tokio::select! {
                     biased;
@@ -122,8 +123,12 @@ impl<'a> SendLoop<'a> {
             if now >= self.window.until {
                 break;
             }
-            let acked = tally.latency_count();
+            let (acked, idle) = (tally.latency_count(), self.idle.len());
             self.handle_responses(now, tally)?;
+            // A tick of the schedule is progress only if no request waits for a response.
+            if self.idle.len() > idle || idle == self.slots.len() {
+                last_progress = tokio::time::Instant::now();
+            }
             tally.count_in_second(
                 now.saturating_duration_since(self.window.measure_from),
                 tally.latency_count() - acked,

@@ -345,9 +345,12 @@ impl Store {
         self.log.append(entry, positions)
     }
 
-    /// Appends a leader's frame as a follower; see [`CommitLog::append_frame`].
+    /// Verifies the checksums of a leader's frame, and appends it as a follower; see [`CommitLog::append_frame`].
     pub fn append_frame(&self, id: EntryId, frame: &[u8]) -> Result<AppendedFrame, StoreError> {
-        self.log.append_frame(id, frame)
+        let EntryId { term, index } = id;
+        let broken =
+            |e| StoreError::Illegal(format!("entry {index} of term {term} was received broken: {e}"));
+        self.log.append_frame(id, &crate::VerifiedFrame::new(frame).map_err(broken)?)
     }
 
     /// Returns the mode that decides when an entry counts as stored.

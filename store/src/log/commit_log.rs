@@ -23,7 +23,7 @@ use crate::log::growth_notifier::GrowthNotifier;
 use crate::log::integrity::LogIntegrity;
 use crate::log::queue_offsets::{MessagePosition, QueueOffsets};
 use crate::log::recycled_segments::SECTOR;
-use crate::log::segment::{LogSlice, Segments};
+use crate::log::segment::{LogSlice, Segment, Segments};
 use crate::log::topic_changes::{self, TopicChanges};
 use crate::log::usage::LogUsage;
 use crate::log::watermarks::{EntryId, LogEnd, Tail};
@@ -320,15 +320,7 @@ impl CommitLog {
     ///
     /// # Errors
     /// As [`append`](Self::append).
-    pub fn append_frame(&self, id: EntryId, frame: &[u8]) -> Result<AppendedFrame, StoreError> {
-        let EntryId { term, index } = id;
-        let broken =
-            |e| StoreError::Illegal(format!("entry {index} of term {term} was received broken: {e}"));
-        self.append_verified(id, &VerifiedFrame::new(frame).map_err(broken)?)
-    }
-
-    /// Does the same as [`append_frame`](Self::append_frame) without computing the checksums again.
-    pub fn append_verified(
+    pub fn append_frame(
         &self,
         id: EntryId,
         frame: &VerifiedFrame<impl AsRef<[u8]>>,
@@ -411,14 +403,13 @@ impl CommitLog {
             writer.stop_reason = Some(e.to_string());
             return Err(e);
         }
-        // A recycled segment (a reused file) still holds old bytes. They are zeroed from the frame's end to the next sector
-        // boundary, and from a filler's header to the segment's end.
-        let (zeros_end, end) = (header.end().next_multiple_of(SECTOR), self.segments.end_of(writer.tail.end));
+        let (sector_end, segment_end) =
+            (header.end().next_multiple_of(SECTOR), self.segments.end_of(writer.tail.end));
         let filler_written = placement
             .filler
             .iter()
-            .try_for_each(|(at, bytes)| self.write_at(*at, &[IoSlice::new(bytes)], end));
-        if let Err(e) = filler_written.and_then(|()| self.write_at(placement.start, frame, zeros_end)) {
+            .try_for_each(|(at, bytes)| self.write_at(*at, &[IoSlice::new(bytes)], segment_end));
+        if let Err(e) = filler_written.and_then(|()| self.write_at(placement.start, frame, sector_end)) {
             // A part of the frame may be on the disk. The next startup erases it.
             writer.stop_reason = Some(e.to_string());
             return Err(e);
@@ -431,28 +422,20 @@ impl CommitLog {
         Ok(AppendedFrame { start: header.physical_offset, end: header.end() })
     }
 
-    /// Writes `pieces` at a physical offset. In a recycled segment, the old bytes after them are replaced by zeros up to
-    /// `zeros_end`. In other segments, the first write to a page repeats the zeros up to its end, so that the kernel need not read
-    /// them from the disk.
+    /// Writes `pieces` at a physical offset, followed by [zeros](padded_end). `stale_end` is the end of the bytes that a start
+    /// reads with them: the last sector of a frame, or the rest of the segment after a filler.
     fn write_at(
         &self,
         physical_offset: u64,
         pieces: &[IoSlice<'_>],
-        zeros_end: u64,
+        stale_end: u64,
     ) -> Result<(), StoreError> {
         static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
         let segment = self.segments.segment_at(physical_offset)?;
         let len: usize = pieces.iter().map(|p| p.len()).sum();
         let (position, end) = (physical_offset - segment.base, physical_offset + len as u64);
         self.zero_ahead.wait_until_idle_below(end);
-        let begins_page = position.next_multiple_of(PAGE_BYTES) < position + len as u64;
-        let zeros_end = match segment.is_recycled {
-            true => zeros_end,
-            false if begins_page => {
-                segment.end().min(segment.base + (end - segment.base).next_multiple_of(PAGE_BYTES))
-            }
-            false => end,
-        };
+        let zeros_end = padded_end(&segment, physical_offset..end, stale_end);
         let written = match pieces {
             _ if zeros_end > end => {
                 let zeros = (end..zeros_end).step_by(ZEROS.len());
@@ -506,6 +489,20 @@ impl AppendState {
             "entry {id:?} does not follow the last one, {:?}",
             self.tail.last
         )))
+    }
+}
+
+/// Returns the physical offset up to which zeros follow a write. A recycled segment (a reused file) still holds old bytes, which are
+/// replaced up to `stale_end`. In other segments, the first write to a page repeats the zeros up to its end, so that the kernel need
+/// not read them from the disk.
+fn padded_end(segment: &Segment, written: std::ops::Range<u64>, stale_end: u64) -> u64 {
+    let page_end = |at: u64| segment.base + (at - segment.base).next_multiple_of(PAGE_BYTES);
+    if segment.is_recycled {
+        stale_end
+    } else if page_end(written.start) < written.end {
+        page_end(written.end).min(segment.end())
+    } else {
+        written.end
     }
 }
 

@@ -30,8 +30,10 @@ pub(crate) struct CacheTrimmer {
 
 impl CacheTrimmer {
     /// Evicts the chunks that have left the recent part of the log. The member has no more use for the log below `dispatched`.
+    /// Pages that are not durable stay, because evicting them starts their writeback, and reput must not wait for the disk.
     pub(crate) fn trim(&mut self, log: &CommitLog, dispatched: u64, now: Duration) {
-        let until = dispatched.saturating_sub(RECENT_BYTES) / EVICTED_CHUNK_BYTES * EVICTED_CHUNK_BYTES;
+        let until = dispatched.saturating_sub(RECENT_BYTES).min(log.segments.durable());
+        let until = until / EVICTED_CHUNK_BYTES * EVICTED_CHUNK_BYTES;
         if until <= self.end {
             return;
         }
@@ -56,7 +58,7 @@ impl CommitLog {
             && position.is_none_or(|at| self.end().saturating_sub(at.physical_offset) <= RECENT_BYTES)
     }
 
-    /// Drops a range of the log from the page cache, as far as it is durable.
+    /// Drops a range of the log from the page cache.
     pub(crate) fn evict_pages(&self, mut range: Range<u64>) {
         while !range.is_empty() {
             let end = range.end.min(self.segments.end_of(range.start));

@@ -333,6 +333,11 @@ impl Segments {
         first.map(|path| base_of(path, segment_bytes)).transpose()
     }
 
+    /// Returns the physical offset at which the last sync has ended.
+    pub(crate) fn durable(&self) -> u64 {
+        self.durable.load(Ordering::Relaxed)
+    }
+
     /// Makes the bytes between two physical offsets durable.
     pub(crate) fn sync(&self, from: u64, to: u64) -> Result<(), StoreError> {
         let changed: Vec<_> =

@@ -108,3 +108,21 @@ fn only_fast_and_unread_log_is_evicted() {
     assert!(!unread.log().is_entry_in_memory(18) && unread.log().is_entry_in_memory(85));
     assert_eq!(frames(&unread).iter().filter(|frame| decode_frame(&frame.bytes).is_ok()).count(), 86);
 }
+
+#[test]
+fn pages_are_evicted_only_once_they_are_durable() {
+    let dir = tempfile::tempdir().unwrap();
+    let (scheduler, _guard) = ManualScheduler::install(1);
+    let disk = Evictions::default();
+    let leader = open(&dir.path().join("leader"), &Evictions::default());
+    let follower = open(&dir.path().join("follower"), &disk);
+    for index in 0..86 {
+        follower.commit(replicate(&leader, &[&follower], index));
+        if index == 8 {
+            flush(&follower).unwrap();
+        }
+        scheduler.step("raftmq-reput");
+    }
+    assert_eq!(follower.dispatched_physical_offset(), follower.log().end());
+    assert_eq!(*disk.0.lock().unwrap(), [(4, 4)]);
+}

@@ -49,7 +49,7 @@ impl EntryWriter {
             }
         }
         match &frame.bytes {
-            FrameBytes::Wire(verified) => self.store.log().append_verified(id, verified).map(drop),
+            FrameBytes::Wire(verified) => self.store.log().append_frame(id, verified).map(drop),
             FrameBytes::Log(slice) => self.store.append_frame(id, slice).map(drop),
         }
     }
