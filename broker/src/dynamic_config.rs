@@ -34,6 +34,8 @@ pub struct DynamicConfig {
     pub trace_on: bool,
     /// The broker refuses new sends as busy while the oldest pending send has been waiting at least this long to be stored.
     pub busy_after: Duration,
+    /// While the log grows fast, pulls read backlogs for about this share of the time, from 1 to 100.
+    pub backlog_read_percent: u32,
     pub transactions: TransactionSettings,
     pub retention: RetentionSettings,
     /// The largest numbers of topics, consumer groups and consumer offsets.
@@ -55,6 +57,7 @@ impl Default for DynamicConfig {
             stores_replies: true,
             trace_on: true,
             busy_after: Duration::from_secs(2),
+            backlog_read_percent: 50,
             transactions: TransactionSettings::default(),
             retention: RetentionSettings::default(),
             tables: TableLimits::default(),
@@ -232,7 +235,7 @@ macro_rules! setting {
 }
 
 /// The settings that operators can change at run time.
-static SETTINGS: [SettingSpec; 22] = [
+static SETTINGS: [SettingSpec; 23] = [
     setting!("autoCreateTopicEnable", BOOL_VALUES, auto_create_topic),
     setting!("autoCreateSubscriptionGroup", BOOL_VALUES, auto_create_group),
     SettingSpec {
@@ -259,6 +262,15 @@ static SETTINGS: [SettingSpec; 22] = [
     setting!("storeReplyMessageEnable", BOOL_VALUES, stores_replies),
     setting!("traceOn", BOOL_VALUES, trace_on),
     setting!("osPageCacheBusyTimeOutMills", in ms, busy_after),
+    SettingSpec {
+        name: "backlogReadPercent",
+        values: "a number of percent from 1 to 100",
+        get: |config| config.backlog_read_percent.to_string(),
+        set: |config, value| {
+            config.backlog_read_percent = value.parse().ok().filter(|percent| (1..=100).contains(percent))?;
+            Some(())
+        },
+    },
     SettingSpec {
         name: "transactionTimeOut",
         values: "a number of ms",

@@ -11,7 +11,6 @@
 //! Network threads never block on the disk. A pull whose messages are not in memory is held too, and answered by a thread
 //! that may block.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +22,10 @@ use raftmq_world::hash::HashSet;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+use super::disk_reads::{DiskReadQueue, tolerable_wait};
 use super::holds::{HoldKey, HoldTable, HoldTableFull};
 use super::request::{PullRequest, PullResult, PullValidator, SubscriptionLookup, ValidPull};
-use super::scan::{PullAction, PullStatus, QueueSearch, ScanResult, UnreadableReason, find};
+use super::scan::{PullAction, PullStatus, ScanResult, UnreadableReason, find};
 use crate::dynamic_config::DynamicConfigStore;
 use crate::error::{Error, NotServing};
 use crate::filter_cache::FilterCache;
@@ -84,8 +84,10 @@ pub struct PullService {
     wake: Notify,
     /// Consumer groups whose filter for a topic has changed. Their held pulls have to be checked again.
     filter_changed: Mutex<HashSet<String>>,
-    /// The ids of held pulls whose messages have to be read from the disk.
-    disk_reads: Mutex<VecDeque<u64>>,
+    /// Held pulls whose messages have to be read from the disk.
+    disk_reads: Mutex<DiskReadQueue>,
+    /// Notified when pulls stay in `disk_reads` because of a pause.
+    disk_reads_paused: Notify,
     /// Limits the number of threads that read from the disk.
     disk_readers: Semaphore,
     threads: Arc<dyn Threads>,
@@ -101,6 +103,7 @@ impl PullService {
         traffic: Arc<Traffic>,
         (limits, threads): (&Limits, Arc<dyn Threads>),
     ) -> Self {
+        let disk_reads = DiskReadQueue::new(Instant::now(), replica.store().log().end());
         Self {
             validator: PullValidator {
                 replica,
@@ -113,7 +116,8 @@ impl PullService {
             hold_table: Mutex::new(HoldTable::new(limits)),
             wake: Notify::new(),
             filter_changed: Mutex::default(),
-            disk_reads: Mutex::default(),
+            disk_reads: Mutex::new(disk_reads),
+            disk_reads_paused: Notify::new(),
             disk_readers: Semaphore::new(PULL_DISK_THREADS_MAX),
             threads,
             started: Instant::now(),
@@ -168,7 +172,8 @@ impl PullService {
             return answered(&found, 0);
         }
         let deadline_ms = || self.now_ms() + hold.as_millis() as u64;
-        let mut found = self.find_messages(&valid_pull, false)?;
+        let wait_max = self.backlog_wait(&valid_pull);
+        let mut found = if wait_max.is_zero() { self.find_messages(&valid_pull, false)? } else { None };
         if reader == ReadRole::Leader
             && found
                 .as_ref()
@@ -182,24 +187,12 @@ impl PullService {
             found = self.find_messages(&valid_pull, false)?;
         }
         let Some(found) = found else {
-            let deadline_ms = deadline_ms();
-            self.read_from_disk(HeldPull {
-                waiter: waiter(),
-                requested_offset: valid_pull.offset,
-                valid_pull,
-                deadline_ms,
-            });
+            self.read_from_disk(HeldPull::new(waiter(), valid_pull, deadline_ms()), wait_max);
             return Ok((PullOutcome::Held, 0));
         };
         let work = found.work;
         if may_hold && found.should_hold(valid_pull.offset, reader) {
-            let deadline_ms = deadline_ms();
-            self.hold_or_answer(HeldPull {
-                waiter: waiter(),
-                requested_offset: valid_pull.offset,
-                valid_pull,
-                deadline_ms,
-            });
+            self.hold_or_answer(HeldPull::new(waiter(), valid_pull, deadline_ms()));
         } else if may_hold
             && reader == ReadRole::Follower
             && found.client_action(valid_pull.offset) == PullAction::OffsetMoved
@@ -240,8 +233,7 @@ impl PullService {
             deadline_ms: until_ms,
             extra_capacity: 0,
         };
-        let held =
-            HeldPull { waiter, requested_offset: valid_pull.offset, valid_pull, deadline_ms: until_ms };
+        let held = HeldPull::new(waiter, valid_pull, until_ms);
         match self.hold(&key, held) {
             // If the connection ended before this pull was in the table of held pulls, `connection_closed` has missed
             // the pull.
@@ -255,40 +247,81 @@ impl PullService {
         }
     }
 
-    /// Holds a pull until a thread that may block on the disk has answered it.
-    fn read_from_disk(self: &Arc<Self>, held: HeldPull) {
+    /// Holds a pull until a thread that may block on the disk has answered it. Pauses delay the pull by `wait_max` at most.
+    fn read_from_disk(self: &Arc<Self>, held: HeldPull, wait_max: Duration) {
         let (topic, queue_id) = (held.valid_pull.topic.clone(), held.valid_pull.queue_id);
         // With these values, neither a new message nor a timeout makes the pull due.
         let (offset, deadline_ms) = (u64::MAX, u64::MAX);
         let (connection, extra_capacity) = (held.waiter.connection(), DISK_READS_OVER_HOLD_LIMIT);
         let key = HoldKey { topic: &topic.name, queue_id, offset, connection, deadline_ms, extra_capacity };
         match self.hold(&key, held) {
-            Ok(id) => self.disk_reads.lock().push_back(id),
+            Ok(id) => self.disk_reads.lock().push(id, Instant::now() + wait_max),
             Err((_, held)) => {
                 let found = ScanResult::repeat_pull(held.valid_pull.offset);
                 let result = self.validator.answer(&held.valid_pull, &found, ReadRole::Leader);
                 return held.answer(PullResult { action: PullAction::RetryLater, ..result }).flush();
             }
         }
-        // If `PULL_DISK_THREADS_MAX` threads are already reading, one of them picks up this pull from `disk_reads`.
-        if self.disk_readers.available_permits() > 0 {
+        self.start_disk_reader();
+    }
+
+    /// Returns the time for which a pull may wait for the benefit of producers.
+    fn backlog_wait(&self, pull: &ValidPull) -> Duration {
+        let store = self.validator.replica.store();
+        let growth = self.disk_reads.lock().fast_growth(Instant::now(), store.log().end());
+        let growth = growth.filter(|_| self.validator.dynamic_config.current().backlog_read_percent < 100);
+        growth.map_or(Duration::ZERO, |bytes_per_s| tolerable_wait(store, &pull.search(), bytes_per_s))
+    }
+
+    /// Returns true if a pull in `disk_reads` may be read now. If one has to wait, this arranges for the end of the pause.
+    fn is_disk_read_due(&self) -> bool {
+        let Some(at) = self.disk_reads.lock().next_read_at() else { return false };
+        let is_due = at <= Instant::now();
+        if !is_due {
+            self.disk_reads_paused.notify_one();
+        }
+        is_due
+    }
+
+    /// Starts a thread for the pulls in `disk_reads`. If `PULL_DISK_THREADS_MAX` threads are already reading, they take these pulls.
+    fn start_disk_reader(self: &Arc<Self>) {
+        if self.is_disk_read_due() && self.disk_readers.available_permits() > 0 {
             let pulls = self.clone();
             self.threads.block(Box::new(move || pulls.answer_disk_reads()));
         }
     }
 
-    /// Answers the pulls in `disk_reads` until none is left. Returns early if `PULL_DISK_THREADS_MAX` other threads are already
+    /// Answers the pulls in `disk_reads` until none is due. Returns early if `PULL_DISK_THREADS_MAX` other threads are already
     /// doing so.
     fn answer_disk_reads(self: &Arc<Self>) {
-        let next = || self.disk_reads.lock().pop_front();
-        while !self.disk_reads.lock().is_empty()
+        let next = || self.disk_reads.lock().pop(Instant::now());
+        while self.is_disk_read_due()
             && let Ok(_counted) = self.disk_readers.try_acquire()
         {
             while let Some(id) = next() {
-                let taken = self.hold_table.lock().take(id);
-                if let Some(waiting) = taken.and_then(|held| self.recheck_and_flush(held, &mut 0, true)) {
+                let Some(held) = self.hold_table.lock().take(id) else { continue };
+                let began = Instant::now();
+                if let Some(waiting) = self.recheck_and_flush(held, &mut 0, true) {
                     self.hold_or_answer(waiting);
                 }
+                let percent = self.validator.dynamic_config.current().backlog_read_percent;
+                self.disk_reads.lock().record_read(began, Instant::now(), percent);
+            }
+        }
+    }
+
+    /// Starts a reader at the end of each pause.
+    async fn resume_disk_reads(self: &Arc<Self>) {
+        let mut is_paused = false;
+        loop {
+            let next_read_at = self.disk_reads.lock().next_read_at();
+            tokio::select! {
+                biased;
+                () = tokio::time::sleep_until(next_read_at.unwrap_or(self.started)), if is_paused && next_read_at.is_some() => {
+                    is_paused = false;
+                    self.start_disk_reader();
+                }
+                () = self.disk_reads_paused.notified() => is_paused = true,
             }
         }
     }
@@ -330,17 +363,8 @@ impl PullService {
 
     /// Searches for the messages of a pull. Returns `None` if they have to be read from the disk and `may_block` is false.
     fn find_messages(&self, valid_pull: &ValidPull, may_block: bool) -> Result<Option<ScanResult>, Error> {
-        let ValidPull { topic, queue_id, offset, max_messages, max_bytes, filter, .. } = valid_pull;
-        let search = QueueSearch {
-            topic: &topic.name,
-            queue_id: *queue_id,
-            offset: *offset,
-            max_messages: *max_messages,
-            max_bytes: *max_bytes,
-            filter,
-        };
         let started = Instant::now();
-        match find(self.validator.replica.store(), &search, may_block) {
+        match find(self.validator.replica.store(), &valid_pull.search(), may_block) {
             Ok(found) => Ok(Some(ScanResult { elapsed: started.elapsed(), ..found })),
             Err(UnreadableReason::NotInMemory) => Ok(None),
             Err(UnreadableReason::Corrupt(error)) => Err(NotServing::Corrupt(error.to_string()).into()),
@@ -456,6 +480,10 @@ impl PullService {
 
     /// Answers due pulls. Runs until the task is dropped.
     pub async fn run(self: &Arc<Self>) {
+        tokio::join!(biased; self.watch_held_pulls(), self.resume_disk_reads());
+    }
+
+    async fn watch_held_pulls(self: &Arc<Self>) {
         let mut tick = tokio::time::interval(HELD_PULL_CHECK_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -557,7 +585,7 @@ impl PullService {
         let found = match self.find_messages(&held.valid_pull, may_block) {
             Ok(Some(found)) => found,
             Ok(None) => {
-                self.read_from_disk(held);
+                self.read_from_disk(held, Duration::ZERO);
                 return RecheckResult::Released;
             }
             Err(error) => return RecheckResult::Answered(held.refuse(error)),
@@ -635,6 +663,10 @@ enum RecheckResult {
 }
 
 impl HeldPull {
+    fn new(waiter: Box<dyn PullResponder>, valid_pull: ValidPull, deadline_ms: u64) -> Self {
+        Self { waiter, requested_offset: valid_pull.offset, valid_pull, deadline_ms }
+    }
+
     /// Answers the pull and returns its responder, which the caller has to flush.
     fn answer(self, result: PullResult) -> Box<dyn PullResponder> {
         self.waiter.answer(result);

@@ -6,7 +6,9 @@
 //! | `scan` | search for the messages of a pull in its queue |
 //! | `long_polling` | pulls that are held until their queue has new messages |
 //! | `holds` | the table of held pulls |
+//! | `disk_reads` | the order and pace of pulls that read from the disk |
 
+mod disk_reads;
 mod holds;
 mod long_polling;
 mod request;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use raftmq_message::topic::is_system_group;
 use raftmq_store::LogSlice;
 
-use super::scan::{PullAction, PullStatus, ScanResult};
+use super::scan::{PullAction, PullStatus, QueueSearch, ScanResult};
 use crate::clients::{ClientRegistry, Connection, TopicFilter};
 use crate::dynamic_config::DynamicConfigStore;
 use crate::error::Error;
@@ -108,6 +108,13 @@ pub(super) struct ValidPull {
     pub(super) filter: Filter,
     /// The version of the subscription that the client uses; `None` if the request contains the filter.
     pub(super) version: Option<i64>,
+}
+
+impl ValidPull {
+    pub(super) fn search(&self) -> QueueSearch<'_> {
+        let Self { ref topic, queue_id, offset, max_messages, max_bytes, ref filter, .. } = *self;
+        QueueSearch { topic: &topic.name, queue_id, offset, max_messages, max_bytes, filter }
+    }
 }
 
 /// Checks the permissions of pulls, and looks up their filters.
