@@ -49,8 +49,8 @@ const RETENTION_SCAN_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// `SCAN_INTERVAL_MIN`.
 const SCAN_INTERVAL_DIVISOR: u32 = 8;
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
-/// Interval of scans while a disk is fuller than `diskSpaceCleanForciblyRatio` allows.
-const FULL_DISK_SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of scans while a disk is fuller than `diskSpaceCleanForciblyRatio` allows, or the log [grows fast](grows_fast).
+const URGENT_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for committing the log entry that tells all members which messages have expired.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Messages that expired unconsumed are counted for at most this many pairs of consumer group and topic.
@@ -138,10 +138,19 @@ impl Retention {
     /// Scans periodically until the task is aborted.
     pub async fn run(&self, transactions: &Transactions) {
         let (mut full_disks, mut has_failed) = (FullDisks::default(), false);
+        let log = self.replica.store().log();
+        let mut previous = (self.clock.monotonic(), log.end());
         loop {
             let version = self.dynamic_config.version();
             let settings = self.dynamic_config.current().retention.clone();
-            let is_requested = self.wait_for_scan(&settings, !full_disks.is_empty()).await;
+            let (now, end) = (self.clock.monotonic(), log.end());
+            let is_fast = grows_fast(
+                end.saturating_sub(previous.1),
+                now.saturating_sub(previous.0),
+                log.segment_bytes(),
+            );
+            previous = (now, end);
+            let is_requested = self.wait_for_scan(&settings, is_fast || !full_disks.is_empty()).await;
             let Ok(term) = self.replica.leader_term() else { continue };
             // Nothing expires while the Raft group's time, which is computed from the voters' clocks, is unknown.
             let Some(time) = self.replica.group().time() else { continue };
@@ -172,9 +181,9 @@ impl Retention {
     }
 
     /// Waits until the next scan is due or an operator requests one. Returns true if it was requested.
-    async fn wait_for_scan(&self, settings: &RetentionSettings, is_disk_full: bool) -> bool {
+    async fn wait_for_scan(&self, settings: &RetentionSettings, is_urgent: bool) -> bool {
         let interval = scan_interval(settings.shortest_retention_time(&self.replica));
-        let pause = if is_disk_full { interval.min(FULL_DISK_SCAN_INTERVAL) } else { interval };
+        let pause = if is_urgent { interval.min(URGENT_SCAN_INTERVAL) } else { interval };
         tokio::select! {
             () = self.clean_requested.notified() => true,
             () = tokio::time::sleep(self.clock.until_next_tick(pause)) => false,
@@ -285,7 +294,26 @@ impl Retention {
     }
 }
 
+/// Returns true if a log that has grown by `bytes` in `time` fills a good part of a segment between two ordinary scans. A scan
+/// could then expire several segments, of which a member recycles only one. Deleting the others slows the disk down.
+fn grows_fast(bytes: u64, time: Duration, segment_bytes: u64) -> bool {
+    u128::from(bytes) * RETENTION_SCAN_INTERVAL_MAX.as_millis()
+        > u128::from(segment_bytes / 4) * time.as_millis()
+}
+
 /// Returns the interval of scans for a retention time.
 pub(crate) fn scan_interval(retention_time: Duration) -> Duration {
     RETENTION_SCAN_INTERVAL_MAX.min(retention_time / SCAN_INTERVAL_DIVISOR).max(SCAN_INTERVAL_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_grows_fast_from_a_quarter_of_a_segment_in_ten_seconds() {
+        let is_fast = |mib: u64, seconds| grows_fast(mib << 20, Duration::from_secs(seconds), 1 << 30);
+        assert!(is_fast(257, 10) && is_fast(26, 1));
+        assert!(!is_fast(256, 10) && !is_fast(25, 1) && !is_fast(0, 0));
+    }
 }
