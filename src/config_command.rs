@@ -1,6 +1,8 @@
 //! `raftmq config`: checks, shows and explains settings, and changes those of a running group.
 
-use anyhow::{Context, bail};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use raftmq_store::Identity;
 use raftmq_world::{World, print_line};
@@ -8,13 +10,15 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::admin::group_client::AdminClient;
+use crate::config::file::read_text;
+use crate::config::import::Import;
 use crate::config::settings::{SETTINGS, Scope, Setting};
 use crate::config::{
     Assignment, BrokerArgs, Config, ConfigError, Origin, SettingFlags, Sources, document, unknown_variables,
 };
 use crate::member_config::{MemberConfig, read_secret};
 use crate::security::{Security, command_world, read_initial_users, world_of_node};
-use crate::user_command::{ImportArgs, import};
+use crate::user_command::{GroupSelection, import_users};
 
 /// The actions of `raftmq config`.
 #[derive(Subcommand, Clone, Debug)]
@@ -33,8 +37,25 @@ pub(crate) enum ConfigAction {
     },
     /// Change a setting of running groups
     Set(SetArgs),
-    /// Import the accounts of a plain_acl.yml into running groups, and report on each line
+    /// Convert a broker.conf and a namesrv.conf to a raftmq.toml, or import the accounts of a plain_acl.yml into running groups
+    ///
+    /// Both report on each line.
     Import(ImportArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ImportArgs {
+    /// RocketMQ's files of one host: broker.conf, namesrv.conf and tls.properties; or one plain_acl.yml
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// The file of settings to create
+    #[arg(long, value_name = "FILE", default_value = "raftmq.toml")]
+    out: PathBuf,
+    /// Only report on the files
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    groups: GroupSelection,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -62,7 +83,7 @@ pub(crate) async fn run(action: &ConfigAction, world: &World) -> anyhow::Result<
             Ok(print_line(document::explain(of_rocketmq.map_or_else(|| find(key), Ok)?))?)
         }
         ConfigAction::Set(args) => set(args, &command_world(world)?).await,
-        ConfigAction::Import(args) => import(args, &command_world(world)?).await,
+        ConfigAction::Import(args) => import(args, world).await,
     }
 }
 
@@ -177,4 +198,44 @@ async fn set(args: &SetArgs, world: &World) -> anyhow::Result<()> {
         print_line(format_args!("{name} has {} = {}", given.setting.key, given.toml_value()))?;
     }
     Ok(())
+}
+
+/// Returns true for a file of accounts, which has a YAML name or one of the two keys of such a file.
+fn is_acl_file(path: &Path) -> bool {
+    let has_key = |text: String| {
+        text.lines()
+            .any(|line| line.starts_with("accounts:") || line.starts_with("globalWhiteRemoteAddresses:"))
+    };
+    path.extension().is_some_and(|end| end == "yml" || end == "yaml")
+        || read_text(path, "").is_ok_and(has_key)
+}
+
+async fn import(args: &ImportArgs, world: &World) -> anyhow::Result<()> {
+    if let Some(acl) = args.files.iter().find(|path| is_acl_file(path)) {
+        ensure!(args.files.len() == 1, "import {} by itself, once the group runs", acl.display());
+        return import_users(acl, args.dry_run, &args.groups, &command_world(world)?).await;
+    }
+    let files: Result<Vec<_>, ConfigError> =
+        args.files.iter().map(|path| Ok((path.clone(), read_text(path, "")?))).collect();
+    let import = Import::of_files(&files?)?;
+    import.report().try_for_each(print_line)?;
+    if args.dry_run {
+        return Ok(print_line(import.summary())?);
+    }
+    let out = args.out.display();
+    create_file(&args.out, &import.to_toml())
+        .with_context(|| format!("create {out}; --out names another file"))?;
+    print_line(format_args!("{out} is written: {}", import.summary()))?;
+    let flags = SettingFlags::of_file(args.out.clone());
+    let config = Sources::read(flags, false).and_then(Sources::resolve);
+    if let Err(problem) = config.and_then(|config| check_start(&config.args, world)) {
+        print_line(format_args!("a node does not start with it yet: {problem}"))?;
+    }
+    Ok(())
+}
+
+/// Writes a file that must not exist yet.
+#[expect(clippy::disallowed_types, reason = "writes an ordinary file for an operator")]
+fn create_file(path: &Path, text: &str) -> std::io::Result<()> {
+    std::io::Write::write_all(&mut std::fs::File::create_new(path)?, text.as_bytes())
 }

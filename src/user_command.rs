@@ -1,7 +1,7 @@
 //! `raftmq user` and `raftmq config import`: manage the users of a node's groups through its admin API.
 
 use std::io::{BufRead, Read};
-use std::path::PathBuf;
+use std::path::Path;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
@@ -17,7 +17,7 @@ use crate::secret_file::new_password;
 
 /// The groups whose users a command manages.
 #[derive(Args, Clone, Debug)]
-struct GroupSelection {
+pub(crate) struct GroupSelection {
     /// A member's admin API
     #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
     addr: String,
@@ -89,17 +89,6 @@ struct UserValues {
     /// Read the secret from the first line of standard input
     #[arg(long)]
     secret_from_stdin: bool,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct ImportArgs {
-    /// A plain_acl.yml of RocketMQ
-    file: PathBuf,
-    /// Only report on the file
-    #[arg(long)]
-    dry_run: bool,
-    #[command(flatten)]
-    groups: GroupSelection,
 }
 
 impl GroupSelection {
@@ -211,18 +200,23 @@ fn describe(user: &UserView) -> Vec<String> {
 }
 
 /// Reports on each line of the file, and stores its accounts if no line has an error.
-pub(crate) async fn import(args: &ImportArgs, world: &World) -> anyhow::Result<()> {
-    let file = args.file.display();
-    let content = world.disk.read(&args.file).with_context(|| format!("read {file}"))?;
+pub(crate) async fn import_users(
+    path: &Path,
+    is_dry_run: bool,
+    groups: &GroupSelection,
+    world: &World,
+) -> anyhow::Result<()> {
+    let file = path.display();
+    let content = world.disk.read(path).with_context(|| format!("read {file}"))?;
     let text = decode_text(&content.with_context(|| format!("there is no file {file}"))?);
     let (acl, reports) = read_acl_file(&text);
     reports.iter().try_for_each(|report| print_line(format_args!("{file}:{report}")))?;
     let errors = reports.iter().filter(|report| report.is_error).count();
     let acl = acl.with_context(|| format!("nothing is imported, as {file} has errors in {errors} places"))?;
     ensure!(acl != Default::default(), "{file} has no accounts and no addresses");
-    if args.dry_run {
+    if is_dry_run {
         return Ok(print_line(format_args!("{} users would be imported", acl.accounts.len()))?);
     }
-    args.groups.change(world, "POST", "/users", &json!({ "plain_acl": text })).await?;
+    groups.change(world, "POST", "/users", &json!({ "plain_acl": text })).await?;
     Ok(print_line(format_args!("{} users are imported", acl.accounts.len()))?)
 }

@@ -19,23 +19,24 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// # Errors
 /// The file cannot be read or is not TOML.
 pub(super) fn read(path: &Path) -> Result<(Vec<Assignment>, Vec<String>), ConfigError> {
-    let mut bytes = Vec::new();
-    File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)).map_err(
-        |error| {
-            format!("cannot read {}: {error}. Name a readable file of settings with --config", path.display())
-        },
-    )?;
+    parse(path, &read_text(path, " with --config")?)
+}
+
+/// Returns the [decoded](decode) text of a file of settings. Errors end with `place`, which tells where the file is named.
+pub(crate) fn read_text(path: &Path, place: &str) -> Result<String, ConfigError> {
+    let (mut bytes, file) = (Vec::new(), path.display());
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot read {file}: {error}. Name a readable file of settings{place}"))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(
-            format!("{} has more than 1 MiB: name a file of settings with --config", path.display()).into()
-        );
+        return Err(format!("{file} has more than 1 MiB: name a file of settings{place}").into());
     }
-    parse(path, &decode(&bytes))
+    Ok(decode(&bytes))
 }
 
 /// Decodes UTF-8 or UTF-16, and turns all line endings into line feeds. Invalid bytes become U+FFFD, which does no harm in a
 /// comment and is refused in a value.
-fn decode(bytes: &[u8]) -> String {
+pub(super) fn decode(bytes: &[u8]) -> String {
     let utf16 = |to_unit: fn([u8; 2]) -> u16| {
         let units: Vec<_> = bytes.as_chunks().0.iter().copied().map(to_unit).collect();
         String::from_utf16_lossy(&units)

@@ -17,7 +17,6 @@ pub(crate) struct SettingFlags {
 
 impl SettingFlags {
     /// Returns the flags that only name a file.
-    #[cfg(test)]
     pub(crate) fn of_file(file: PathBuf) -> Self {
         Self { file: Some(file), assignments: Vec::new() }
     }

@@ -8,6 +8,7 @@
 //! | `assignment` | one value with its origin, and the errors that name both |
 //! | `flags` | the flags of all settings |
 //! | `file` | reads `raftmq.toml` |
+//! | `import` | converts RocketMQ's files |
 //! | `resolve` | combines defaults, the file, the environment and flags |
 //! | `catalog` | the settings as the HTTP API shows and changes them |
 //! | `document` | describes settings, for `raftmq config explain` and `docs/configuration.md` |
@@ -16,8 +17,9 @@ mod assignment;
 mod broker_args;
 pub(crate) mod catalog;
 pub(crate) mod document;
-mod file;
+pub(crate) mod file;
 mod flags;
+pub(crate) mod import;
 mod resolve;
 pub(crate) mod settings;
 #[cfg(test)]

@@ -18,7 +18,11 @@ const REQUIRED: &str =
     "id = 1\ndir = \"data\"\npeers = [\"1=127.0.0.1:10912\"]\nnamesrv_listen = \"127.0.0.1:9876\"\n";
 
 /// Resolves the settings of a file with `content`, of `variables` and of `flags`. Errors have no folder before the file's name.
-fn resolve(content: impl AsRef<[u8]>, variables: &[(&str, &str)], flags: &str) -> Result<Config, String> {
+pub(super) fn resolve(
+    content: impl AsRef<[u8]>,
+    variables: &[(&str, &str)],
+    flags: &str,
+) -> Result<Config, String> {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("raftmq.toml");
     std::fs::write(&file, content).unwrap();
