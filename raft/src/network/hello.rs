@@ -384,6 +384,8 @@ impl PeerRegistry {
             // With asynchronous flushing a power failure may remove acknowledged entries at any time. That is expected and not
             // reported as a loss; the leader sends them again.
             None if self.store.flush_mode() == FlushMode::Async => None,
+            // The first start is no restart. Its first connection can date from before it joined, so that no hello is stored.
+            None if theirs.boot.0 == 1 => None,
             None => find_lost_entries(&theirs, &self.progress()),
         };
         known_peers.insert(theirs.id, KnownPeer { hello: theirs, lost_entries });
@@ -711,10 +713,12 @@ mod tests {
     }
 
     #[test]
-    fn async_flush_ignores_lost_entries() {
-        for (mode, is_found) in [(FlushMode::Sync, true), (FlushMode::Async, false)] {
+    fn only_restart_with_sync_flush_can_lose_entries() {
+        for (mode, starts, is_found) in
+            [(FlushMode::Sync, 2, true), (FlushMode::Sync, 1, false), (FlushMode::Async, 2, false)]
+        {
             with_registry_and_flush_mode(mode, 1, |own, _| {
-                let follower = hello(2, 1);
+                let follower = Hello { boot: (starts, 7), ..hello(2, 1) };
                 let acknowledged = [(follower.id, 10)].into();
                 let progress = Progress { term: 3, acknowledged, ..Progress::default() };
                 own.set_progress_source(Box::new(move || progress.clone()));
