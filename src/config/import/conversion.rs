@@ -16,7 +16,7 @@ const UNREAD_NUMBER: &str = "RocketMQ could not read this number, and used its d
 
 /// The server whose settings a file has. That decides what `listenPort` means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Server {
+pub(super) enum ServerKind {
     Broker,
     NameServer,
     /// The file is a controller's, a container's, or has only settings for TLS.
@@ -26,7 +26,7 @@ pub(super) enum Server {
 /// One file, with the line that applies for each key: the last.
 pub(super) struct Converter<'a> {
     by_key: BTreeMap<&'a str, &'a Property>,
-    pub(super) server: Server,
+    pub(super) server: ServerKind,
 }
 
 impl<'a> Converter<'a> {
@@ -40,20 +40,20 @@ impl<'a> Converter<'a> {
                 && !key.starts_with("tls.")
         };
         let server = if has(&["brokerConfigPaths"]) {
-            Server::Other
+            ServerKind::Other
         } else if by_key.keys().any(is_broker_key) || has(&["brokerId", "brokerRole"]) {
-            Server::Broker
+            ServerKind::Broker
         } else if ["namesrv", "nameserver", "name-server"].iter().any(|word| name.contains(word))
             || has(&["kvConfigPath", "orderMessageEnable", "enableControllerInNamesrv"])
             || by_key.get("listenPort").is_some_and(|port| port.value() == "9876")
         {
-            Server::NameServer
+            ServerKind::NameServer
         } else if has(&["controllerDLegerGroup", "jRaftGroupId"])
             || by_key.keys().all(|key| key.starts_with("tls."))
         {
-            Server::Other
+            ServerKind::Other
         } else {
-            Server::Broker
+            ServerKind::Broker
         };
         Self { by_key, server }
     }
@@ -64,7 +64,7 @@ impl<'a> Converter<'a> {
 
     /// Returns the port for clients.
     pub(super) fn port(&self) -> u16 {
-        let default = if self.server == Server::NameServer { 9876 } else { 10911 };
+        let default = if self.server == ServerKind::NameServer { 9876 } else { 10911 };
         self.value("listenPort").and_then(|port| port.parse().ok()).unwrap_or(default)
     }
 
@@ -180,9 +180,9 @@ impl<'a> Converter<'a> {
             return Outcome::expected("a port from 1 to 65535");
         }
         let outcome = match self.server {
-            Server::Broker => Outcome::converted("listen", self.listen_address()),
-            Server::NameServer => Outcome::converted("namesrv_listen", self.listen_address()),
-            Server::Other => Outcome::not_needed("there are no controllers and no containers of brokers"),
+            ServerKind::Broker => Outcome::converted("listen", self.listen_address()),
+            ServerKind::NameServer => Outcome::converted("namesrv_listen", self.listen_address()),
+            ServerKind::Other => Outcome::not_needed("there are no controllers and no containers of brokers"),
         };
         outcome.note(key == "listenPort" && self.by_key[key].raw_value != value, UNREAD_NUMBER)
     }

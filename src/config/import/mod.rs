@@ -16,7 +16,7 @@ mod unconverted;
 
 use std::path::{Path, PathBuf};
 
-use self::conversion::{Converter, Server, problem_of};
+use self::conversion::{Converter, ServerKind, problem_of};
 use self::outcome::Outcome;
 use self::properties::Property;
 use super::assignment::{ConfigError, printable, toml_value};
@@ -52,8 +52,9 @@ impl Import {
         for (path, text) in files {
             let properties = properties::parse(text);
             let converter = Converter::new(path, &properties);
-            let earlier =
-                servers.iter().find(|(server, _)| *server == converter.server && *server != Server::Other);
+            let earlier = servers
+                .iter()
+                .find(|(server, _)| *server == converter.server && *server != ServerKind::Other);
             if let Some((_, earlier)) = earlier {
                 return Err(format!(
                     "{earlier} and {} are for the same kind of server: import the files of each host by themselves",
@@ -118,9 +119,9 @@ impl Import {
     fn add_addresses(&mut self, converter: &Converter<'_>) {
         const ALL_INTERFACES: &str = "RocketMQ listens on all interfaces";
         match converter.server {
-            Server::NameServer => self.add("namesrv_listen", &converter.listen_address(), ALL_INTERFACES),
-            Server::Other => {}
-            Server::Broker => {
+            ServerKind::NameServer => self.add("namesrv_listen", &converter.listen_address(), ALL_INTERFACES),
+            ServerKind::Other => {}
+            ServerKind::Broker => {
                 self.add("listen", &converter.listen_address(), ALL_INTERFACES);
                 self.add("vip", "true", "RocketMQ always listens on this port");
                 if let Some((host, port)) =
