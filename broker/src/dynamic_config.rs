@@ -57,7 +57,7 @@ impl Default for DynamicConfig {
             stores_replies: true,
             trace_on: true,
             busy_after: Duration::from_secs(2),
-            backlog_read_percent: 50,
+            backlog_read_percent: 40,
             transactions: TransactionSettings::default(),
             retention: RetentionSettings::default(),
             tables: TableLimits::default(),

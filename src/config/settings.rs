@@ -301,7 +301,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         .means("The largest body of a message or of a whole batch, up to 8MiB"),
     group!("busy_after_ms", "MS", "osPageCacheBusyTimeOutMills", |text| number(text, 1..=u64::MAX)?).default("2000")
         .means("New sends are refused as busy while an earlier one has waited this long to be stored"),
-    group!("backlog_read_percent", "PERCENT", "backlogReadPercent", |text| number(text, 1..=100)?).default("50")
+    group!("backlog_read_percent", "PERCENT", "backlogReadPercent", |text| number(text, 1..=100)?).default("40")
         .means("The share of the time in which consumers may read old messages while producers send over 4 MiB/s; 100 for no limit"),
     group!("transaction_timeout_ms", "MS", "transactionTimeOut", |text| number(text, 0..=u64::MAX)?).default("6000")
         .means("The time after which a producer is asked for the outcome of an open transaction, unless the message sets another"),
