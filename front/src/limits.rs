@@ -167,6 +167,9 @@ pub(crate) const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// After a leader change, the former leader gets this long to answer the requests that were already forwarded to it. After a
 /// planned leadership transfer, it needs only milliseconds.
 pub(crate) const OLD_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
+/// A client's later requests wait for a former leader's answers until its oldest request has been there for this long. The default
+/// election timeout is as long, so a hung leader adds little to the pause of a busy client.
+pub(crate) const ORDER_WAIT_MAX: Duration = Duration::from_millis(300);
 
 /// Pause before the next attempt to connect to another member.
 pub(crate) const MUX_RECONNECT_DELAY: Duration = Duration::from_millis(100);

@@ -61,9 +61,9 @@ impl RequestForwarder {
     }
 
     /// Returns true if the request needs the leader, and either this member is not the leader or earlier requests are still
-    /// queued for forwarding, which this one must not overtake.
+    /// being forwarded, which this one must not overtake.
     pub(crate) fn must_forward(&self, command: &Command) -> bool {
-        let has_earlier_requests = || !self.batch.requests.is_empty() || self.queue.has_unforwarded();
+        let has_earlier_requests = || !self.batch.requests.is_empty() || self.queue.has_unsettled();
         requests::find_spec(command.code).is_ok_and(|spec| spec.served_by == ServedBy::Leader)
             && (has_earlier_requests() || !self.queue.context.is_leader())
     }

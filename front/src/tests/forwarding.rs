@@ -155,13 +155,9 @@ async fn forwarded_requests_keep_their_order_during_leadership_transfers() {
         }
     }
     positions.sort_unstable();
-    let mut offsets: Vec<_> = positions.iter().map(|(_, offset)| *offset).collect();
-    // An old leader that gets no CPU time can refuse requests after its successor has received later ones. That is rare.
-    let reordered = offsets.chunks(BURSTS * PAIRS).filter(|of_transfer| !of_transfer.is_sorted()).count();
-    assert!(reordered <= 2, "{reordered} of 5 transfers have changed the order: {offsets:?}");
-    offsets.sort_unstable();
+    let offsets: Vec<_> = positions.iter().map(|(_, offset)| *offset).collect();
     let expected: Vec<_> = (0..positions.len() as i64).map(|n| 1 + 2 * n).collect();
-    assert!(offsets == expected, "one-way sends are stored between the others: {offsets:?}");
+    assert!(offsets == expected, "the order is kept, with one-way sends between the others: {offsets:?}");
     cluster.stop().await;
 }
 

@@ -11,7 +11,7 @@ use crate::dispatch::forwarding::request::Request;
 use crate::dispatch::request_dispatcher::{ForwardAlone, RequestDispatcher};
 use crate::group::group_context::GroupContext;
 use crate::handlers::send_batch::SendBatch;
-use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX};
+use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX, ORDER_WAIT_MAX};
 use crate::network::mux::MuxSession;
 use crate::reply::Refusal;
 
@@ -36,6 +36,7 @@ pub(super) async fn forward_requests(queue: Arc<ForwardQueue>, forward_alone: Fo
         let leader = CurrentLeader::find(&queue.context);
         let Some(until) = queue.refuse_expired(now, leader.unknown_reason()) else { continue };
         match leader {
+            _ if leader.could_overtake(&streams, now) => sleep(FORWARD_RETRY_DELAY).await,
             CurrentLeader::Local => serve_locally(&queue, &mut dispatcher).await,
             CurrentLeader::Remote(member, mux) => send_to_leader(&queue, &mut streams, member, &mux).await,
             CurrentLeader::Unknown(_) => tokio::select! {
@@ -95,6 +96,17 @@ impl CurrentLeader {
             Some((member, mux)) => Self::Remote(member, mux),
             None => Self::Unknown(not_leading),
         }
+    }
+
+    /// Returns true if requests to this leader could overtake earlier ones that a former leader may still refuse.
+    fn could_overtake(&self, streams: &LeaderStreams, now: Instant) -> bool {
+        let current = match self {
+            Self::Local => None,
+            Self::Remote(member, _) => Some(member),
+            Self::Unknown(_) => return false,
+        };
+        let former = streams.iter().filter(|(member, _)| Some(*member) != current);
+        former.filter_map(|(_, stream)| stream.unanswered_since()).any(|since| now < since + ORDER_WAIT_MAX)
     }
 
     /// Returns the refusal for requests if the leader is unknown, otherwise `None`.

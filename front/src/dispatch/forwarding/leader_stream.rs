@@ -51,6 +51,17 @@ impl LeaderStream {
         self.in_flight.lock().unanswered.values().all(|request| request.is_pull)
     }
 
+    /// Returns the time at which the oldest unanswered request was sent. Pulls do not count.
+    pub(super) fn unanswered_since(&self) -> Option<Instant> {
+        let in_flight = self.in_flight.lock();
+        in_flight
+            .unanswered
+            .values()
+            .filter(|request| !request.is_pull)
+            .map(|request| request.forwarded_at)
+            .min()
+    }
+
     /// Returns true once the other member has refused a request on this stream because it is not the leader.
     pub(super) fn rejects_requests(&self) -> bool {
         self.in_flight.lock().rejects_requests

@@ -27,6 +27,8 @@ pub(super) struct ForwardQueue {
     request_added: Notify,
     /// Number of requests that no leader has received yet.
     unforwarded: AtomicUsize,
+    /// Each request but a pull holds a clone of this until it is answered.
+    unanswered: Arc<()>,
     is_client_gone: AtomicBool,
 }
 
@@ -45,6 +47,7 @@ impl ForwardQueue {
             waiting: Mutex::default(),
             request_added: Notify::new(),
             unforwarded: AtomicUsize::new(0),
+            unanswered: Arc::default(),
             is_client_gone: AtomicBool::new(false),
         }
     }
@@ -60,7 +63,9 @@ impl ForwardQueue {
         let mut waiting = self.waiting.lock();
         for (range, request) in requests {
             waiting.last_number += 1;
-            let request = Request { number: waiting.last_number, frame: frames.slice(range), ..request };
+            let (number, unanswered) =
+                (waiting.last_number, (!request.is_pull).then(|| self.unanswered.clone()));
+            let request = Request { number, frame: frames.slice(range), unanswered, ..request };
             waiting.requests.push_back(request);
         }
         drop(waiting);
@@ -95,9 +100,9 @@ impl ForwardQueue {
         self.unforwarded.fetch_sub(requests, Ordering::Relaxed);
     }
 
-    /// Returns true if any request has yet to be passed to a leader.
-    pub(super) fn has_unforwarded(&self) -> bool {
-        self.unforwarded.load(Ordering::Relaxed) > 0
+    /// Returns true if any request has yet to be passed to a leader, or may come back from one.
+    pub(super) fn has_unsettled(&self) -> bool {
+        self.unforwarded.load(Ordering::Relaxed) > 0 || Arc::strong_count(&self.unanswered) > 1
     }
 
     /// Records that the client has disconnected.

@@ -34,6 +34,8 @@ pub(super) struct Request {
     /// Earliest time for the next attempt. Set after a member has refused the request because it is not the leader.
     pub(super) not_before: Option<Instant>,
     pub(super) guard: Option<OpenRequestGuard>,
+    /// Counts the request as unanswered in its queue until it is dropped. A pull has none, as it may be held for long.
+    pub(super) unanswered: Option<Arc<()>>,
 }
 
 impl Request {
@@ -52,6 +54,7 @@ impl Request {
             forwarded_at: now,
             not_before: None,
             guard: Some(guard),
+            unanswered: None,
         }
     }
 
