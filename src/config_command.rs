@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
+use raftmq_access::decode_text;
 use raftmq_store::Identity;
 use raftmq_world::{World, print_line};
 use serde::Deserialize;
@@ -201,23 +202,34 @@ async fn set(args: &SetArgs, world: &World) -> anyhow::Result<()> {
 }
 
 /// Returns true for a file of accounts, which has a YAML name or one of the two keys of such a file.
-fn is_acl_file(path: &Path) -> bool {
-    let has_key = |text: String| {
-        text.lines()
-            .any(|line| line.starts_with("accounts:") || line.starts_with("globalWhiteRemoteAddresses:"))
-    };
+fn is_acl_file(path: &Path, text: &str) -> bool {
+    let is_key =
+        |line: &str| line.starts_with("accounts:") || line.starts_with("globalWhiteRemoteAddresses:");
+    has_yaml_name(path) || text.lines().any(is_key)
+}
+
+fn has_yaml_name(path: &Path) -> bool {
     path.extension().is_some_and(|end| end == "yml" || end == "yaml")
-        || read_text(path, "").is_ok_and(has_key)
+}
+
+/// Reads a file to import. A file of accounts may be larger than one of settings.
+fn read_import(path: &Path, world: &World) -> anyhow::Result<String> {
+    if !has_yaml_name(path) {
+        return Ok(read_text(path, "")?);
+    }
+    let content = world.disk.read(path).with_context(|| format!("read {}", path.display()))?;
+    Ok(decode_text(&content.with_context(|| format!("there is no file {}", path.display()))?))
 }
 
 async fn import(args: &ImportArgs, world: &World) -> anyhow::Result<()> {
-    if let Some(acl) = args.files.iter().find(|path| is_acl_file(path)) {
-        ensure!(args.files.len() == 1, "import {} by itself, once the group runs", acl.display());
-        return import_users(acl, args.dry_run, &args.groups, &command_world(world)?).await;
+    // Each file is read only once, as it may be a pipe.
+    let files = args.files.iter().map(|path| Ok((path.clone(), read_import(path, world)?)));
+    let files = files.collect::<anyhow::Result<Vec<_>>>()?;
+    if let Some((acl, text)) = files.iter().find(|(path, text)| is_acl_file(path, text)) {
+        ensure!(files.len() == 1, "import {} by itself, once the group runs", acl.display());
+        return import_users((acl, text), args.dry_run, &args.groups, &command_world(world)?).await;
     }
-    let files: Result<Vec<_>, ConfigError> =
-        args.files.iter().map(|path| Ok((path.clone(), read_text(path, "")?))).collect();
-    let import = Import::of_files(&files?)?;
+    let import = Import::of_files(&files)?;
     import.report().try_for_each(print_line)?;
     if args.dry_run {
         return Ok(print_line(import.summary())?);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
-use raftmq_access::{check_secret, check_user_name, decode_text, read_acl_file};
+use raftmq_access::{check_secret, check_user_name, read_acl_file};
 use raftmq_api::{GetUser, ListAudit, ListUsers, PutUser, UserRole, percent_encoded};
 use raftmq_world::{Credentials, World, print_line};
 use serde_json::json;
@@ -201,15 +201,13 @@ fn describe(user: &UserView) -> Vec<String> {
 
 /// Reports on each line of the file, and stores its accounts if no line has an error.
 pub(crate) async fn import_users(
-    path: &Path,
+    (path, text): (&Path, &str),
     is_dry_run: bool,
     groups: &GroupSelection,
     world: &World,
 ) -> anyhow::Result<()> {
     let file = path.display();
-    let content = world.disk.read(path).with_context(|| format!("read {file}"))?;
-    let text = decode_text(&content.with_context(|| format!("there is no file {file}"))?);
-    let (acl, reports) = read_acl_file(&text);
+    let (acl, reports) = read_acl_file(text);
     reports.iter().try_for_each(|report| print_line(format_args!("{file}:{report}")))?;
     let errors = reports.iter().filter(|report| report.is_error).count();
     let acl = acl.with_context(|| format!("nothing is imported, as {file} has errors in {errors} places"))?;
