@@ -235,11 +235,18 @@ impl RaftPayload for Payload {
     }
 
     fn get_membership(&self) -> Option<Membership> {
+        self.group_and_membership().map(|(_, membership)| membership)
+    }
+}
+
+impl Payload {
+    /// Returns the membership in this payload, with its group if it was read from a frame.
+    pub(crate) fn group_and_membership(&self) -> Option<(Option<GroupId>, Membership)> {
         match self {
-            Self::Membership(m) => Some(m.clone()),
+            Self::Membership(membership) => Some((None, membership.clone())),
             // Decoding errors can be ignored here, because `EntryWriter` refuses to append an undecodable membership.
             Self::Frame(frame) if frame.kind == FrameKind::Membership => {
-                decode_membership(frame.payload()).ok().map(|(_, membership)| membership)
+                decode_membership(frame.payload()).ok().map(|(group, membership)| (Some(group), membership))
             }
             _ => None,
         }

@@ -49,6 +49,7 @@ pub use log::frame::{
 };
 pub use log::integrity::CorruptFrame;
 pub use log::log_cursor::{LogCursor, LogFrame};
+pub use log::page_cache::RECENT_BYTES;
 pub use log::queue_offsets::{MessagePosition, QUEUE_ID_MAX};
 pub use log::recovery::CorruptionPolicy;
 pub use log::segment::LogSlice;

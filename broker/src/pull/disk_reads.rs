@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raftmq_store::Store;
+use raftmq_store::{RECENT_BYTES, Store};
 use tokio::time::Instant;
 
 use super::scan::QueueSearch;
@@ -16,8 +16,6 @@ use super::scan::QueueSearch;
 const FAST_GROWTH_BYTES_PER_S: f64 = (4 << 20) as f64;
 /// The log's growth is measured over at least this time.
 const GROWTH_WINDOW: Duration = Duration::from_millis(50);
-/// A message belongs to a backlog if the log has grown by this much since it was stored.
-const BACKLOG_BYTES_MIN: u64 = 64 << 20;
 /// Reads may make up for this much time that they did not use, because timers are coarser than most reads.
 const UNUSED_TIME_MAX: Duration = Duration::from_millis(5);
 /// A pull that can wait only for less than this does not wait at all, for the same reason.
@@ -104,7 +102,7 @@ fn wait_in_queue(
         |offset: &u64| offsets.contains(offset) && offsets.end - offset > search.max_messages as u64;
     let Some(offset) = u64::try_from(search.offset).ok().filter(is_backlog) else { return Duration::ZERO };
     let (distance, size) = place(offset).unwrap_or((u64::MAX, u32::MAX));
-    if distance < BACKLOG_BYTES_MIN {
+    if distance < RECENT_BYTES {
         return Duration::ZERO;
     }
     let half_pull = (search.max_messages.min(search.max_bytes / size.max(1) as usize) / 2).max(1);

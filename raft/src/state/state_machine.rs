@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
-use openraft::entry::RaftPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, Raft, RaftSnapshotBuilder, Snapshot};
 use parking_lot::Mutex;
@@ -25,8 +24,7 @@ use crate::state::member_identity::{MemberIdentity, node_of};
 use crate::state::state_image::{StateImage, StateSnapshotMeta};
 use crate::tables::table::{Outcomes, TableImage, Tables};
 use crate::types::{
-    CommittedLeaderId, Entry, LogId, NodeId, Payload, StoredMembership, TypeConfig, decode_membership,
-    entry_id,
+    CommittedLeaderId, Entry, LogId, NodeId, Payload, StoredMembership, TypeConfig, entry_id,
 };
 
 /// A changed state is checkpointed at least this often.
@@ -289,11 +287,9 @@ impl AppliedState {
             _ => Outcomes::default(),
         };
         let mut applied = self.applied.lock();
-        if let Some(membership) = entry.payload.get_membership() {
+        if let Some((group, membership)) = entry.payload.group_and_membership() {
             applied.membership = StoredMembership::new(Some(entry.log_id), membership);
-            if let Payload::Frame(frame) = &entry.payload {
-                applied.group = decode_membership(frame.payload()).ok().map(|(group, _)| group);
-            }
+            applied.group = group.or(applied.group);
         }
         applied.last = Some(entry.log_id);
         Ok(outcome)

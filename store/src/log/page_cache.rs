@@ -9,7 +9,7 @@ use crate::files::block_set::BLOCK_BYTES;
 use crate::log::commit_log::CommitLog;
 
 /// This many bytes at the log's end are assumed to be in the page cache, because they were written most recently.
-const RECENT_BYTES: u64 = 64 << 20;
+pub const RECENT_BYTES: u64 = 64 << 20;
 /// Pages are loaded into the page cache in chunks of this size.
 const READ_CHUNK_BYTES: u64 = 64 << 10;
 /// Pages are evicted in chunks of this size.
