@@ -65,7 +65,7 @@ impl ForwardQueue {
             waiting.last_number += 1;
             let (number, unanswered) =
                 (waiting.last_number, (!request.is_pull).then(|| self.unanswered.clone()));
-            let request = Request { number, frame: frames.slice(range), unanswered, ..request };
+            let request = Request { number, frame: frames.slice(range), _unanswered: unanswered, ..request };
             waiting.requests.push_back(request);
         }
         drop(waiting);

@@ -35,7 +35,7 @@ pub(super) struct Request {
     pub(super) not_before: Option<Instant>,
     pub(super) guard: Option<OpenRequestGuard>,
     /// Counts the request as unanswered in its queue until it is dropped. A pull has none, as it may be held for long.
-    pub(super) unanswered: Option<Arc<()>>,
+    pub(super) _unanswered: Option<Arc<()>>,
 }
 
 impl Request {
@@ -54,7 +54,7 @@ impl Request {
             forwarded_at: now,
             not_before: None,
             guard: Some(guard),
-            unanswered: None,
+            _unanswered: None,
         }
     }
 
