@@ -8,15 +8,18 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use raftmq_bench::BenchArgs;
 
 use crate::admin::client::AdminArgs;
+use crate::backup::copy::BackupArgs;
+use crate::backup::restore::RestoreArgs;
 use crate::commands::examples::with_examples;
 use crate::commands::nouns::Noun;
-use crate::config::values::host_and_port;
 use crate::config::{BrokerArgs, SettingFlags, Sources};
 use crate::config_command::ConfigAction;
 use crate::doctor::DoctorArgs;
 use crate::init::InitArgs;
+use crate::log_command::LogArgs;
 use crate::member_command::MemberArgs;
 use crate::receive::ReceiveArgs;
+use crate::recover::RecoverArgs;
 use crate::security::SecurityArgs;
 use crate::security::cert_command::CertArgs;
 use crate::send::SendArgs;
@@ -83,6 +86,12 @@ pub(crate) enum RoleArgs {
     Cert(CertArgs),
     /// Show the state of a member whose group has lost its majority for good, and let that member continue alone
     Recover(RecoverArgs),
+    /// Copy running groups to a directory or to S3-compatible storage, or bring such a copy up to date
+    Backup(BackupArgs),
+    /// Make the first member of a new group from a backup
+    Restore(RestoreArgs),
+    /// Verify or print the log of a stopped member, a running member or a backup
+    Log(LogArgs),
     /// Send a message and print where it is stored; short for `message send`
     Send(SendArgs),
     /// Print a topic's messages, one per line; short for `message receive`
@@ -104,24 +113,6 @@ pub(crate) struct SuperviseArgs {
     /// The flags of `raftmq broker`
     #[arg(last = true, value_name = "BROKER FLAGS")]
     pub(crate) broker: Vec<OsString>,
-}
-
-#[derive(clap::Args, Clone, Debug)]
-pub(crate) struct RecoverArgs {
-    /// The directory of a stopped member. For additional groups of a node it is in the subdirectory groups/
-    #[arg(long)]
-    pub(crate) dir: PathBuf,
-    /// Let this directory's member continue as a new group. Entries that only other members have are lost, and the directories of
-    /// the other members cannot be used any more
-    #[arg(long)]
-    pub(crate) force_new_quorum: bool,
-    /// Prepare this directory, which must be a copy, to be served alone and isolated from its group. Use it to read messages of
-    /// an old group's member that the new group does not have
-    #[arg(long, conflicts_with = "force_new_quorum", requires = "raft")]
-    pub(crate) as_copy: bool,
-    /// The new address of this member for other members, if it has changed
-    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| host_and_port(text).map_err(|expected| format!("expected {expected}")))]
-    pub(crate) raft: Option<String>,
 }
 
 #[derive(clap::Args, Clone, Debug)]

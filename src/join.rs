@@ -122,7 +122,7 @@ fn write_settings(disk: &dyn Disk, dir: &Path, joined: &JoinedGroup) -> anyhow::
     Ok(())
 }
 
-/// Asks the group, through the admin API at `addr`, to add this node as a voter, and returns the group's settings.
+/// Asks the group, through the admin API at `addr`, to add this node, and returns the group's settings.
 async fn fetch_settings(args: &BrokerArgs, addr: &str, world: &World) -> anyhow::Result<JoinedGroup> {
     if args.raft.ip().is_unspecified() {
         bail!(
@@ -132,9 +132,10 @@ async fn fetch_settings(args: &BrokerArgs, addr: &str, world: &World) -> anyhow:
     }
     let client = AdminClient { network: &*world.network, addr: addr.to_owned(), broker: None };
     let (cluster, _) = client.leader().await.with_context(|| format!("--join {addr}"))?;
-    let role_result = set_role(&*world.network, addr, &cluster.broker_name, (args.id, "voter")).await;
+    let role = if args.join_as_learner { "learner" } else { "voter" };
+    let role_result = set_role(&*world.network, addr, &cluster.broker_name, (args.id, role)).await;
     role_result.with_context(|| format!("--join {addr}"))?;
-    tracing::info!(group = cluster.broker_name, node = args.id, "the group accepts this node as a voter");
+    tracing::info!(group = cluster.broker_name, node = args.id, "the group accepts this node as a {role}");
     Ok(JoinedGroup {
         cluster: cluster.cluster,
         broker_name: cluster.broker_name,

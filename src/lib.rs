@@ -16,6 +16,8 @@
 //! | `send`, `receive` | the commands that send a message and print a topic's messages |
 //! | `client_command` | connects these two commands to the brokers |
 //! | `recover` | the command that lets a surviving member carry on after its group has lost its majority |
+//! | `backup` | the commands that copy a running group and restore it |
+//! | `log_reader`, `log_command` | reads a log from outside its member; the command that verifies and prints one |
 //! | `supervise` | a supervisor that keeps the clients' sockets open and restarts the broker when it ends or hangs |
 //! | `name_server_port` | a name server within the supervisor, which answers while no broker is running |
 //! | `watchdog` | reports to systemd or the supervisor that this process serves and does not hang |
@@ -38,6 +40,7 @@
 )]
 
 mod admin;
+mod backup;
 mod causes;
 mod cli;
 mod client_command;
@@ -50,7 +53,9 @@ mod generated_pages;
 mod init;
 mod join;
 mod kv;
+mod log_command;
 mod log_file;
+mod log_reader;
 mod logging;
 mod member;
 mod member_command;

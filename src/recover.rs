@@ -1,44 +1,74 @@
 //! `raftmq recover`: lets one surviving member carry on as a new group after the majority of its group is permanently lost.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use raftmq_api::time::{format_duration, format_time};
 use raftmq_broker::state::{DedupWindow, Views};
 use raftmq_raft::{FlushMode, ForcedRecovery};
 use raftmq_store::{CorruptionPolicy, Identity, OpenFiles, ScrubThrottle, Store, StoreError, StoreOptions};
 use raftmq_world::{World, print_line};
 
-use crate::cli::RecoverArgs;
+use crate::config::values::host_and_port;
 
 /// The time limit for connecting to another member, and for querying it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct RecoverArgs {
+    /// The directory of a stopped member. For additional groups of a node it is in the subdirectory groups/
+    #[arg(long)]
+    dir: PathBuf,
+    /// Let this directory's member continue as a new group. Entries that only other members have are lost, and the directories of
+    /// the other members cannot be used any more
+    #[arg(long)]
+    force_new_quorum: bool,
+    /// Prepare this directory, which must be a copy, to be served alone and isolated from its group. Use it to read messages of
+    /// an old group's member that the new group does not have
+    #[arg(long, conflicts_with = "force_new_quorum", requires = "raft")]
+    as_copy: bool,
+    /// The new address of this member for other members, if it has changed
+    #[arg(long, value_name = "HOST:PORT", value_parser = raft_address)]
+    raft: Option<String>,
+}
+
+pub(crate) fn raft_address(text: &str) -> Result<String, String> {
+    host_and_port(text).map_err(|expected| format!("expected {expected}"))
+}
+
+/// Returns true if a member runs at this address. This needs no TLS, so it works without a certificate that the member accepts.
+pub(crate) async fn accepts_connections(address: &str, world: &World) -> bool {
+    matches!(tokio::time::timeout(ANSWER_TIMEOUT, world.network.connect(address)).await, Ok(Ok(_)))
+}
 
 /// Prints the state of a data directory and, if requested, makes its member the only member of a new group.
 pub(crate) async fn recover(args: &RecoverArgs, world: &World, with_tls: &World) -> anyhow::Result<()> {
     let identity = Identity::read(&*world.disk, &args.dir)?;
     // A corrupt log must not be truncated yet. That happens below, once the checks have passed.
-    let mut store = open_store(args, &identity, CorruptionPolicy::Repair, world)?;
+    let mut store = open_store(&args.dir, &identity, CorruptionPolicy::Repair, world)?;
     let corrupt = store.finish_start().err();
     let checked = check_recovery(args, &store, &identity, corrupt.as_ref(), world, with_tls).await;
     if checked.is_ok() && corrupt.is_some() {
         store.close().context("close the directory")?;
         drop(store);
-        store = open_store(args, &identity, CorruptionPolicy::Truncate, world)?;
+        store = open_store(&args.dir, &identity, CorruptionPolicy::Truncate, world)?;
     }
     let result = checked.and_then(|address| force_new_group(args, &store, identity.node_id, &address, world));
     store.close().context("close the directory")?;
     result
 }
 
-fn open_store(
-    args: &RecoverArgs,
+/// Opens or creates the store in a data directory, for a command that changes its log.
+pub(crate) fn open_store(
+    dir: &Path,
     identity: &Identity,
     corruption: CorruptionPolicy,
     world: &World,
 ) -> anyhow::Result<Arc<Store>> {
     let options = StoreOptions {
-        dir: args.dir.clone(),
+        dir: dir.to_owned(),
         identity: identity.clone(),
         flush: FlushMode::Sync,
         reserve_bytes: Some(0),
@@ -47,7 +77,7 @@ fn open_store(
     };
     // The command opens all files that a broker derives from the log, such as ConsumeQueues and indexes, and rebuilds those that
     // are missing.
-    let views = Views::new(&OpenFiles::for_world(world), &args.dir, DedupWindow::default());
+    let views = Views::new(&OpenFiles::for_world(world), dir, DedupWindow::default());
     Store::open(options, views.derived, world).context("open the directory")
 }
 
@@ -66,6 +96,10 @@ async fn check_recovery(
     let last = recovery.last_entry();
     print_line(format!("node {node} of {broker}, group {}", recovery.group()))?;
     print_line(format!("its log ends with entry {} of term {}", last.index, last.term))?;
+    if let newest_ms @ 1.. = store.log().newest_timestamp_ms() {
+        let age = format_duration((world.clock.now_ms() - newest_ms).max(0).unsigned_abs());
+        print_line(format!("its last message was stored at {}, {age} ago", format_time(newest_ms)))?;
+    }
     if let Some(possible_loss) = recovery.possible_loss() {
         print_line(format!(
             "the log is corrupt after that entry and once reached entry {}: another member may have more",
@@ -87,9 +121,7 @@ async fn check_recovery(
     let (others, own) = (recovery.other_voters(), usize::from(recovery.is_voter()));
     let (mut reachable, voters) = (own, others.len() + own);
     for (other, address) in &others {
-        // Without TLS, a member counts as alive even if this command has no certificate that it accepts.
-        let reached = tokio::time::timeout(ANSWER_TIMEOUT, world.network.connect(address)).await;
-        let answers = matches!(reached, Ok(Ok(_)));
+        let answers = accepts_connections(address, world).await;
         reachable += usize::from(answers);
         print_line(format!(
             "node {other} at {address} {}",

@@ -33,7 +33,7 @@ use crate::send;
 use crate::signals::{STOP_TIMEOUT, Signals, stop_time};
 use crate::supervise;
 use crate::watchdog::{NETWORK_THREAD, SupervisorNotifier};
-use crate::{config_command, doctor, init, member_command, trial, user_command};
+use crate::{backup, config_command, doctor, init, log_command, member_command, trial, user_command};
 
 /// The exit status for invalid settings. It is that of invalid flags, after which systemd does not restart a node.
 const INVALID_SETTINGS_STATUS: u8 = 2;
@@ -96,6 +96,9 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
         RoleArgs::Recover(args) => {
             create_runtime(Some(1))?.block_on(recover::recover(args, &world, &logged_in()?))
         }
+        RoleArgs::Backup(args) => run_command(backup::copy::run(args, &logged_in()?)),
+        RoleArgs::Restore(args) => run_command(backup::restore::run(args, &world)),
+        RoleArgs::Log(args) => run_command(log_command::run(args, &logged_in()?)),
         RoleArgs::Send(args) => run_command(send::run(args, logged_in()?)),
         RoleArgs::Receive(args) => run_command(receive::run(args, logged_in()?)),
         RoleArgs::Bench(args) => run_bench(args, &logged_in()?),
@@ -105,11 +108,20 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
 
 /// Starts the log of a role that has no settings, so that only environment variables change it.
 fn start_command_log(role: &RoleArgs) -> anyhow::Result<()> {
-    let is_client = matches!(role, RoleArgs::Send(_) | RoleArgs::Receive(_) | RoleArgs::Noun(_));
+    let default_filter = match role {
+        RoleArgs::Send(_)
+        | RoleArgs::Receive(_)
+        | RoleArgs::Noun(_)
+        | RoleArgs::Backup(_)
+        | RoleArgs::Log(_) => "warn",
+        // The store would warn that the new directory lacks the files of a member.
+        RoleArgs::Restore(_) => "error",
+        _ => logging::DEFAULT_FILTER,
+    };
     let variable = |name, default: &str| {
         std::env::var(name).ok().filter(|value| !value.is_empty()).unwrap_or(default.to_owned())
     };
-    let filter = variable("RAFTMQ_LOG", if is_client { "warn" } else { logging::DEFAULT_FILTER });
+    let filter = variable("RAFTMQ_LOG", default_filter);
     let format = variable("RAFTMQ_LOG_FORMAT", "text");
     logging::check_filter(&filter)
         .map_err(|expected| ConfigError::from(format!("RAFTMQ_LOG={filter:?}: expected {expected}")))?;

@@ -25,18 +25,16 @@ impl GroupId {
         Self((u128::from(random.number()) << 64 | u128::from(random.number())).to_be_bytes())
     }
 
-    /// Returns the group id for a forced recovery. `voter_index` is the position of the recovering member among the group's
+    /// Returns the group id for a forced recovery. `sibling` is the position of the recovering member among the group's
     /// voters, so that recoveries by different voters get different ids.
-    pub(crate) fn successor(self, voter_index: usize) -> Self {
-        self.with_last_byte_raised_by(
-            SIBLING_GROUPS_MAX + (voter_index % usize::from(SIBLING_GROUPS_MAX)) as u8,
-        )
+    pub(crate) fn successor(self, sibling: usize) -> Self {
+        self.with_last_byte_raised_by(SIBLING_GROUPS_MAX + (sibling % usize::from(SIBLING_GROUPS_MAX)) as u8)
     }
 
     /// Returns the id for a group that is recovered from a copy of a data directory. The id orders before the original group's,
     /// so the copy never supersedes the original, and it stops if it connects to one of the original's members.
-    pub(crate) fn id_for_copy(self, voter_index: usize) -> Self {
-        self.successor(voter_index).with_last_byte_raised_by(0_u8.wrapping_sub(COPIED_GROUP_DISTANCE))
+    pub(crate) fn id_for_copy(self, sibling: usize) -> Self {
+        self.successor(sibling).with_last_byte_raised_by(0_u8.wrapping_sub(COPIED_GROUP_DISTANCE))
     }
 
     fn with_last_byte_raised_by(self, step: u8) -> Self {
@@ -118,8 +116,7 @@ mod tests {
 
     #[test]
     fn one_of_several_successor_groups_replaces_all_others() {
-        let ids: Vec<_> =
-            (0..5).map(|voter_index| group_with_last_byte(0xfe).successor(voter_index)).collect();
+        let ids: Vec<_> = (0..5).map(|sibling| group_with_last_byte(0xfe).successor(sibling)).collect();
         for (at, one) in ids.iter().enumerate() {
             for other in &ids[at + 1..] {
                 assert!(one != other && one.is_later_than(*other) != other.is_later_than(*one));

@@ -18,6 +18,7 @@
 //! | `runtime` | the runtime of openraft's tasks |
 //! | `secret` | the secret that authenticates members |
 //! | `group_id` | ids of groups |
+//! | `entry_text` | commands and memberships as text for operators |
 //! | `record_file` | small files next to the log |
 //! | `types` | openraft's types for this crate |
 //! | `fuzzing`, `conformance` | decoders for fuzzers; openraft's storage test suite |
@@ -29,6 +30,7 @@ mod clock;
 #[cfg(test)]
 mod conformance;
 mod endpoint;
+mod entry_text;
 #[doc(hidden)]
 pub mod fuzzing;
 mod group;
@@ -54,6 +56,7 @@ pub use api::{
 };
 pub use clock::GroupTime;
 pub use endpoint::Endpoint;
+pub use entry_text::EntryText;
 pub use group::Group;
 pub use group_id::GroupId;
 pub use leadership::disk_space::DiskReport;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use raftmq_api::percent_encoded;
 use raftmq_world::{Network, Stream, print_line};
@@ -127,11 +128,22 @@ pub(crate) async fn connect(network: &dyn Network, addr: &str) -> anyhow::Result
 
 /// Sends a request over a new connection, and returns status and body of the answer.
 pub(crate) async fn exchange(
+    stream: Stream,
+    network: &dyn Network,
+    request: (&str, &str, &str),
+    json: &str,
+) -> anyhow::Result<(u16, String)> {
+    let (status, body) = exchange_bytes(stream, network, request, json).await?;
+    Ok((status, String::from_utf8_lossy(&body).into_owned()))
+}
+
+/// Like [`exchange`], for an answer that need not be text.
+pub(super) async fn exchange_bytes(
     mut stream: Stream,
     network: &dyn Network,
     (method, addr, path): (&str, &str, &str),
     json: &str,
-) -> anyhow::Result<(u16, String)> {
+) -> anyhow::Result<(u16, Bytes)> {
     let is_encrypted = stream.is_encrypted();
     let content = match json.len() {
         0 => String::new(),
@@ -154,20 +166,22 @@ pub(crate) async fn exchange(
     let answer = timeout(time_limit, exchange).await.unwrap_or_else(|late| Err(late.into()));
     let tls_advice = if is_encrypted { "" } else { "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE" };
     let answer = answer.with_context(|| format!("no answer from {addr}{tls_advice}"))?;
-    parse_response(&answer)
+    parse_response(answer.into())
         .ok_or_else(|| anyhow!("{addr} does not answer like an admin API; check the port{tls_advice}"))
 }
 
 /// Returns the status code and body of an HTTP response, or `None` if it is malformed or truncated.
-fn parse_response(answer: &[u8]) -> Option<(u16, String)> {
-    let answer = std::str::from_utf8(answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+fn parse_response(answer: Bytes) -> Option<(u16, Bytes)> {
+    const HEAD_END: &[u8] = b"\r\n\r\n";
+    let head_len = memchr::memmem::find(&answer, HEAD_END)?;
+    let (head, body) =
+        (std::str::from_utf8(&answer[..head_len]).ok()?, answer.slice(head_len + HEAD_END.len()..));
     let status = head.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()?;
     let length = head.lines().filter_map(|line| line.split_once(':')).find_map(|(name, value)| {
         name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok()).flatten()
     });
     // A body that is shorter than its announced length was truncated.
-    (length.is_none_or(|length| length == body.len())).then(|| (status, body.to_owned()))
+    length.is_none_or(|length| length == body.len()).then_some((status, body))
 }
 
 #[cfg(test)]
@@ -182,6 +196,7 @@ mod tests {
 
     #[test]
     fn responses_are_parsed_and_truncated_ones_refused() {
+        let parse_response = |answer: &[u8]| parse_response(Bytes::copy_from_slice(answer));
         let whole = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 2\r\n\r\n{}";
         assert_eq!(parse_response(whole), Some((503, "{}".into())));
         for end in 0..whole.len() {

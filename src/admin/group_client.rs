@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use bytes::Bytes;
 use raftmq_api::percent_encoded;
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_raft::FeatureLevel;
@@ -12,7 +13,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep};
 
-use super::client::send_request;
+use super::client::{connect, exchange_bytes, send_request};
 
 /// The longest time that a group may have no leader before the command fails.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -127,6 +128,12 @@ impl AdminClient<'_> {
             }
             (status, body) => bail!("{addr} answered {status}: {}", body.trim()),
         }
+    }
+
+    /// Returns the status and the body of an answer that need not be text.
+    pub(crate) async fn get_bytes(&self, addr: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
+        let stream = connect(self.network, addr).await?;
+        exchange_bytes(stream, self.network, ("GET", addr, &self.path_of_group(path)), "").await
     }
 
     pub(crate) async fn fetch_cluster(&self, addr: &str) -> anyhow::Result<ClusterResponse> {

@@ -5,6 +5,7 @@
 //! | `view` | the JSON bodies, made from a member's state |
 //! | `operations` | the paths for metrics, logs, settings and upgrades |
 //! | `users` | the paths for users |
+//! | `commit_log` | the paths that serve the log |
 //! | `login` | logins, roles, and the path of the audit log |
 //! | `web_host` | connects `/api/v1` and the web UI, which `raftmq-web` serves, to this node |
 //! | `response` | the responses that all paths share |
@@ -26,6 +27,7 @@
 //! | `/transactions?group=NAME&after=OFFSET` | one page of pending transactions |
 //! | `POST /transactions/OFFSET` with `{"end": "commit"}` or `{"end": "rollback"}` | ends a transaction; leader only |
 //! | `/retention` | start of the log, reasons why old messages are kept, and messages that expired unconsumed |
+//! | `/commitlog`, `/commitlog/OFFSET`, `/snapshots/OFFSET` | the extent of the committed log; its bytes; the snapshot of a segment |
 //! | `/stats` | counters of the broker |
 //! | `/settings` | the group's settings; `POST` changes one on the leader |
 //! | `POST /upgrade` with `{"finish": true}` | finishes an upgrade; leader only |
@@ -50,6 +52,7 @@
 //! No `GET` request waits for the group: answers contain the state that this member knows, even during an election.
 
 pub(crate) mod client;
+pub(crate) mod commit_log;
 pub(crate) mod group_client;
 mod listener;
 mod login;
@@ -302,13 +305,14 @@ impl BoundListener {
         });
         let gate = gate.map(Arc::new);
         let (host_names, clock) = (web_host::host_names(args), self.world.clock.clone());
+        let log = commit_log::routes(members, &self.world.threads, gate.is_none().then_some(&host_names[..]));
         let protection = Protection {
             web: raftmq_web::routes(Arc::new(WebHost { admin, gate: gate.clone(), host_names, clock })),
             gate,
             exposure: args.exposure(),
             is_limited_by_address: args.security.max_connections_per_address > 0,
         };
-        self.serve_sources(shared, operations, protection)
+        self.serve_sources(shared, operations.merge(log), protection)
     }
 
     /// Serves the admin API of `brokers` in a new task. The first broker group is also served without the prefix
@@ -456,7 +460,7 @@ enum TransactionEnd {
 }
 
 /// All paths of the admin API with their descriptions, which a request for `/` returns.
-const PATHS: [(&str, &str); 23] = [
+const PATHS: [(&str, &str); 24] = [
     ("/ui", "the web UI"),
     ("/api/v1/openapi.json", "the description of the API for the whole cluster"),
     ("/cluster", "this node's role, the leader, the term, positions in the log, disk usage, all members"),
@@ -483,6 +487,10 @@ const PATHS: [(&str, &str); 23] = [
     (
         "/retention",
         "start of the log, reasons why old messages are kept, and messages that expired unconsumed",
+    ),
+    (
+        "/commitlog",
+        "the extent of the committed log; /commitlog/OFFSET and /snapshots/OFFSET return its bytes, for `raftmq backup`",
     ),
     ("/stats", "counters since the start, and rates per second"),
     (

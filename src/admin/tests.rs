@@ -383,10 +383,11 @@ async fn root_lists_every_path() {
     for item in list["items"].as_array().unwrap() {
         let path = item["path"].as_str().unwrap().replace("NAME", "a%25b%20c");
         let path = path.replace("BROKER", "broker-a");
-        // These paths need real members, so the modules `operations`, `operators` and `security` of the cluster tests cover them.
+        // These paths need real members, so the modules `operations`, `operators`, `backup` and `security` of the cluster tests cover them.
         if [
             "/settings",
             "/upgrade",
+            "/commitlog",
             "/metrics",
             "/logs",
             "/users",

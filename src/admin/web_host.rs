@@ -62,12 +62,18 @@ pub(super) fn host_names(args: &BrokerArgs) -> Vec<String> {
 
 /// Returns false for a name that a stranger may own. Such a name can be made to resolve to this node (DNS rebinding), and the
 /// stranger's page in an operator's browser could then read messages.
-fn is_own_name(host: &str, known: &[String]) -> bool {
+pub(super) fn is_own_name(host: &str, known: &[String]) -> bool {
     let host = host.trim_end_matches('.').to_lowercase();
     !host.contains('.')
         || host.parse::<IpAddr>().is_ok()
         || PRIVATE_SUFFIXES.iter().any(|suffix| host.ends_with(suffix))
         || known.contains(&host)
+}
+
+/// Returns the reason for refusing a host name that is not [the node's own](is_own_name).
+pub(super) fn unknown_host(host: &str) -> String {
+    let remedy = "use its IP address, add the name to admin_hosts, or turn on access control";
+    format!("this node does not know the host name {}: {remedy}", quoted(host))
 }
 
 fn peer_of(request: &Parts) -> Result<&Peer, Problem> {
@@ -86,11 +92,7 @@ impl raftmq_web::Host for WebHost {
                 Some(&format!("{} {}", request.method, request.uri.path())),
             )?),
             None if is_own_name(host, &self.host_names) => None,
-            None => {
-                let remedy = "use its IP address, add the name to admin_hosts, or turn on access control";
-                return Err(ProblemKind::Forbidden
-                    .with(format!("this node does not know the host name {}: {remedy}", quoted(host))));
-            }
+            None => return Err(ProblemKind::Forbidden.with(unknown_host(host))),
         };
         Ok(self.admin.session(Caller { principal, address }))
     }

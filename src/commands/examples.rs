@@ -95,6 +95,11 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("Replace a user's secret", "user set shop --new-secret", "updateUser -u shop -p SECRET"),
     ("Delete a user", "user remove shop", "deleteUser -u shop"),
     ("Read the audit log", "user audit --search denied", ""),
+    ("Back up a node's groups", "backup /var/backups/raftmq", ""),
+    ("Restore a group", "restore s3://backups/raftmq --dir /var/lib/raftmq --id 1", ""),
+    ("Verify a backup", "log verify --backup /var/backups/raftmq", ""),
+    ("List the entries of a member's log", "log entries --from 1000 --limit 20", ""),
+    ("Save the messages of a stopped member", "log messages --dir /var/lib/raftmq --topic Orders --json", ""),
     ("Complete commands in Bash", "completion bash", ""),
 ];
 

@@ -31,6 +31,7 @@ pub struct BrokerArgs {
     /// The nodes of the group, including this one. Empty if the node gets them through `join`.
     pub(crate) peers: Vec<Member>,
     pub(crate) join: Option<String>,
+    pub(crate) join_as_learner: bool,
     pub(crate) found: bool,
     pub(crate) secret_file: Option<PathBuf>,
     pub(crate) no_secret: bool,
@@ -117,6 +118,7 @@ impl BrokerArgs {
             namesrv: None,
             peers: Vec::new(),
             join: None,
+            join_as_learner: false,
             found: false,
             secret_file: None,
             no_secret: false,

@@ -147,8 +147,9 @@ macro_rules! group {
 }
 
 /// Pairs of settings that exclude each other.
-pub(super) const CONFLICTS: [(&str, &str); 7] = [
+pub(super) const CONFLICTS: [(&str, &str); 8] = [
     ("join", "peers"),
+    ("join_as_learner", "peers"),
     ("join", "found"),
     ("join", "group"),
     ("no_secret", "secret_file"),
@@ -183,8 +184,10 @@ pub(crate) static SETTINGS: &[Setting] = &[
         .means("The addresses of the group's nodes for each other, as `1=host:port,2=host:port,3=host:port`. This node uses them \
                 to find the group, whose log has the actual list of members. Required unless `join` is set"),
     node!("join", "HOST:PORT", join, |text| Some(values::host_and_port(text)?))
-        .means("Join an existing group as a voter, through the admin API of any member. The node gets the other settings from \
+        .means("Join an existing group through the admin API of any member. The node gets the other settings from \
                 it, such as `peers`, `broker_name` and `namesrv`, and stores them in its directory"),
+    node!("join_as_learner", switch, join_as_learner)
+        .means("With `join`: receive the log without voting, as a node at a second site does. Only the first start asks for that role"),
     node!("found", switch, found)
         .means("Create the group together with the other nodes of `peers`, which need this setting too. Has no effect if this \
                 directory has data or the group exists already"),

@@ -41,7 +41,7 @@ pub(super) fn choice<T, const N: usize>(text: &str, choices: [(&str, T); N]) -> 
 }
 
 /// Parses a number of bytes with an optional unit.
-pub(super) fn size(text: &str) -> Result<u64, String> {
+pub(crate) fn size(text: &str) -> Result<u64, String> {
     let expected = || "a whole number of bytes, KiB, MiB, GiB or TiB, such as 64MiB".to_owned();
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let shift = match text[digits.len()..].trim_start() {

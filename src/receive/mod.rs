@@ -8,7 +8,7 @@
 
 mod direct;
 mod member;
-mod print;
+pub(crate) mod print;
 
 use std::io::{self, ErrorKind};
 
@@ -108,6 +108,6 @@ async fn until_signal(reading: impl Future<Output = anyhow::Result<()>>, follow:
 }
 
 /// Returns true if the error means that the reader of standard output has exited, as in `raftmq receive TOPIC | head`.
-fn is_output_closed(error: &anyhow::Error) -> bool {
+pub(crate) fn is_output_closed(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }

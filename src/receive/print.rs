@@ -12,31 +12,39 @@ use raftmq_message::properties::{self, names, split_keys};
 use serde_json::json;
 
 /// Prints messages to standard output.
-pub(super) struct MessagePrinter {
+pub(crate) struct MessagePrinter {
     /// Only messages with this key are printed, if it is set.
     key: Option<String>,
     is_json: bool,
+    /// True if lines of text name the topic.
+    has_topics: bool,
     /// The number of messages that may still be printed.
     remaining: AtomicU64,
 }
 
 impl MessagePrinter {
-    pub(super) fn new(key: Option<String>, is_json: bool, limit: Option<u64>) -> Self {
-        Self { key, is_json, remaining: AtomicU64::new(limit.unwrap_or(u64::MAX)) }
+    pub(crate) fn new(key: Option<String>, is_json: bool, limit: Option<u64>) -> Self {
+        Self { key, is_json, has_topics: false, remaining: AtomicU64::new(limit.unwrap_or(u64::MAX)) }
+    }
+
+    /// Makes each line name its topic.
+    pub(crate) fn with_topics(self) -> Self {
+        Self { has_topics: true, ..self }
     }
 
     /// Prints a message, unless a key filter is set and the message lacks that key.
     ///
     /// # Errors
     /// Standard output cannot be written, or the program that reads it has ended. The limit ends the output in the same way.
-    pub(super) fn print(&self, message: &MessageExt) -> anyhow::Result<()> {
+    pub(crate) fn print(&self, message: &MessageExt) -> anyhow::Result<()> {
         if self.key.as_deref().is_some_and(|key| !has_key(message, key)) {
             return Ok(());
         }
         let line = if self.is_json {
             json_line(message)
         } else {
-            format!("{}\t{}", one_line(&message.body), one_line(description(message)))
+            let topic = if self.has_topics { format!(" topic {}", message.topic) } else { String::new() };
+            format!("{}\t{}", one_line(&message.body), one_line(description(message) + &topic))
         };
         io::stdout().lock().write_all((line + "\n").as_bytes()).context("write to standard output")?;
         if self.remaining.fetch_sub(1, Ordering::Relaxed) == 1 {

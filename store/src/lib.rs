@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `store` | [`Store`], which opens all files of one member and runs the background work |
+//! | `stopped_store` | [`StoppedStore`], which reads a data directory without changing it |
 //! | `log` | the commit log ([`CommitLog`]): frames in segments, their recovery, sync and truncation |
 //! | `views` | files that are built from the log ([`View`]): ConsumeQueues, IndexFiles and the timer index |
 //! | `dispatch` | reput, which fills the views; checkpoints of the views; snapshots of the queue offsets |
@@ -29,6 +30,7 @@ mod error;
 mod files;
 mod log;
 mod scrub;
+mod stopped_store;
 mod store;
 mod views;
 mod worker;
@@ -44,8 +46,8 @@ pub use log::commit_log::{AppendedFrame, CommitLog, NewEntry};
 pub use log::disk_space::{DiskFull, DiskState, default_disk_reserve};
 pub use log::flush::{ASYNC_FLUSH_INTERVAL, FlushMode};
 pub use log::frame::{
-    FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameError, FrameHeader, FrameKind, VerifiedFrame,
-    decode_frame,
+    FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameError, FrameHeader, FrameKind, MAGIC as FRAME_MAGIC,
+    VerifiedFrame, decode_frame,
 };
 pub use log::integrity::CorruptFrame;
 pub use log::log_cursor::{LogCursor, LogFrame};
@@ -56,6 +58,7 @@ pub use log::segment::LogSlice;
 pub use log::topic_changes::{TopicChange, TopicChanges};
 pub use log::watermarks::EntryId;
 pub use scrub::ScrubThrottle;
+pub use stopped_store::StoppedStore;
 pub use store::{Failure, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Store, StoreOptions};
 pub use views::arrivals::{Arrival, ArrivalListener};
 pub use views::consume_queue::{Boundary, ConsumeQueue, DEFAULT_UNITS_PER_FILE, RecordRun, UNIT_SIZE, Unit};

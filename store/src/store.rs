@@ -47,6 +47,8 @@ use crate::views::view_set::ViewSet;
 use crate::worker::{Callback, FailureReporter, StepHandle, StopMode};
 use raftmq_world::{Disk, Mutation, World};
 
+/// The directory of the log's segments.
+pub(crate) const LOG_DIR: &str = "commitlog";
 /// A file of this name makes the next startup truncate the log; see [`Store::schedule_uncommitted_truncation`].
 const TRUNCATE_MARKER_FILE: &str = "lost";
 /// This many bytes are loaded into the page cache before a record is parsed. They cover its header, and all of a small record.
@@ -168,7 +170,7 @@ impl Store {
         let (disk, clock) = (world.disk.clone(), world.clock.clone());
         check_segment_bytes(identity.segment_bytes)?;
         let lock = directory::lock(&*disk, &dir)?;
-        let log_dir = dir.join("commitlog");
+        let log_dir = dir.join(LOG_DIR);
         let disk_space = Arc::new(DiskSpace::new(disk.clone(), &dir, reserve_bytes));
         disk_space.make_space_for_start();
         identity.check_or_record(&*disk, &dir, &log_dir)?;
@@ -630,6 +632,28 @@ impl Store {
         physical_offset < self.reput.known_committed_end()
     }
 
+    /// The physical offset below which this member has the log, and knows it to be committed.
+    pub fn committed_end(&self) -> u64 {
+        self.reput.known_committed_end().min(self.log.end())
+    }
+
+    /// Reads up to `len_max` committed bytes of one segment without verifying them; `None` if there are none at this physical
+    /// offset. May block on disk I/O.
+    pub fn committed_bytes(&self, physical_offset: u64, len_max: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        let Ok(segment) = self.log.segments.segment_at(physical_offset) else { return Ok(None) };
+        let left = segment.end().min(self.committed_end()).saturating_sub(physical_offset);
+        if left == 0 {
+            return Ok(None);
+        }
+        let (position, mut bytes) = (physical_offset - segment.base, vec![0; left.min(len_max) as usize]);
+        segment.file.read_at(position, &mut bytes).map_err(StoreError::io_at(
+            "read",
+            segment.file.path(),
+            position,
+        ))?;
+        Ok(Some(bytes))
+    }
+
     /// The corrupt frames that are known so far.
     pub fn corrupt_frames(&self) -> Vec<CorruptFrame> {
         self.log.integrity.corrupt_frames()
@@ -855,7 +879,7 @@ fn schedule_view_rebuild(needs_view_rebuild: &AtomicBool, failures: &Failures, e
     }
 }
 
-fn check_segment_bytes(segment_bytes: u64) -> Result<(), StoreError> {
+pub(crate) fn check_segment_bytes(segment_bytes: u64) -> Result<(), StoreError> {
     if (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&segment_bytes) && segment_bytes.is_multiple_of(4096)
     {
         return Ok(());

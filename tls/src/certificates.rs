@@ -268,11 +268,7 @@ impl Loaded {
         client_auth: Option<ClientAuth>,
         time: &Arc<WorldTime>,
     ) -> Result<Self, TlsError> {
-        #[expect(
-            deprecated,
-            reason = "ring has no post-quantum key exchange, but builds with a C compiler alone"
-        )]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(parse_certificates(&files.ca, &contents[0])?);
         let roots = Arc::new(roots);
@@ -422,4 +418,15 @@ impl TimeProvider for WorldTime {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(self.since_epoch()))
     }
+}
+
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
+fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// Lets other libraries in this process, such as HTTP clients, use the same cryptography for TLS.
+pub fn install_default_provider() {
+    // An error means that it is installed already.
+    let _ = crypto_provider().install_default();
 }

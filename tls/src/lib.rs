@@ -29,7 +29,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub use certificates::{Certificates, ClientAuth, PeerKind, TlsFiles};
+pub use certificates::{Certificates, ClientAuth, PeerKind, TlsFiles, install_default_provider};
 pub use explain::TlsError;
 #[cfg(any(test, feature = "issuing"))]
 pub use issuing::{Authority, CertificateRequest, KeyType, PemPair};

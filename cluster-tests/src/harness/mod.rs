@@ -199,6 +199,11 @@ impl Group {
 
     /// Adds a node without starting it. At its first start the node joins the group through the admin API of the node `via`.
     pub fn add_node(&mut self, id: u64, via: u64) -> Result<()> {
+        self.add_node_with(id, via, &[])
+    }
+
+    /// Like [`add_node`](Self::add_node), with more flags.
+    pub fn add_node_with(&mut self, id: u64, via: u64, more_flags: &[String]) -> Result<()> {
         let ports = PortBlock::reserve()?;
         let name_servers = format!("{};{}", self.name_servers(), ports.addr(PortKind::NameServer));
         let flags = [
@@ -207,7 +212,7 @@ impl Group {
             ("--join", self.node(via).addr(PortKind::Admin).to_string()),
             ("--drain", "1".to_owned()),
         ];
-        let node = Node::new(id, self.dir(), &raftmq_binary()?, &ports, &flags, &[]);
+        let node = Node::new(id, self.dir(), &raftmq_binary()?, &ports, &flags, more_flags);
         if let Some(disk) = self.disk {
             self.mounts.mount(disk, node.dir())?;
         }

@@ -32,6 +32,11 @@ impl Folder {
             variables.map(|(name, value)| (name.to_owned(), value.trim_matches('\'').to_owned())).collect();
     }
 
+    /// Gives later commands an environment variable.
+    pub(crate) fn set_variable(&mut self, name: &str, value: &str) {
+        self.login.push((name.to_owned(), value.to_owned()));
+    }
+
     pub(crate) fn token(&self) -> &str {
         &self.login[0].1
     }

@@ -2,6 +2,7 @@
 //!
 //! | module | subject |
 //! |---|---|
+//! | `backup` | `raftmq backup`, `restore` and `log` |
 //! | `consume` | consumers of every kind, also with a killed leader |
 //! | `corruption` | bits flipped on every member while all are stopped |
 //! | `deletion` | topics that are deleted and created again |
@@ -18,6 +19,7 @@
 //! | `partitions` | members that cannot reach each other |
 //! | `permission_matrix` | every request code, from every kind of caller, on every port with access control |
 //! | `recover` | a group that has lost a majority for good |
+//! | `second_site` | a learner that continues after the loss of all voters |
 //! | `security` | TLS, users, revocation, logins and the audit log |
 //! | `send_receive` | the commands `raftmq send` and `raftmq receive` |
 //! | `several_groups` | a member that restarts on a node with several groups |
@@ -36,6 +38,7 @@
 // Clippy allows `unwrap` in tests, but not in their helper functions.
 #![allow(clippy::unwrap_used)]
 
+mod backup;
 mod consume;
 mod corruption;
 mod deletion;
@@ -52,6 +55,7 @@ mod output;
 mod partitions;
 mod permission_matrix;
 mod recover;
+mod second_site;
 mod security;
 mod send_receive;
 mod several_groups;

@@ -201,3 +201,18 @@ fn metrics_count_each_message_once_over_all_nodes() {
     folder.expect(&format!("send Orders coffee {namesrv}"), 1, "not stored");
     expect_sum("raftmq_refused_sends_total", "reason=\"invalid\"", 1.0);
 }
+
+#[test]
+fn import_reads_a_pipe() {
+    let folder = Folder::new();
+    for (text, expected) in [
+        ("brokerName=piped\n", "piped"),
+        ("accounts:\n- accessKey: shop\n  secretKey: 12345678\n", "1 users"),
+    ] {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        std::io::Write::write_all(&mut writer, text.as_bytes()).unwrap();
+        drop(writer);
+        let output = folder.command("config import /dev/stdin --dry-run").stdin(reader).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+    }
+}

@@ -358,9 +358,12 @@ fn http_needs_a_role_and_limits_failed_logins() {
         ("GET /brokers/broker-a/users", [401, 403, 403, 403, 200]),
         ("DELETE /users/nobody", [401, 403, 403, 403, 404]),
         ("GET /audit", [401, 403, 403, 403, 200]),
+        ("GET /commitlog/0", [401, 403, 403, 403, 200]),
+        ("GET /brokers/broker-a/snapshots/0", [401, 403, 403, 403, 404]),
     ] {
         assert_eq!(callers.map(|caller| node.http(request, caller).0), statuses, "{request}");
     }
+    assert!(node.manage("backup copy").contains("is complete"));
     let (_, answer) = node.http("POST /login", &view);
     let cookie = answer.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
     assert!(cookie.contains("HttpOnly; SameSite=Strict"), "{cookie}");

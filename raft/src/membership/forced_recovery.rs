@@ -32,6 +32,8 @@ pub struct ForcedRecovery {
     group: GroupId,
     membership: Membership,
     last_entry: EntryId,
+    /// Distinguishes the new group's id from those of other groups that continue the same one.
+    sibling: usize,
 }
 
 impl ForcedRecovery {
@@ -48,7 +50,36 @@ impl ForcedRecovery {
         let last_entry = store.log().last().ok_or_else(|| unusable("the log is empty"))?;
         let members = LogMembers::find_latest(&store)?.ok_or_else(|| unusable("the log names no members"))?;
         let membership = members.membership;
-        Ok(Self { store, member_identity, group, membership, last_entry })
+        // Each voter takes its position among the voters, which are sorted by node id.
+        let sibling = membership.voter_ids().map(node_of).collect::<BTreeSet<_>>().range(..node).count();
+        Ok(Self { store, member_identity, group, membership, last_entry, sibling })
+    }
+
+    /// Like [`open`](Self::open), for a log from a backup of `group`. The log itself may end before that group had its id.
+    ///
+    /// # Errors
+    /// See [`open`](Self::open).
+    pub fn open_restored(
+        store: Arc<Store>,
+        node: u64,
+        group: GroupId,
+        world: &World,
+    ) -> Result<Self, StoreError> {
+        // A backup can be restored several times for the same node.
+        Ok(Self { group, sibling: world.random.number() as usize, ..Self::open(store, node, world)? })
+    }
+
+    /// Makes every start in a directory fail with `reason`, until a new group is forced in it.
+    ///
+    /// # Errors
+    /// A write to the disk failed.
+    pub fn bar_until_forced(
+        store: Arc<Store>,
+        node: u64,
+        reason: &str,
+        world: &World,
+    ) -> Result<(), StoreError> {
+        MemberIdentity::open(store, node, &world.random)?.retire(Some(reason.to_owned()))
     }
 
     /// The id of the group that has lost its majority.
@@ -124,7 +155,7 @@ impl ForcedRecovery {
     /// # Errors
     /// A write to the disk failed. The call can be repeated.
     pub fn force_new_group(&self, address: &str, world: &World) -> Result<GroupId, StoreError> {
-        self.force_group(self.group.successor(self.voter_index()), address, world)
+        self.force_group(self.group.successor(self.sibling), address, world)
     }
 
     /// Does the same as [`force_new_group`](Self::force_new_group) for a copy of a data directory that is used only to read
@@ -133,13 +164,7 @@ impl ForcedRecovery {
     /// # Errors
     /// A write to the disk failed. The call can be repeated.
     pub fn force_new_group_for_copy(&self, address: &str, world: &World) -> Result<GroupId, StoreError> {
-        self.force_group(self.group.id_for_copy(self.voter_index()), address, world)
-    }
-
-    /// Returns this node's position among the voters, which are sorted by node id.
-    fn voter_index(&self) -> usize {
-        let voters: BTreeSet<_> = self.membership.voter_ids().map(node_of).collect();
-        voters.range(..node_of(self.member_identity.id())).count()
+        self.force_group(self.group.id_for_copy(self.sibling), address, world)
     }
 
     /// Makes this directory the only voter of a new group with the id `group`, and returns that id.

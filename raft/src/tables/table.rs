@@ -300,6 +300,7 @@ trait AnyTable: Send + Sync {
     fn has_image(&self) -> bool;
     /// Decodes a command and returns a closure that applies it.
     fn prepare(&self, command: &[u8]) -> Result<PreparedCommand<'_>, ChangeError>;
+    fn describe(&self, command: &[u8]) -> Result<String, ChangeError>;
     fn capture_table(&self) -> CapturedTable;
     fn restore(&self, image: &TableImage) -> Result<(), StoreError>;
 }
@@ -320,6 +321,10 @@ impl<T: Table> AnyTable for T {
     fn prepare(&self, command: &[u8]) -> Result<PreparedCommand<'_>, ChangeError> {
         let command = decode_command::<T>(command)?;
         Ok(Box::new(move || self.apply(command).map(|outcome| Box::new(outcome) as Box<dyn AnyOutcome>)))
+    }
+
+    fn describe(&self, command: &[u8]) -> Result<String, ChangeError> {
+        Ok(format!("{}: {:?}", T::NAME, decode_command::<T>(command)?))
     }
 
     fn capture_table(&self) -> CapturedTable {
@@ -389,6 +394,14 @@ impl Tables {
             )));
         }
         prepared.into_iter().map(|(_, apply)| apply()).collect::<Result<_, _>>().map(Outcomes)
+    }
+
+    /// Returns one text for each command of a change, which says what it is or why it cannot be read.
+    pub(crate) fn describe(&self, change: &[u8]) -> Vec<String> {
+        let describe = |EncodedCommand { table, bytes }| {
+            self.tables.get(&table).ok_or(ChangeError::Table(table))?.describe(bytes)
+        };
+        commands(change).map(|command| describe(command).unwrap_or_else(|error| error.to_string())).collect()
     }
 
     /// Decodes all commands of a change without applying any, and returns each with its table.

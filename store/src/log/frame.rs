@@ -36,7 +36,7 @@ pub const FRAME_HEADER_BYTES: usize = 64;
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = 8 << 20;
 
 /// The first bytes of every frame.
-pub(crate) const MAGIC: [u8; 4] = *b"RMQF";
+pub const MAGIC: [u8; 4] = *b"RMQF";
 const VERSION: u8 = 1;
 
 const PAYLOAD_LEN_AT: usize = 8;

@@ -13,7 +13,7 @@ use raftmq_world::Disk;
 
 use crate::dispatch::checkpoint::read_recorded_log_end;
 use crate::error::StoreError;
-use crate::log::watermarks::{EntryId, Watermarks, WatermarksFile};
+use crate::log::watermarks::{EntryId, WATERMARKS_FILE, Watermarks, WatermarksFile};
 
 /// The value of `possible_loss` if any entry might be lost: an id greater than that of every real entry. The index is `u64::MAX -
 /// 1` because the watermarks file stores the index plus one.
@@ -25,7 +25,7 @@ pub(crate) fn open_watermarks(
     dir: &Path,
     log_dir: &Path,
 ) -> Result<(WatermarksFile, Watermarks), StoreError> {
-    let path = dir.join("marks");
+    let path = dir.join(WATERMARKS_FILE);
     let lost = match WatermarksFile::open(disk, &path, log_dir) {
         Err(error) if error.is_lost_data() => error,
         opened => return opened,

@@ -30,6 +30,7 @@ use crate::files::directory::corrupt_file;
 use crate::files::slotted_record::{OpenedRecord, SlottedRecord};
 use raftmq_world::Disk;
 
+pub(crate) const WATERMARKS_FILE: &str = "marks";
 /// The number of 64-bit numbers in the record.
 const RECORD_WORDS: usize = 11;
 
@@ -132,6 +133,15 @@ impl WatermarksFile {
     /// Writes and syncs the watermarks.
     pub(crate) fn write_durably(&mut self, watermarks: Watermarks) -> Result<(), StoreError> {
         self.0.write(&encode(watermarks))
+    }
+}
+
+/// Reads the watermarks of a data directory without changing their file. Returns `None` if they are lost.
+pub(crate) fn read_watermarks(disk: &dyn Disk, dir: &Path) -> Result<Option<Watermarks>, StoreError> {
+    let path = dir.join(WATERMARKS_FILE);
+    match disk.read(&path).map_err(StoreError::io("read", &path)) {
+        Err(error) if error.is_lost_data() => Ok(None),
+        read => Ok(read?.and_then(|content| decode(&SlottedRecord::newest_record_in(&content)?.0))),
     }
 }
 

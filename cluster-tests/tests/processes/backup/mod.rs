@@ -1,0 +1,298 @@
+//! `raftmq backup`, `raftmq restore` and `raftmq log`.
+
+mod bucket;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
+use std::path::PathBuf;
+
+use raftmq_client::{
+    Client, ClientConfig, LocalTransactionState, Message, MessageExt, MessageQueue, PullConsumer,
+    PullOptions, TransactionListener, TransactionProducer,
+};
+use raftmq_cluster_tests::commit_logs::CommitLogFiles;
+use raftmq_cluster_tests::corruption::FlippedByte;
+use raftmq_cluster_tests::harness::{
+    BROKER_NAME, Group, GroupOptions, PortBlock, PortKind, ProcessGroupGuard,
+};
+use raftmq_cluster_tests::readback::{disable_expiry, read_back};
+use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
+use serde_json::Value;
+
+use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
+use bucket::{ACCESS_KEY, Bucket};
+
+/// A group with small segments, and a folder from which an operator works with it.
+struct Site {
+    group: Group,
+    folder: Folder,
+}
+
+impl Site {
+    fn start() -> Self {
+        let mut group =
+            Group::start(&GroupOptions { segment_size: "64KiB".to_owned(), ..GroupOptions::default() })
+                .unwrap();
+        group.wait_feature_level(TIMEOUT).unwrap();
+        group.wait_all_caught_up(TIMEOUT).unwrap();
+        Self { group, folder: Folder::new() }
+    }
+
+    fn admin(&self, node: u64) -> String {
+        format!("--addr {}", self.group.node(node).addr(PortKind::Admin))
+    }
+
+    /// Runs a command through the admin API of node 1.
+    #[track_caller]
+    fn manage(&self, command: &str, expected: &str) -> String {
+        self.folder.expect(&format!("{command} {}", self.admin(1)), 0, expected)
+    }
+
+    /// Runs a command that uses the name servers.
+    #[track_caller]
+    fn client(&self, command: &str, expected: &str) -> String {
+        self.folder.expect(&format!("{command} --namesrv {}", self.group.name_servers()), 0, expected)
+    }
+
+    /// Sends messages that fill three segments.
+    fn fill(&mut self, topic: &str) {
+        fs::write(self.folder.path("lines"), (0..100).map(|n| format!("{n:02000}\n")).collect::<String>())
+            .unwrap();
+        self.client(&format!("send {topic} --file lines"), "");
+        self.group.wait_converged(TIMEOUT).unwrap();
+    }
+
+    /// Returns the files of the backup in the folder `copy`.
+    fn files(&self) -> BTreeMap<PathBuf, fs::Metadata> {
+        let files = fs::read_dir(self.folder.path("copy/broker-a")).unwrap().map(Result::unwrap);
+        files.map(|file| (file.path(), file.metadata().unwrap())).collect()
+    }
+
+    /// Loses all nodes with their directories, and makes a new group from the backup in the folder `copy`.
+    fn lose_and_restore(&mut self) {
+        self.group.kill_all().unwrap();
+        (1..=3).for_each(|node| self.group.remove_node_dir(node).unwrap());
+        let restore = format!("restore copy --dir {}", self.group.node(1).dir().display());
+        self.folder.expect(&restore, 0, "node 1 is the only member of the new group");
+        self.folder.expect(&restore, 1, "is not empty");
+        self.group.start_node(1).unwrap();
+        self.group.wait_ready(TIMEOUT).unwrap();
+        for node in [2, 3] {
+            self.group.start_node(node).unwrap();
+            self.group.run_member_command(1, &format!("add {node}")).unwrap();
+        }
+        self.group.wait_converged(TIMEOUT).unwrap();
+    }
+}
+
+struct Undecided;
+
+impl TransactionListener for Undecided {
+    type Argument = ();
+
+    async fn execute_local_transaction(&self, _: &Message, _: &str, (): ()) -> LocalTransactionState {
+        LocalTransactionState::Unknow
+    }
+
+    async fn check_local_transaction(&self, _: MessageExt) -> LocalTransactionState {
+        LocalTransactionState::Unknow
+    }
+}
+
+fn with_client(group: &Group, work: impl AsyncFnOnce(Client)) {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async { work(Client::new(ClientConfig::new(&group.name_servers()))).await });
+}
+
+#[test]
+fn backup_under_load_restores_messages_offsets_timers_and_transactions() {
+    let _shared = share_machine();
+    let mut site = Site::start();
+    site.client("send Orders first", "");
+    site.client("send Orders later --delay 2h", "");
+    let queue = MessageQueue { topic: "Orders".to_owned(), broker_name: BROKER_NAME.to_owned(), queue_id: 0 };
+    with_client(&site.group, async |client| {
+        let consumer = PullConsumer::new(client.clone(), "billing").unwrap();
+        consumer.pull(&queue, 0, PullOptions::default()).await.unwrap();
+        consumer.update_offset(&queue, 1).await.unwrap();
+        let producer = TransactionProducer::new(client, "shop", Undecided).unwrap();
+        producer.send_message_in_transaction(&Message::new("Orders", "undecided"), ()).await.unwrap();
+    });
+    let workload = Workload::start(WorkloadOptions::new(site.group.name_servers(), 1)).unwrap();
+    workload.wait_for_acks(2 * SERVING_ACKS_MIN, TIMEOUT).unwrap();
+    site.manage("backup copy", "is complete");
+    let (early, first_files) = (site.folder.expect("log messages --backup copy --json", 0, ""), site.files());
+    assert!(early.lines().count() as u64 > 2 * SERVING_ACKS_MIN);
+    workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
+    let (options, history) = (workload.options().clone(), workload.stop().unwrap());
+    site.group.wait_converged(TIMEOUT).unwrap();
+
+    // The second run keeps the files of the first.
+    site.manage("backup copy --rate 0", "is complete");
+    let files = site.files();
+    for (path, first) in first_files.iter().filter(|(path, _)| !path.ends_with("backup.json")) {
+        assert_eq!(files[path].modified().unwrap(), first.modified().unwrap());
+    }
+    let messages = site.manage("log messages --json", "undecided");
+    assert!(messages.starts_with(&early) && messages.len() > early.len());
+    site.folder.expect("restore copy --dir new", 1, "of the old group answers");
+
+    site.lose_and_restore();
+    assert!(site.manage("log messages --json", "") == messages);
+    assert!(site.folder.expect(&format!("log messages --json {}", site.admin(3)), 0, "") == messages);
+    let verdict = read_back(&options, &history).unwrap();
+    assert!(verdict.is_clean() && verdict.read >= 3 * SERVING_ACKS_MIN, "{verdict}");
+    with_client(&site.group, async |client| {
+        assert_eq!(
+            PullConsumer::new(client, "billing").unwrap().query_offset(&queue).await.unwrap(),
+            Some(1)
+        );
+    });
+    site.manage("delay list", "Orders");
+    assert!(!site.client("receive Orders", "first").contains("undecided"));
+    site.manage("transaction commit broker-a/0 --yes", "");
+    wait_until("the committed message", || site.client("receive Orders", "").contains("undecided"));
+    site.folder.expect(&format!("backup copy {}", site.admin(1)), 1, "give it another place");
+}
+
+#[test]
+fn backup_follows_retention_and_reports_a_flipped_byte_in_any_file() {
+    let _shared = share_machine();
+    let mut site = Site::start();
+    site.fill("Old");
+    site.manage("backup copy", "is complete");
+    let old_parts = site.files();
+    site.manage("settings set retention_ms 1000 --yes", "");
+    let has_expired = |group: &Group| (group.status(1)?.min_physical_offset > 0).then_some(());
+    site.group.wait_for(TIMEOUT, "a segment to be deleted", has_expired).unwrap();
+    disable_expiry(&WorkloadOptions {
+        topic: "Old".to_owned(),
+        queues: 1,
+        ..WorkloadOptions::new(site.group.name_servers(), 1)
+    })
+    .unwrap();
+    site.fill("New");
+    site.manage("backup copy", "is complete");
+    let files = site.files();
+    assert!(!files.contains_key(old_parts.keys().next().unwrap()));
+    assert!(files.keys().any(|path| path.extension().unwrap() == "snapshot"));
+
+    for (path, file) in &files {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        FlippedByte::flip_in_file(path, file.len() - 1).unwrap();
+        site.folder.expect("log verify --backup copy", 1, name);
+        site.folder.expect(&format!("restore copy --dir {name} --as-copy --raft 127.0.0.1:1"), 1, name);
+        FlippedByte::flip_in_file(path, file.len() - 1).unwrap();
+    }
+    // No node starts in the directory of a restore that has failed.
+    let last_part = files.keys().rfind(|path| path.extension().unwrap() == "log").unwrap();
+    let (ports, dir) = (PortBlock::reserve().unwrap(), last_part.file_name().unwrap().display());
+    site.folder.expect(&lone_node(&ports, &dir.to_string()), 1, "has not finished this directory");
+
+    // The next run replaces a file that was deleted.
+    fs::remove_file(last_part).unwrap();
+    site.folder.expect("log verify --backup copy", 1, "the file is missing");
+    site.manage("backup copy", "is complete");
+    site.folder.expect("log verify --backup copy", 0, "everything is intact");
+    let received = site.client("receive New --json", "");
+    site.lose_and_restore();
+    assert_eq!(sorted_lines(&site.client("receive New --json", "")), sorted_lines(&received));
+    assert_eq!(received.lines().count(), 100);
+}
+
+fn sorted_lines(text: &str) -> Vec<&str> {
+    let mut lines: Vec<_> = text.lines().collect();
+    lines.sort_unstable();
+    lines
+}
+
+/// Returns the command that serves a restored directory with addresses of its own.
+fn lone_node(ports: &PortBlock, dir: &str) -> String {
+    let flags = addresses(ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    format!(
+        "broker --id 1 --dir {dir} --peers 1={} --segment-size 64KiB --drain 0 {flags}",
+        ports.addr(PortKind::Raft)
+    )
+}
+
+#[test]
+fn deleted_topic_is_read_from_a_bucket_while_its_group_runs() {
+    let _shared = share_machine();
+    let (mut site, bucket) = (Site::start(), Bucket::start());
+    site.fill("Orders");
+    site.manage("topic delete Orders --yes", "");
+    let backup = format!("backup s3://bucket/nightly {}", site.admin(1));
+    site.folder.set_variable("AWS_ENDPOINT", &format!("http://{}", bucket.address));
+    site.folder.set_variable("AWS_ACCESS_KEY_ID", "stranger");
+    site.folder.set_variable("AWS_SECRET_ACCESS_KEY", "secret");
+    site.folder.expect(&backup, 1, "AWS_ALLOW_HTTP");
+    site.folder.set_variable("AWS_ALLOW_HTTP", "true");
+    site.folder.expect(&backup, 1, "InvalidAccessKeyId");
+    site.folder.set_variable("AWS_ACCESS_KEY_ID", ACCESS_KEY);
+    site.folder.expect(&backup, 0, "s3://bucket/nightly/broker-a is complete");
+    assert!(bucket.objects.lock().unwrap().contains_key("nightly/broker-a/backup.json"));
+
+    let entries = site.folder.expect("log entries --backup s3://bucket/nightly --json", 0, "");
+    let deletion: Value =
+        serde_json::from_str(entries.lines().find(|line| line.contains("removals")).unwrap()).unwrap();
+    let (ports, guard) = (PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
+    let restore = format!(
+        "restore s3://bucket/nightly --dir old --as-copy --raft {} --before-entry",
+        ports.addr(PortKind::Raft)
+    );
+    site.folder.expect(&format!("{restore} 99999"), 1, "expected an entry from 1 to");
+    site.folder.expect(&format!("{restore} {}", deletion["index"]), 0, "with 100 messages");
+    let copy = site.folder.start(&lone_node(&ports, "old"), &guard);
+    let receive = format!("receive Orders --namesrv {}", ports.addr(PortKind::NameServer));
+    wait_until("the deleted messages", || site.folder.run(&receive).1.lines().count() == 100);
+    stop(copy);
+    site.client("send Orders again", "offset 0");
+    site.group.check_alive().unwrap();
+}
+
+#[test]
+fn corrupt_entry_is_explained_and_backed_up_from_another_member() {
+    let _shared = share_machine();
+    let mut site = Site::start();
+    site.fill("Orders");
+    // A stranger's web page can make its own name resolve to a node.
+    let mut stream = TcpStream::connect(site.group.node(1).addr(PortKind::Admin)).unwrap();
+    stream
+        .write_all(b"GET /commitlog/0 HTTP/1.1\r\nHost: other.example.com\r\nConnection: close\r\n\r\n")
+        .unwrap();
+    assert!(std::io::read_to_string(stream).unwrap().starts_with("HTTP/1.1 403"));
+    let dir = site.group.node(1).dir().to_owned();
+    let log = |action: &str| format!("log {action} --dir {}", dir.display());
+    site.folder.expect(&log("verify"), 1, "in use by another process: stop its node");
+    site.folder.expect("log verify --dir .", 1, "not the data directory of a member");
+    site.group.kill_node(1).unwrap();
+    site.folder.expect(&log("verify"), 0, "100 messages");
+    assert!(site.folder.expect(&log("entries --from 3 --limit 1"), 0, "").contains("entry 3 term"));
+
+    let entries = site.folder.expect(&log("entries --json"), 0, "");
+    let entry = entries.lines().find(|line| line.contains(r#""kind":"messages""#)).unwrap();
+    let entry: Value = serde_json::from_str(entry).unwrap();
+    let flip = |dir| {
+        let files = CommitLogFiles::open(dir).unwrap();
+        let (path, position) = files.position_of(entry["physical_offset"].as_u64().unwrap() + 100).unwrap();
+        FlippedByte::flip_in_file(path, position).unwrap()
+    };
+    let flipped = flip(&dir);
+    let report = site.folder.expect(&log("verify"), 1, &format!("entry {} cannot be read", entry["index"]));
+    assert!(report.contains("commitlog/000") && report.contains("start this node"), "{report}");
+    let messages = site.folder.expect(&log("messages --topic Orders"), 1, "corrupt in 1 place");
+    assert_eq!(messages.matches("topic Orders").count() as u64, 100 - entry["messages"].as_u64().unwrap());
+    assert!(!flipped.is_repaired());
+    site.group.start_node(1).unwrap();
+    wait_until("the repair", || flipped.is_repaired());
+
+    // Followers are asked first.
+    let leader = site.group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
+    let followers: Vec<_> = site.group.nodes().filter(|node| node.id() != leader).collect();
+    let _flipped: Vec<_> = followers.iter().map(|node| flip(node.dir())).collect();
+    site.manage("backup copy", "is complete");
+    site.folder.expect("log verify --backup copy", 0, "100 messages");
+}

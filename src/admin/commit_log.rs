@@ -1,0 +1,133 @@
+//! The paths that serve the committed part of a group's log, for `raftmq backup` and `raftmq log`.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::header::X_CONTENT_TYPE_OPTIONS;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use raftmq_api::percent_encoded;
+use raftmq_store::{Store, StoreError};
+use raftmq_world::Threads;
+use serde::{Deserialize, Serialize};
+
+use super::login::host_name;
+use super::response::{NotServed, bad_request, error_response};
+use super::web_host::{is_own_name, unknown_host};
+use crate::member::{Member, RunningMember};
+
+/// An answer has at most this many bytes of the log, so that it arrives within the lifetime of a connection.
+const ANSWER_BYTES_MAX: u64 = 2 << 20;
+
+/// The answer to `GET /commitlog`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct CommitLogView {
+    pub(crate) cluster: String,
+    pub(crate) broker_name: String,
+    /// `None` until the member belongs to a group.
+    pub(crate) group_id: Option<String>,
+    pub(crate) segment_bytes: u64,
+    pub(crate) begins_at: u64,
+    pub(crate) committed_end: u64,
+}
+
+#[derive(Clone)]
+struct LogServer {
+    member: Arc<Member>,
+    threads: Arc<dyn Threads>,
+    /// The names under which the node answers; `None` if access control protects it instead.
+    host_names: Option<Arc<[String]>>,
+}
+
+/// Returns the routes for a node with these members. Paths without a broker name are about the first of them.
+pub(super) fn routes(
+    members: &[Arc<Member>],
+    threads: &Arc<dyn Threads>,
+    host_names: Option<&[String]>,
+) -> Router {
+    let of_group = |prefix: String, member: &Arc<Member>| {
+        Router::new()
+            .route(&format!("{prefix}/commitlog"), get(describe))
+            .route(&format!("{prefix}/commitlog/{{offset}}"), get(read_bytes))
+            .route(&format!("{prefix}/snapshots/{{offset}}"), get(read_snapshot))
+            .with_state(LogServer {
+                member: member.clone(),
+                threads: threads.clone(),
+                host_names: host_names.map(Arc::from),
+            })
+    };
+    let named =
+        members.iter().map(|member| of_group(format!("/brokers/{}", percent_encoded(member.name())), member));
+    named.fold(of_group(String::new(), &members[0]), Router::merge)
+}
+
+impl LogServer {
+    fn running(&self) -> Result<RunningMember, NotServed> {
+        self.member.running().map_err(|reason| NotServed::new(self.member.name(), &reason))
+    }
+
+    /// Answers with the bytes that `read` finds at the path's physical offset. It runs on a thread that may block.
+    async fn serve(
+        &self,
+        headers: &HeaderMap,
+        offset: Result<Path<u64>, PathRejection>,
+        read: fn(&Store, u64) -> Result<Option<Vec<u8>>, StoreError>,
+    ) -> Result<Response, Response> {
+        let host = host_name(headers);
+        if self.host_names.as_ref().is_some_and(|known| !is_own_name(host, known)) {
+            return Err(error_response(StatusCode::FORBIDDEN, "forbidden", unknown_host(host)));
+        }
+        let Path(offset) = offset.map_err(|error| bad_request(error.body_text()))?;
+        let store = self.running()?.group.store().clone();
+        let reading = store.clone();
+        let failed = |reason| error_response(StatusCode::INTERNAL_SERVER_ERROR, "failed", reason);
+        match self.threads.run(move || read(&reading, offset)).await {
+            Some(Ok(Some(bytes))) => Ok(([(X_CONTENT_TYPE_OPTIONS, "nosniff")], bytes).into_response()),
+            _ if offset < store.min_physical_offset() => {
+                Err(error_response(StatusCode::GONE, "expired", format!("the log at {offset} has expired")))
+            }
+            Some(Ok(None)) => {
+                let reason = format!("this member has nothing committed at {offset}; see /commitlog");
+                Err(error_response(StatusCode::NOT_FOUND, "not found", reason))
+            }
+            Some(Err(error)) => Err(failed(error.to_string())),
+            None => Err(failed("the node stops".to_owned())),
+        }
+    }
+}
+
+async fn describe(State(server): State<LogServer>) -> Result<Json<CommitLogView>, Response> {
+    let (group, config) = (server.running()?.group, server.member.config());
+    let begins_at = group.store().min_physical_offset();
+    Ok(Json(CommitLogView {
+        cluster: config.cluster.clone(),
+        broker_name: config.broker_name.clone(),
+        group_id: group.status().group_id,
+        segment_bytes: group.store().log().segment_bytes(),
+        begins_at,
+        committed_end: group.store().committed_end().max(begins_at),
+    }))
+}
+
+async fn read_bytes(
+    State(server): State<LogServer>,
+    headers: HeaderMap,
+    offset: Result<Path<u64>, PathRejection>,
+) -> Result<Response, Response> {
+    server.serve(&headers, offset, |store, at| store.committed_bytes(at, ANSWER_BYTES_MAX)).await
+}
+
+async fn read_snapshot(
+    State(server): State<LogServer>,
+    headers: HeaderMap,
+    offset: Result<Path<u64>, PathRejection>,
+) -> Result<Response, Response> {
+    let read = |store: &Store, start| {
+        let snapshot = store.snapshot_starts().contains(&start).then(|| store.snapshot(start)).transpose()?;
+        Ok(snapshot.map(|snapshot| snapshot.encode().into()))
+    };
+    server.serve(&headers, offset, read).await
+}

@@ -1,0 +1,262 @@
+//! `raftmq backup`: copies the committed log of running groups. A later run copies only what is new.
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use futures_util::future::join_all;
+use raftmq_api::text::format_bytes;
+use raftmq_world::{World, print_line};
+
+use super::location::Location;
+use super::manifest::{COMPLETE_FILE, Manifest, Part, UNFINISHED_FILE};
+use crate::admin::commit_log::CommitLogView;
+use crate::admin::group_client::AdminClient;
+use crate::causes::with_causes;
+use crate::config::values::size;
+use crate::log_reader::members::{Expired, MembersLog, describe};
+use crate::log_reader::{Extent, Found, Frame, Frames};
+
+/// A part ends with the first frame that reaches this length, or with its segment.
+const PART_BYTES: usize = 16 << 20;
+/// The progress is recorded after this many bytes, so an interrupted backup repeats no more than that.
+const PROGRESS_BYTES: u64 = 1 << 30;
+/// A backup begins this many times if the oldest segment expires while it is copied.
+const ATTEMPTS: usize = 3;
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct BackupArgs {
+    /// A directory, or s3://BUCKET/PREFIX. If it has a backup of the same group, only what is new is copied
+    #[arg(value_name = "PLACE")]
+    place: String,
+    /// A member's admin API
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
+    addr: String,
+    /// The broker name of one of the node's groups. Default: all of them
+    #[arg(long, value_name = "NAME")]
+    broker: Option<String>,
+    /// The most bytes a second; 0 is no limit
+    #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = |text: &str| size(text).map_err(|expected| format!("expected {expected}")))]
+    rate: u64,
+}
+
+pub(crate) async fn run(args: &BackupArgs, world: &World) -> anyhow::Result<()> {
+    ensure!(
+        args.rate == 0 || args.rate >= 64 << 10,
+        "--rate {} is too slow: expected 0 or at least 64KiB",
+        args.rate
+    );
+    let node = AdminClient { network: &*world.network, addr: args.addr.clone(), broker: args.broker.clone() };
+    let groups = node.groups().await?;
+    let root = Location::open(&args.place, true)?;
+    // The failure of one group does not keep the others from being backed up.
+    let mut failures = Vec::new();
+    for (name, client) in &groups {
+        if let Err(error) = back_up_before_expiry(client, &root.of_broker(name)?, args.rate, world).await {
+            failures.push(format!("{name} is not backed up: {}", with_causes(&error)));
+        }
+    }
+    ensure!(
+        failures.is_empty(),
+        failures.join(
+            "
+"
+        )
+    );
+    Ok(())
+}
+
+/// Makes a backup, and begins again if the log's oldest segment expires before it is copied.
+async fn back_up_before_expiry(
+    client: &AdminClient<'_>,
+    location: &Location,
+    rate: u64,
+    world: &World,
+) -> anyhow::Result<()> {
+    for _ in 0..ATTEMPTS {
+        match back_up(client, location, rate, world).await {
+            Err(error) if error.is::<Expired>() => {}
+            done => return done,
+        }
+    }
+    bail!("{Expired}; --rate has to be above the rate of the producers")
+}
+
+/// The members of a group that answer.
+struct Survey {
+    /// The log from the latest start to the latest commit of any member. Everything before that start has expired.
+    log: CommitLogView,
+    /// The admin APIs. The leader's is the last, as it has the most work.
+    addresses: Vec<String>,
+    nodes: Vec<(u64, String)>,
+    has_leader: bool,
+}
+
+async fn survey(client: &AdminClient<'_>) -> anyhow::Result<Survey> {
+    let cluster = client.fetch_cluster(&client.addr).await?;
+    let mut log = describe(client, &client.addr).await?;
+    let mut members = vec![(cluster.node_id, client.addr.clone())];
+    let others = cluster.members.iter().filter(|member| member.id != cluster.node_id).map(async |member| {
+        let addr = member.admin_address()?;
+        Some((member.id, describe(client, &addr).await.ok()?, addr))
+    });
+    for (node, other, addr) in join_all(others).await.into_iter().flatten() {
+        if other.group_id == log.group_id {
+            log.begins_at = log.begins_at.max(other.begins_at);
+            log.committed_end = log.committed_end.max(other.committed_end);
+            members.push((node, addr));
+        }
+    }
+    let is_leader = |(node, _): &(u64, String)| Some(*node) == cluster.leader_id;
+    members.sort_by_key(is_leader);
+    Ok(Survey {
+        log,
+        has_leader: members.iter().any(is_leader),
+        addresses: members.into_iter().map(|(_, addr)| addr).collect(),
+        nodes: cluster.members.iter().map(|member| (member.id, member.raft.clone())).collect(),
+    })
+}
+
+async fn back_up(
+    client: &AdminClient<'_>,
+    location: &Location,
+    rate: u64,
+    world: &World,
+) -> anyhow::Result<()> {
+    let began_ms = world.clock.now_ms();
+    let Survey { log, addresses, nodes, has_leader } = survey(client).await?;
+    let name = &log.broker_name;
+    let mut manifest = Manifest { nodes, began_ms, ..usable_backup(location, &log).await? };
+    let (from, to) = (manifest.end(), log.committed_end);
+    ensure!(
+        from <= to,
+        "the backup in {} is newer than the log of every member that answers",
+        location.name()
+    );
+    print_line(format_args!("{name}: {} to copy", format_bytes(to - from)))?;
+    let mut source = MembersLog::new(client, addresses, Some(rate).filter(|rate| *rate > 0));
+    if let Some(file) = manifest.snapshot_name() {
+        location.write(&file, source.snapshot(manifest.start).await?.encode()).await?;
+    }
+    let extent = Extent::exact(log.segment_bytes, from..to);
+    let mut copier =
+        Copier { frames: Frames::new(source, extent)?, extent, location, manifest: &mut manifest };
+    if let Err(error) = copier.copy().await {
+        // The error of the copy says more than that of this write.
+        let _ = manifest.write(location, UNFINISHED_FILE).await;
+        return Err(error);
+    }
+    finish(location, &manifest).await?;
+    let size = format_bytes(manifest.end() - manifest.start);
+    let last =
+        manifest.parts.last().map(|last| format!(", up to entry {}", last.last_entry)).unwrap_or_default();
+    print_line(format_args!("{name}: the backup in {} is complete: {size}{last}", location.name()))?;
+    if !has_leader {
+        print_line(format_args!(
+            "{name}: no leader has answered, so the backup may lack the latest acknowledged messages"
+        ))?;
+    }
+    Ok(())
+}
+
+/// Returns a manifest with the files of earlier runs that a backup of `log` can keep.
+async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Result<Manifest> {
+    let group_id = log.group_id.clone().context("this member is not in a group yet")?;
+    let complete = Manifest::read(location, COMPLETE_FILE).await?;
+    if let Some(other) = complete.as_ref().filter(|complete| complete.group_id != group_id) {
+        bail!(
+            "{} has a backup of the group {}, and this is {group_id}. A restored or recovered group is a new one: give it another place",
+            location.name(),
+            other.group_id
+        );
+    }
+    let unfinished = Manifest::read(location, UNFINISHED_FILE).await.ok().flatten();
+    let earlier = [complete, unfinished].into_iter().flatten().filter(|earlier| earlier.group_id == group_id);
+    let Manifest { start, parts, .. } = earlier.max_by_key(Manifest::end).unwrap_or_default();
+    let (start, files) = (start.max(log.begins_at), location.files().await?);
+    let parts = parts.into_iter().filter(|part| part.start >= start);
+    Ok(Manifest {
+        cluster: log.cluster.clone(),
+        broker_name: log.broker_name.clone(),
+        group_id,
+        segment_bytes: log.segment_bytes,
+        start,
+        parts: parts.take_while(|part| files.get(&part.file_name()) == Some(&part.len())).collect(),
+        ..Manifest::default()
+    })
+}
+
+/// Makes `manifest` the complete backup, and removes the files of expired segments.
+async fn finish(location: &Location, manifest: &Manifest) -> anyhow::Result<()> {
+    let files = location.files().await?;
+    let mut needed = manifest.parts.iter().map(Part::file_name).chain(manifest.snapshot_name());
+    if let Some(missing) = needed.find(|file| !files.contains_key(file)) {
+        bail!("{} was removed meanwhile: make only one backup at a time", location.name_of(&missing));
+    }
+    manifest.write(location, COMPLETE_FILE).await?;
+    for file in files.keys().filter(|file| manifest.has_outlived(file) || *file == UNFINISHED_FILE) {
+        location.remove(file).await?;
+    }
+    Ok(())
+}
+
+/// Copies frames into parts, and adds these to a manifest.
+struct Copier<'a> {
+    frames: Frames<MembersLog<'a>>,
+    extent: Extent,
+    location: &'a Location,
+    manifest: &'a mut Manifest,
+}
+
+impl Copier<'_> {
+    async fn copy(&mut self) -> anyhow::Result<()> {
+        let mut chain = self.manifest.parts.last().map(|last| last.chain);
+        self.frames.seek(self.extent.start, chain);
+        let (mut bytes, mut last) = (Vec::new(), None::<Frame>);
+        while let Some(frame) = self.next_frame(chain).await? {
+            let begins_segment = frame.header.physical_offset.is_multiple_of(self.extent.segment_bytes);
+            if let Some(last) = last.as_ref().filter(|_| begins_segment || bytes.len() >= PART_BYTES) {
+                self.write_part(std::mem::take(&mut bytes), last).await?;
+            }
+            bytes.extend_from_slice(&frame.bytes);
+            (chain, last) = (Some(frame.checksum), Some(frame));
+        }
+        match last {
+            Some(last) => self.write_part(bytes, &last).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the frame behind the one with the checksum `chain`, from any member that has it intact.
+    async fn next_frame(&mut self, chain: Option<u32>) -> anyhow::Result<Option<Frame>> {
+        let mut failures = 0;
+        loop {
+            let corruption = match self.frames.next().await? {
+                Some(Found::Corruption(corruption)) => corruption,
+                Some(Found::Frame(frame)) => return Ok(Some(frame)),
+                None => return Ok(None),
+            };
+            failures += 1;
+            let description = corruption.description;
+            ensure!(
+                failures < self.frames.source.member_count(),
+                "no member has an intact copy of this: {description}"
+            );
+            tracing::warn!("another member is asked for this: {description}");
+            self.frames.source.change_member();
+            self.frames.seek(corruption.range.start, chain);
+        }
+    }
+
+    async fn write_part(&mut self, bytes: Vec<u8>, last: &Frame) -> anyhow::Result<()> {
+        let end = last.header.end();
+        let (start, checksum) = (end - bytes.len() as u64, crc32c::crc32c(&bytes));
+        let part = Part { start, end, checksum, last_entry: last.header.index, chain: last.checksum };
+        self.location.write(&part.file_name(), bytes.into()).await?;
+        self.manifest.parts.push(part);
+        let [before, copied] = [start, end].map(|at| at - self.extent.start);
+        if copied / PROGRESS_BYTES > before / PROGRESS_BYTES {
+            self.manifest.write(self.location, UNFINISHED_FILE).await?;
+            print_line(format_args!("{}: {} copied", self.manifest.broker_name, format_bytes(copied)))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,15 @@
+//! `raftmq backup` and `raftmq restore`. A backup is a copy of a group's committed log, from which everything else follows.
+//!
+//! | module | content |
+//! |---|---|
+//! | `location` | a directory or a bucket, and the names of the files in it |
+//! | `manifest` | the list of a backup's files, with their checksums |
+//! | `source` | reads the log in a backup |
+//! | `copy` | makes a backup, or brings it up to date |
+//! | `restore` | makes a data directory from a backup |
+
+pub(crate) mod copy;
+mod location;
+mod manifest;
+pub(crate) mod restore;
+pub(crate) mod source;
