@@ -18,6 +18,7 @@ use crate::doctor::DoctorArgs;
 use crate::init::InitArgs;
 use crate::log_command::LogArgs;
 use crate::member_command::MemberArgs;
+use crate::migrate_command::MigrateAction;
 use crate::receive::ReceiveArgs;
 use crate::recover::RecoverArgs;
 use crate::security::SecurityArgs;
@@ -86,6 +87,9 @@ pub(crate) enum RoleArgs {
     Cert(CertArgs),
     /// Show the state of a member whose group has lost its majority for good, and let that member continue alone
     Recover(RecoverArgs),
+    /// Move the topics of a running RocketMQ cluster to a RaftMQ group, or back, while clients go on
+    #[command(subcommand)]
+    Migrate(Box<MigrateAction>),
     /// Copy running groups to a directory or to S3-compatible storage, or bring such a copy up to date
     Backup(BackupArgs),
     /// Make the first member of a new group from a backup
@@ -165,7 +169,7 @@ mod tests {
     use crate::commands::examples::TASKS;
     use crate::commands::operator::EXIT_STATUSES;
 
-    const DOCUMENTED: [&str; 12] = [
+    const DOCUMENTED: [&str; 13] = [
         "cluster",
         "member",
         "topic",
@@ -178,6 +182,7 @@ mod tests {
         "client",
         "settings",
         "user",
+        "migrate",
     ];
 
     #[test]

@@ -16,6 +16,7 @@
 //! | `send`, `receive` | the commands that send a message and print a topic's messages |
 //! | `client_command` | connects these two commands to the brokers |
 //! | `recover` | the command that lets a surviving member carry on after its group has lost its majority |
+//! | `migrate_command` | the commands that move topics from one broker to another |
 //! | `backup` | the commands that copy a running group and restore it |
 //! | `log_reader`, `log_command` | reads a log from outside its member; the command that verifies and prints one |
 //! | `supervise` | a supervisor that keeps the clients' sockets open and restarts the broker when it ends or hangs |
@@ -61,6 +62,7 @@ mod member;
 mod member_command;
 mod member_config;
 mod metrics;
+mod migrate_command;
 mod name_server_port;
 mod node;
 mod occupied;

@@ -33,7 +33,9 @@ use crate::send;
 use crate::signals::{STOP_TIMEOUT, Signals, stop_time};
 use crate::supervise;
 use crate::watchdog::{NETWORK_THREAD, SupervisorNotifier};
-use crate::{backup, config_command, doctor, init, log_command, member_command, trial, user_command};
+use crate::{
+    backup, config_command, doctor, init, log_command, member_command, migrate_command, trial, user_command,
+};
 
 /// The exit status for invalid settings. It is that of invalid flags, after which systemd does not restart a node.
 const INVALID_SETTINGS_STATUS: u8 = 2;
@@ -96,6 +98,7 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
         RoleArgs::Recover(args) => {
             create_runtime(Some(1))?.block_on(recover::recover(args, &world, &logged_in()?))
         }
+        RoleArgs::Migrate(action) => run_command(migrate_command::run(action, &logged_in()?)),
         RoleArgs::Backup(args) => run_command(backup::copy::run(args, &logged_in()?)),
         RoleArgs::Restore(args) => run_command(backup::restore::run(args, &world)),
         RoleArgs::Log(args) => run_command(log_command::run(args, &logged_in()?)),
@@ -112,6 +115,7 @@ fn start_command_log(role: &RoleArgs) -> anyhow::Result<()> {
         RoleArgs::Send(_)
         | RoleArgs::Receive(_)
         | RoleArgs::Noun(_)
+        | RoleArgs::Migrate(_)
         | RoleArgs::Backup(_)
         | RoleArgs::Log(_) => "warn",
         // The store would warn that the new directory lacks the files of a member.

@@ -6,11 +6,12 @@
 //! its lease.
 //!
 //! A holder is identified by its client id, because connections do not survive a failover. A second process with the same
-//! client id therefore holds the same locks.
+//! client id therefore holds the same locks. Those of a [migration](LOCK_HOLDER) do not expire.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use raftmq_message::migration::LOCK_HOLDER;
 use raftmq_message::topic::validate_group;
 use raftmq_world::hash::HashSet;
 use tokio::time::Instant;
@@ -51,7 +52,9 @@ impl QueueLockManager {
         holder: LockHolder<'_>,
         queues: Vec<TopicQueue>,
     ) -> Result<Vec<TopicQueue>, Error> {
-        self.change_locks(holder, queues, QUEUE_LOCK_LEASE.as_millis() as i64).await
+        let lease_ms =
+            if holder.client_id == LOCK_HOLDER { i64::MAX } else { QUEUE_LOCK_LEASE.as_millis() as i64 };
+        self.change_locks(holder, queues, lease_ms).await
     }
 
     /// Releases queue locks of this client. Locks of other clients do not change.

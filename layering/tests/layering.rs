@@ -44,6 +44,7 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         ],
         tests_may_use: &[],
     },
+    CrateRule { name: "migrate", may_use: &["remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "bench", may_use: &["client", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "checks", may_use: &["client", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "testkit", may_use: &["raft", "remoting", "store", "world"], tests_may_use: &[] },
@@ -51,7 +52,7 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         name: "src",
         may_use: &[
             "access", "admin", "api", "web", "tls", "bench", "broker", "client", "front", "message",
-            "namesrv", "raft", "store", "world",
+            "migrate", "namesrv", "raft", "store", "world",
         ],
         tests_may_use: &[],
     },

@@ -11,6 +11,7 @@
 //! | [`timer`] | due time of a delayed message |
 //! | [`topic`] | names of topics and groups: validation, retry, dead-letter and system topics |
 //! | [`kv`] | the KV configuration of name servers |
+//! | [`migration`] | names that brokers share with `raftmq migrate` |
 //!
 //! This crate does no network or file I/O, and does not depend on Raft.
 
@@ -19,6 +20,7 @@ pub mod builder;
 pub mod hash;
 pub mod id;
 pub mod kv;
+pub mod migration;
 pub mod properties;
 pub mod record;
 pub mod timer;

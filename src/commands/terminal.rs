@@ -155,7 +155,7 @@ pub(crate) async fn with_progress<T>(work: impl Future<Output = T>, status: impl
 }
 
 /// States the effect of an action, and asks whether to take it. Without a terminal, nobody can be asked.
-pub(super) fn confirm(effect: &str) -> anyhow::Result<()> {
+pub(crate) fn confirm(effect: &str) -> anyhow::Result<()> {
     if !io::stdin().is_terminal() {
         return Err(ProblemKind::Invalid.with(format!("{effect} Add --yes to confirm this.")).into());
     }

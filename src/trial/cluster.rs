@@ -15,6 +15,7 @@ use super::directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions};
 use super::processes::{POLL_INTERVAL, detach, parse_signal, send_signal};
 use crate::admin::group_client::AdminClient;
 use crate::commands::nouns::ClusterVerb;
+use crate::migrate_command::{self, MigrateAction, MoveArgs, PlanArgs};
 use crate::security::command_world;
 use crate::signals::Signals;
 
@@ -89,6 +90,13 @@ enum ClusterAction {
         #[arg(long, value_name = "NAME")]
         broker: Option<String>,
     },
+    /// Move all topics off a group, to another group or to RocketMQ. `raftmq migrate` shows, undoes and finishes that
+    Drain {
+        /// The broker name of the group
+        group: String,
+        #[command(flatten)]
+        how: Box<MoveArgs>,
+    },
     #[command(flatten)]
     Any(ClusterVerb),
     /// Run a command in a session of its own
@@ -130,6 +138,10 @@ pub(crate) async fn run(args: &ClusterArgs, world: &World) -> anyhow::Result<()>
         ClusterAction::Down { wipe } => cluster.down(*wipe).await,
         ClusterAction::FinishUpgrade { addr, broker } => {
             cluster.finish_upgrade(addr.clone(), broker.clone()).await
+        }
+        ClusterAction::Drain { group, how } => {
+            let start = MigrateAction::Start(PlanArgs { brokers: vec![group.clone()], how: (**how).clone() });
+            Box::pin(migrate_command::run(&start, &command_world(world)?)).await
         }
         ClusterAction::Any(verb) => {
             let addresses =

@@ -151,7 +151,8 @@ impl DelayDelivery {
 
     /// Returns statistics for the broker's runtime info. `scheduleMessageOffset_<level>` is a level's next offset to deliver and
     /// its queue's max offset, separated by a comma. `timerCongestNum` is the number of pending timer messages. It is counted in
-    /// whole minutes of due time, so it includes the delivered messages of the minute that delivery has reached.
+    /// whole minutes of due time, so it includes the delivered messages of the minute that delivery has reached, until a minute
+    /// after the last delivery.
     pub fn runtime_info(&self) -> BTreeMap<String, String> {
         let (store, delay) = (self.driver.replica.store(), &self.driver.replica.state().delay);
         let progress = |level: u32| {
@@ -159,7 +160,11 @@ impl DelayDelivery {
             (format!("scheduleMessageOffset_{level}"), format!("{},{end}", delay.next_offset_of_level(level)))
         };
         let mut info: BTreeMap<_, _> = (1..=self.levels.count()).map(progress).collect();
-        let timers = self.driver.timers.count_due_from(delay.timer_progress().due_ms);
+        let reached_ms = delay.timer_progress().due_ms;
+        let next_minute_ms = reached_ms.saturating_add(60_000);
+        let is_minute_over = self.driver.clock.now().time.now_ms() > next_minute_ms;
+        let timers =
+            self.driver.timers.count_due_from(if is_minute_over { next_minute_ms } else { reached_ms });
         info.insert("timerCongestNum".to_owned(), timers.to_string());
         info
     }

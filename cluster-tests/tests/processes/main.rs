@@ -13,6 +13,7 @@
 //! | `golden` | data directories that an earlier build has written |
 //! | `kv_config` | the KV configuration of the name servers |
 //! | `membership` | nodes that join and leave |
+//! | `migration` | topics that move from one group to another, and back |
 //! | `operations` | `raftmq dev`, `cluster`, `config` and `doctor`; metrics and the log |
 //! | `operators` | the commands, the HTTP API and the pages for topics, groups and messages |
 //! | `output` | the log lines about lost and removed nodes and full disks; output that has no reader |
@@ -49,6 +50,7 @@ mod full_disks;
 mod golden;
 mod kv_config;
 mod membership;
+mod migration;
 mod operations;
 mod operators;
 mod output;

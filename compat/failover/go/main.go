@@ -11,6 +11,7 @@
 //	received KEY BROKER:QUEUE:OFFSET TIME
 //
 // A key starts with the send mode of its message. Each goroutine pauses after a send, for FAILOVER_PAUSE_MS or 5 ms.
+// FAILOVER_ALL_KINDS adds the senders and the consumer of all_kinds.go.
 //
 // The program sends until its standard input ends, and receives until it is killed.
 package main
@@ -96,6 +97,11 @@ func run(nameServers []string, topic string, orderly bool) error {
 	go keepSending("ordered-0", func(key string) {
 		send(ordered, primitive.NewMessage(topic, []byte(key)).WithShardingKey(key))
 	})
+	if os.Getenv("FAILOVER_ALL_KINDS") != "" {
+		if err := startAllKinds(topic, resolver, p, ordered, keepSending); err != nil {
+			return err
+		}
+	}
 	io.Copy(io.Discard, os.Stdin)
 	stop.Store(true)
 	select {}

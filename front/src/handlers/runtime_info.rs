@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raftmq_message::migration::OPEN_TRANSACTIONS_KEY;
 use raftmq_raft::GroupStatus;
 use raftmq_remoting::body::KvTable;
 
@@ -31,6 +32,8 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
     let flush_behind = status.max_physical_offset.saturating_sub(status.flushed_physical_offset);
     let dir = &context.replica.group().config().dir;
     let (disk_ratio, capacity) = disk_usage(context);
+    let open_transactions: u64 =
+        context.broker.transactions.pending_by_group().iter().map(|(_, count)| count).sum();
     let own = [
         ("brokerVersionDesc", VERSION_NAME.to_owned()),
         ("brokerVersion", raftmq_remoting::command::ROCKETMQ_VERSION_ORDINAL.to_string()),
@@ -49,6 +52,7 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
         (ROLE_KEY, format!("{:?}", status.role)),
         ("raftTerm", status.term.to_string()),
         (MEMBERS_KEY, format_members(&status)),
+        (OPEN_TRANSACTIONS_KEY, open_transactions.to_string()),
     ];
     let mut table: BTreeMap<_, _> = own.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
     table.insert(format!("commitLogDiskRatio_{}", dir.display()), disk_ratio);

@@ -33,6 +33,7 @@ import org.apache.rocketmq.common.message.MessageExt;
  * </pre>
  *
  * <p>A key starts with the send mode of its message. Each thread pauses after a send, for FAILOVER_PAUSE_MS or 5 ms.
+ * FAILOVER_ALL_KINDS adds {@link AllKinds}.
  *
  * <p>The program sends until its standard input ends, and receives until it is killed.
  */
@@ -55,6 +56,9 @@ public final class Failover {
         keepSending("async-0", key -> sendAsync(producer, message(args[1], key), key));
         keepSending("ordered-0", key -> send(key, () -> producer.send(message(args[1], key),
                 (queues, message, hash) -> queues.get(Math.floorMod((int) hash, queues.size())), key.hashCode())));
+        if (System.getenv("FAILOVER_ALL_KINDS") != null) {
+            AllKinds.start(args[0], args[1], producer);
+        }
         System.in.transferTo(java.io.OutputStream.nullOutputStream());
         sending = false;
         Thread.currentThread().join();
@@ -105,11 +109,11 @@ public final class Failover {
         }
     }
 
-    private static Message message(String topic, String key) {
+    static Message message(String topic, String key) {
         return new Message(topic, key.getBytes(UTF_8));
     }
 
-    private static void keepSending(String sender, Consumer<String> send) {
+    static void keepSending(String sender, Consumer<String> send) {
         new Thread(() -> {
             for (int i = 0; sending; i++) {
                 send.accept(sender + "-" + i);
@@ -122,7 +126,7 @@ public final class Failover {
         }, sender).start();
     }
 
-    private static void send(String key, Callable<SendResult> send) {
+    static void send(String key, Callable<SendResult> send) {
         long start = System.currentTimeMillis();
         try {
             report(key, start, send.call(), null);

@@ -1,0 +1,225 @@
+//! `raftmq migrate` and `raftmq cluster drain` between two groups. `scripts/migration` has RocketMQ's brokers and official clients.
+
+use raftmq_client::{
+    Client, ClientConfig, Message, MessageQueue, Producer, PullConsumer, PullOptions, TopicConfig,
+};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, PortKind, ProcessGroupGuard};
+use raftmq_remoting::body::{LockBatchRequest, LockBatchResponse, TopicRouteData};
+use raftmq_remoting::codes::{request, response};
+use raftmq_remoting::header::CreateTopicHeader;
+use raftmq_remoting::{Command, fastjson};
+use tokio::runtime::Runtime;
+
+use crate::folder::{Folder, wait_until};
+use crate::{TIMEOUT, share_machine};
+
+const OLD: &str = "broker-a";
+const NEW: &str = "broker-b";
+
+/// Two groups on the same nodes. The first has the topic `Orders` with one message, which the group `billing` has not read.
+struct Site {
+    group: Group,
+    folder: Folder,
+    runtime: Runtime,
+}
+
+fn queue(broker: &str) -> MessageQueue {
+    MessageQueue { topic: "Orders".to_owned(), broker_name: broker.to_owned(), queue_id: 0 }
+}
+
+impl Site {
+    fn start() -> Self {
+        let mut group =
+            Group::start(&GroupOptions { more_groups: vec![NEW.to_owned()], ..GroupOptions::default() })
+                .unwrap();
+        group.wait_feature_level(TIMEOUT).unwrap();
+        let site = Self { group, folder: Folder::new(), runtime: Runtime::new().unwrap() };
+        wait_until("both groups", || site.folder.run(&site.command("migrate plan --to broker-b")).0 == 0);
+        let TopicConfig { topic_filter_type, .. } = TopicConfig::default();
+        let header = CreateTopicHeader {
+            topic: "Orders".to_owned(),
+            default_topic: Some("TBW102".to_owned()),
+            read_queue_nums: 3,
+            write_queue_nums: 3,
+            perm: 6,
+            topic_filter_type,
+            topic_sys_flag: None,
+            order: false,
+            attributes: None,
+        };
+        assert_eq!(
+            site.call(OLD, Command::request(request::UPDATE_AND_CREATE_TOPIC, header.to_ext())).code,
+            response::SUCCESS
+        );
+        wait_until("the route", || site.permissions() == [6]);
+        site.send(OLD);
+        site.commit(OLD, 0);
+        site
+    }
+
+    fn command(&self, arguments: &str) -> String {
+        format!("{arguments} --route-seconds 0 --namesrv {}", self.group.name_servers())
+    }
+
+    #[track_caller]
+    fn expect(&self, arguments: &str, status: i32, expected: &str) -> String {
+        self.folder.expect(&self.command(arguments), status, expected)
+    }
+
+    /// Runs `work` with a new client, which has no old routes.
+    fn with_client<T>(&self, work: impl AsyncFnOnce(Client) -> T) -> T {
+        self.runtime
+            .block_on(async { work(Client::new(ClientConfig::new(&self.group.name_servers()))).await })
+    }
+
+    fn call_address(&self, addr: &str, request: Command) -> Command {
+        self.with_client(async |client| {
+            client.connection(addr).await.unwrap().call(request, TIMEOUT).await.unwrap()
+        })
+    }
+
+    fn call(&self, broker: &str, request: Command) -> Command {
+        let info = self.with_client(async |client| client.cluster_info().await.unwrap());
+        self.call_address(info.broker_addr_table[broker].broker_addrs.values().next().unwrap(), request)
+    }
+
+    fn call_name_server(&self, code: i32, fields: &[(&str, &str)]) -> Command {
+        self.call_address(
+            &self.group.node(1).addr(PortKind::NameServer).to_string(),
+            Command::request(code, fields.iter().copied().collect()),
+        )
+    }
+
+    /// Returns the topic's permission on each broker that has it.
+    fn permissions(&self) -> Vec<i32> {
+        let answer = self.call_name_server(request::GET_ROUTEINFO_BY_TOPIC, &[("topic", "Orders")]);
+        let mut queues = fastjson::parse::<TopicRouteData>(&answer.body).unwrap_or_default().queue_datas;
+        queues.sort_by(|one, other| one.broker_name.cmp(&other.broker_name));
+        queues.iter().map(|queues| queues.perm).collect()
+    }
+
+    fn order_setting(&self) -> Option<String> {
+        let answer = self.call_name_server(
+            request::GET_KV_CONFIG,
+            &[("namespace", "ORDER_TOPIC_CONFIG"), ("key", "Orders")],
+        );
+        answer.ext.get("value").map(String::from)
+    }
+
+    fn send(&self, broker: &str) {
+        let message = Message::new("Orders", "x");
+        self.with_client(async |client| {
+            Producer::new(client, "shop").unwrap().send_to(&message, &queue(broker)).await.unwrap()
+        });
+    }
+
+    fn commit(&self, broker: &str, offset: i64) {
+        self.with_client(async |client| {
+            let consumer = PullConsumer::new(client, "billing").unwrap();
+            consumer.pull(&queue(broker), 0, PullOptions::default()).await.unwrap();
+            consumer.update_offset(&queue(broker), offset).await.unwrap();
+        });
+    }
+
+    /// Locks or unlocks the first queue as an orderly consumer does, and returns true if that consumer has it now.
+    fn lock(&self, code: i32, broker: &str) -> bool {
+        let body = LockBatchRequest {
+            client_id: "consumer".into(),
+            consumer_group: "billing".into(),
+            mq_set: vec![queue(broker)],
+            only_this_broker: false,
+        };
+        let answer = self.call(
+            broker,
+            Command::request(code, Default::default()).with_body(fastjson::to_vec(&body).unwrap()),
+        );
+        fastjson::parse::<LockBatchResponse>(&answer.body)
+            .is_ok_and(|granted| !granted.lock_ok_mq_set.is_empty())
+    }
+}
+
+#[test]
+fn drained_group_holds_orderly_consumers_back_until_it_is_empty() {
+    let _shared = share_machine();
+    let (site, guard) = (Site::start(), ProcessGroupGuard::new().unwrap());
+    site.expect("migrate plan", 1, "choose the new one with --to");
+    site.expect("migrate plan --to nobody", 1, "there is no broker nobody");
+    site.expect("migrate status", 1, "has no running migration");
+    site.expect(
+        "cluster drain broker-a",
+        2,
+        "topic Orders: create it read-only with 3 queues; read by billing",
+    );
+    assert_eq!(site.permissions(), [6]);
+
+    let mut drain = site.folder.start(&site.command("cluster drain broker-a --yes"), &guard);
+    wait_until("the switch", || {
+        site.folder.read("output").contains("read the old queues: billing in Orders")
+    });
+    drain.kill().unwrap();
+    drain.wait().unwrap();
+    assert_eq!((site.permissions(), site.order_setting()), (vec![4, 6], None));
+    let offsets = site.folder.expect(
+        &format!("admin groups --broker {NEW} --addr {}", site.group.node(1).addr(PortKind::Admin)),
+        0,
+        "billing",
+    );
+    assert!(offsets.contains("Orders"), "{offsets}");
+    // A producer with an old route is not refused.
+    site.send(OLD);
+    site.commit(OLD, 1);
+    assert!(!site.lock(request::LOCK_BATCH_MQ, NEW));
+    let entries =
+        format!("log entries --json --broker {NEW} --addr {}", site.group.node(1).addr(PortKind::Admin));
+    wait_until("a lock that does not expire", || {
+        site.folder.run(&entries).1.contains(&format!("lease_ms: {}", i64::MAX))
+    });
+    site.expect("migrate status", 0, "billing has a backlog of 1 in Orders on broker-a");
+    site.expect("migrate finish --yes", 1, "held back in Orders");
+    site.expect("cluster drain broker-b --yes", 1, "has a running migration from broker-a to broker-b");
+
+    site.commit(OLD, 2);
+    site.expect("migrate start --yes", 0, "producers send to broker-b");
+    assert!(site.lock(request::LOCK_BATCH_MQ, NEW));
+    let delayed = Message::new("Orders", "later").with_delay_time_ms(3_600_000);
+    site.with_client(async |client| {
+        Producer::new(client, "shop").unwrap().send_to(&delayed, &queue(OLD)).await.unwrap()
+    });
+    wait_until("the count", || {
+        site.expect("migrate status", 0, "").contains("backlog 0, retries 0, delayed 1, half messages 0")
+    });
+    site.expect("migrate finish --yes", 1, "not done yet");
+    site.expect("migrate finish --yes --force", 0, "broker-a can be stopped");
+    site.expect("migrate undo --yes", 1, "has no running migration");
+    site.expect("migrate plan --brokers broker-b", 0, "let broker-a take sends again");
+}
+
+#[test]
+fn undo_restores_the_routes_and_keeps_the_order() {
+    let _shared = share_machine();
+    let (site, guard) = (Site::start(), ProcessGroupGuard::new().unwrap());
+    let order = [("namespace", "ORDER_TOPIC_CONFIG"), ("key", "Orders"), ("value", "broker-a:2")];
+    assert_eq!(site.call_name_server(request::PUT_KV_CONFIG, &order).code, response::SUCCESS);
+    site.commit(OLD, 1);
+    site.expect("migrate start --to broker-b --yes", 0, "topic Orders is switched to broker-b");
+    assert_eq!(site.order_setting().as_deref(), Some("broker-b:3"));
+    site.send(NEW);
+    assert!(site.lock(request::LOCK_BATCH_MQ, OLD));
+
+    // The consumer has the old queue, which is hidden until it lets go.
+    let mut undo = site.folder.start(&site.command("migrate undo --yes"), &guard);
+    wait_until("the hidden queues", || site.permissions() == [0, 6]);
+    site.lock(request::UNLOCK_BATCH_MQ, OLD);
+    wait_until("the switch", || {
+        site.folder.read("output").contains("read the old queues: billing in Orders")
+    });
+    assert_eq!((site.permissions(), site.order_setting().as_deref()), (vec![6, 4], Some("broker-a:2")));
+    assert!(!site.lock(request::LOCK_BATCH_MQ, OLD));
+    site.commit(NEW, 1);
+    assert!(undo.wait().unwrap().success());
+    assert!(site.lock(request::LOCK_BATCH_MQ, OLD));
+    site.expect("migrate start --yes", 1, "this migration is undone");
+    site.expect("migrate finish --yes", 0, "the migration is undone");
+    let settings = site.call_name_server(request::GET_NAMESRV_CONFIG, &[]);
+    assert!(String::from_utf8_lossy(&settings.body).contains("orderMessageEnable=false"));
+}

@@ -1,0 +1,8 @@
+//! The names through which `raftmq migrate` and a RaftMQ broker understand each other.
+
+/// The client id under which a migration locks queues. These locks do not expire, so orderly consumers wait even while the
+/// command does not run.
+pub const LOCK_HOLDER: &str = "raftmq-migration";
+
+/// The key in a broker's runtime info with the number of transactions that are not decided.
+pub const OPEN_TRANSACTIONS_KEY: &str = "raftOpenTransactions";

@@ -1,0 +1,206 @@
+//! The state that all steps of a migration share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::ensure;
+use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, is_system_topic, reply_topic};
+use raftmq_remoting::body::TopicConfig;
+use raftmq_world::World;
+use tokio::time::Instant;
+
+use crate::brokers::WRITE;
+use crate::cluster::Cluster;
+use crate::record::Record;
+
+/// What an operator decides about a migration.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// All name servers of the cluster.
+    pub name_servers: Vec<String>,
+    /// The file that remembers the migration.
+    pub record: PathBuf,
+    /// The brokers to empty; if there are none, all but the new one.
+    pub old_brokers: BTreeSet<String>,
+    /// The broker that gets the topics; by default the only RaftMQ group that is not to be emptied.
+    pub new_broker: Option<String>,
+    /// The topics to move now; if there are none, all.
+    pub topics: BTreeSet<String>,
+    /// Consumer groups whose backlogs hold nothing up.
+    pub ignored_groups: BTreeSet<String>,
+    /// The time within which every client learns of a new route.
+    pub route_time: Duration,
+    /// Lets orderly consumers read the new queues at once.
+    pub ignores_order: bool,
+    pub skips_users: bool,
+}
+
+/// A migration, with a connection to its cluster.
+pub struct Migration<'a> {
+    pub(crate) cluster: Cluster,
+    pub(crate) options: Options,
+    pub(crate) record: Record,
+    /// The topics of each broker of the migration, as they were last read or written.
+    pub(crate) topics: BTreeMap<String, BTreeMap<String, TopicConfig>>,
+    /// The time at which the held locks were last renewed.
+    pub(crate) renewed_at: Option<Instant>,
+    world: &'a World,
+    output: &'a dyn Fn(&str) -> std::io::Result<()>,
+}
+
+/// Joins names for a sentence, and leaves out the rest of a long list.
+pub(crate) fn listed<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    const NAMES_MAX: usize = 20;
+    let names: Vec<_> = names.into_iter().map(String::as_str).collect();
+    match names.split_at_checked(NAMES_MAX) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+impl<'a> Migration<'a> {
+    /// Reads the record, if there is one, and connects to the cluster. `output` gets each line for the operator, which may contain
+    /// any text from brokers.
+    ///
+    /// # Errors
+    /// The record is unreadable, or no name server answers.
+    pub async fn open(
+        options: Options,
+        world: &'a World,
+        output: &'a dyn Fn(&str) -> std::io::Result<()>,
+    ) -> anyhow::Result<Self> {
+        let mut record = Record::read(&*world.disk, &options.record)?
+            .filter(|record| !record.is_finished)
+            .unwrap_or_default();
+        record.ignored_groups.extend(options.ignored_groups.clone());
+        let cluster = Cluster::connect(options.name_servers.clone(), world).await?;
+        Ok(Self { cluster, options, record, topics: BTreeMap::new(), renewed_at: None, world, output })
+    }
+
+    pub(crate) fn say(&self, line: impl Display) -> anyhow::Result<()> {
+        Ok((self.output)(&line.to_string())?)
+    }
+
+    pub(crate) fn save(&self) -> anyhow::Result<()> {
+        self.record.write(&*self.world.disk, &self.options.record)
+    }
+
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.world.clock.now_ms()
+    }
+
+    /// Returns true if every client has asked for routes since a time in ms since the epoch.
+    pub(crate) fn is_settled(&self, since_ms: i64) -> bool {
+        u128::try_from(self.now_ms().saturating_sub(since_ms))
+            .is_ok_and(|age| age >= self.options.route_time.as_millis())
+    }
+
+    pub(crate) fn ensure_is_running(&self) -> anyhow::Result<()> {
+        let path = self.options.record.display();
+        ensure!(
+            !self.record.from.is_empty(),
+            "{path} has no running migration: --record names the file that `raftmq migrate start` has written"
+        );
+        Ok(())
+    }
+
+    /// Reads the topics of all brokers of the migration.
+    pub(crate) async fn survey(&mut self) -> anyhow::Result<()> {
+        for broker in self.record.from.union(&self.record.to) {
+            self.topics.insert(broker.clone(), self.cluster.topics(broker).await?);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn topic_on(&self, broker: &str, topic: &str) -> Option<&TopicConfig> {
+        self.topics.get(broker)?.get(topic)
+    }
+
+    pub(crate) fn is_writable_on(&self, broker: &str, topic: &str) -> bool {
+        self.topic_on(broker, topic).is_some_and(|config| config.perm & WRITE != 0)
+    }
+
+    /// Returns the old brokers that have a topic, each with its settings there.
+    pub(crate) fn old_copies(&self, topic: &str) -> Vec<(&str, &TopicConfig)> {
+        self.record
+            .from
+            .iter()
+            .filter_map(|broker| Some((broker.as_str(), self.topic_on(broker, topic)?)))
+            .collect()
+    }
+
+    /// Returns the topics that applications have on the old brokers. Brokers create the others by themselves.
+    pub(crate) fn application_topics(&self) -> BTreeSet<String> {
+        let of_brokers: BTreeSet<_> = self
+            .cluster
+            .brokers()
+            .into_iter()
+            .flat_map(|(name, cluster)| [name, reply_topic(&cluster), cluster])
+            .collect();
+        let is_own = |topic: &&String| {
+            let prefixes = [RETRY_PREFIX, DLQ_PREFIX, "RMQ_SYS_", "DefaultHeartBeatSyncerTopic"];
+            is_system_topic(topic)
+                || of_brokers.contains(*topic)
+                || prefixes.iter().any(|prefix| topic.starts_with(prefix))
+        };
+        let all =
+            self.record.from.iter().filter_map(|broker| self.topics.get(broker)).flat_map(BTreeMap::keys);
+        all.filter(|topic| !is_own(topic)).cloned().collect()
+    }
+
+    /// Returns the groups that read a topic on the old brokers.
+    pub(crate) async fn old_readers(&self, topic: &str) -> anyhow::Result<BTreeSet<String>> {
+        let mut readers = BTreeSet::new();
+        for (broker, _) in self.old_copies(topic) {
+            readers.extend(self.cluster.readers(broker, topic).await?);
+        }
+        Ok(readers)
+    }
+
+    /// Returns true if a topic has the permissions that the migration is to give it.
+    pub(crate) fn is_switched(&self, name: &str) -> bool {
+        let has_permission = |(broker, wanted): (&String, &i32)| match self.topic_on(broker, name) {
+            Some(config) => config.perm == *wanted,
+            None => self.record.from.contains(broker),
+        };
+        self.record.topics.get(name).is_some_and(|topic| {
+            topic.switched_ms.is_some() && topic.after.permissions.iter().all(has_permission)
+        })
+    }
+
+    /// Returns the chosen topics that are not switched. A topic that was deleted on the old brokers needs no switch.
+    pub(crate) fn topics_to_switch(&self) -> Vec<String> {
+        let is_chosen = |name: &String| self.options.topics.is_empty() || self.options.topics.contains(name);
+        let is_open =
+            |name: &&String| is_chosen(name) && !self.is_switched(name) && !self.old_copies(name).is_empty();
+        self.record.topics.keys().filter(is_open).cloned().collect()
+    }
+
+    /// Changes a topic's permission on a broker that has it.
+    pub(crate) async fn set_permission(
+        &mut self,
+        broker: &str,
+        topic: &str,
+        permission: i32,
+    ) -> anyhow::Result<()> {
+        let Some(config) = self.topics.get_mut(broker).and_then(|topics| topics.get_mut(topic)) else {
+            return Ok(());
+        };
+        if config.perm != permission {
+            let changed = TopicConfig { perm: permission, attributes: BTreeMap::new(), ..config.clone() };
+            self.cluster.put_topic(broker, &changed).await?;
+            config.perm = permission;
+        }
+        Ok(())
+    }
+
+    /// Returns true if a broker's `brokerPermission` forbids sends, as after an earlier migration away from it.
+    pub(crate) async fn refuses_sends(&self, broker: &str) -> anyhow::Result<bool> {
+        let permission = self.cluster.settings(broker).await?.remove("brokerPermission");
+        Ok(permission
+            .and_then(|text| text.parse::<i32>().ok())
+            .is_some_and(|permission| permission & WRITE == 0))
+    }
+}
