@@ -131,6 +131,12 @@ impl<'a> Migration<'a> {
             .collect()
     }
 
+    /// Returns the new brokers that are to serve a topic.
+    pub(crate) fn new_brokers_of(&self, name: &str) -> Vec<String> {
+        let brokers = self.record.topics[name].after.permissions.keys();
+        brokers.filter(|broker| self.record.to.contains(*broker)).cloned().collect()
+    }
+
     /// Returns the topics that applications have on the old brokers. Brokers create the others by themselves.
     pub(crate) fn application_topics(&self) -> BTreeSet<String> {
         let of_brokers: BTreeSet<_> = self

@@ -83,12 +83,6 @@ impl Migration<'_> {
         TopicConfig { read_queue_nums: topic.write_queue_nums, ..topic }
     }
 
-    /// Returns the new brokers that are to serve a topic.
-    pub(crate) fn new_brokers_of(&self, name: &str) -> Vec<String> {
-        let brokers = self.record.topics[name].after.permissions.keys();
-        brokers.filter(|broker| self.record.to.contains(*broker)).cloned().collect()
-    }
-
     /// Creates a topic unless it exists. Clients cannot use it yet, so no consumer takes a lock or chooses an offset.
     async fn create_hidden(&mut self, broker: &str, name: &str) -> anyhow::Result<()> {
         if self.topic_on(broker, name).is_some() {

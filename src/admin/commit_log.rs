@@ -34,6 +34,9 @@ pub(crate) struct CommitLogView {
     pub(crate) committed_end: u64,
 }
 
+/// Returns the bytes at a physical offset, or `None` if there are none.
+type ReadAt = fn(&Store, u64) -> Result<Option<Vec<u8>>, StoreError>;
+
 #[derive(Clone)]
 struct LogServer {
     member: Arc<Member>,
@@ -74,7 +77,7 @@ impl LogServer {
         &self,
         headers: &HeaderMap,
         offset: Result<Path<u64>, PathRejection>,
-        read: fn(&Store, u64) -> Result<Option<Vec<u8>>, StoreError>,
+        read: ReadAt,
     ) -> Result<Response, Response> {
         let host = host_name(headers);
         if self.host_names.as_ref().is_some_and(|known| !is_own_name(host, known)) {

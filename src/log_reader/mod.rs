@@ -197,7 +197,7 @@ impl<S: LogSource> Frames<S> {
         match &pieces[..] {
             [] => {}
             [piece] if self.buffer.is_empty() => self.buffer = piece.clone(),
-            _ => self.buffer = [&[self.buffer.clone()], &pieces[..]].concat().concat().into(),
+            _ => self.buffer = [std::slice::from_ref(&self.buffer), &pieces].concat().concat().into(),
         }
         Ok(())
     }

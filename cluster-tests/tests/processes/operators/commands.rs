@@ -5,8 +5,14 @@ use super::shop::{Shop, assert_inert};
 use crate::share_machine;
 
 const TRANSCRIPT: &str = include_str!("commands.txt");
-/// `operations` and `membership` run these, as they start and stop nodes.
-const RUN_ELSEWHERE: [&str; 14] = [
+/// `operations`, `membership` and `migration` run these, as they need nodes of their own.
+const RUN_ELSEWHERE: [&str; 20] = [
+    "cluster drain",
+    "migrate plan",
+    "migrate start",
+    "migrate status",
+    "migrate undo",
+    "migrate finish",
     "cluster up",
     "cluster status",
     "cluster kill-leader",
