@@ -9,9 +9,10 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftDataMetrics;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use raftmq_store::Store;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::api::{Role, RoleState};
 use crate::clock::Clocks;
@@ -35,6 +36,9 @@ const IN_SYNC_LAG_MAX: u64 = 1000;
 /// A new leader waits at most this long for the committed entries to be dispatched to the ConsumeQueues, and then checks its role
 /// again.
 const DISPATCH_WAIT: Duration = Duration::from_millis(200);
+/// A leader takes messages for this long after it has found its lease expired. They were admitted just before, and the lease of
+/// a leader that merely had no processor returns with the next heartbeat. Clients do not repeat every send that is refused.
+const LEASE_LAPSE_GRACE: Duration = Duration::from_millis(500);
 
 /// Publishes this member's role within the process.
 pub(crate) struct RolePublisher {
@@ -44,6 +48,8 @@ pub(crate) struct RolePublisher {
     in_sync: RwLock<BTreeSet<u64>>,
     /// Counts how often this member has stopped being a ready leader.
     lease_losses: AtomicU64,
+    /// The term and the time of the last such loss.
+    last_loss: Mutex<Option<(u64, Instant)>>,
 }
 
 impl RolePublisher {
@@ -55,6 +61,7 @@ impl RolePublisher {
             leases,
             in_sync: RwLock::default(),
             lease_losses: AtomicU64::new(0),
+            last_loss: Mutex::default(),
         }
     }
 
@@ -69,10 +76,23 @@ impl RolePublisher {
         self.role.send_if_modified(|published| {
             let is_ready = published.ready && published.term == role.term;
             published.ready &= !is_ready;
-            self.lease_losses.fetch_add(u64::from(is_ready), Ordering::Relaxed);
+            if is_ready {
+                self.record_loss(role.term);
+            }
             is_ready
         });
         RoleState { ready: false, ..role }
+    }
+
+    fn record_loss(&self, term: u64) {
+        self.lease_losses.fetch_add(1, Ordering::Relaxed);
+        *self.last_loss.lock() = Some((term, Instant::now()));
+    }
+
+    /// Returns true if a member with this role proposes messages. That needs no lease, as only a majority can commit them.
+    pub(crate) fn takes_messages(&self, role: &RoleState) -> bool {
+        let is_recent = |(term, at): (u64, Instant)| term == role.term && at.elapsed() < LEASE_LAPSE_GRACE;
+        role.ready || (role.role == Role::Leader && self.last_loss.lock().is_some_and(is_recent))
     }
 
     pub(crate) fn lease_losses(&self) -> u64 {
@@ -100,7 +120,9 @@ impl RolePublisher {
                 let verb = if new.ready { "serves" } else { "does not serve" };
                 tracing::info!(term = new.term, ready = new.ready, "this member {verb} as leader");
             }
-            self.lease_losses.fetch_add(u64::from(old.ready && !new.ready), Ordering::Relaxed);
+            if old.ready && !new.ready {
+                self.record_loss(old.term);
+            }
             *old = new;
             true
         });
@@ -153,8 +175,9 @@ impl RoleTracker {
             if ready {
                 dispatched_in = Some(term);
             }
-            self.roles.publish(RoleState { role, term, leader, ready });
-            if !ready {
+            let state = RoleState { role, term, leader, ready };
+            self.roles.publish(state.clone());
+            if !self.roles.takes_messages(&state) {
                 self.proposer.refuse_waiting_batches(leader);
             }
             if role == Role::Stopped {
@@ -221,5 +244,30 @@ fn role_of(state: ServerState) -> Role {
         ServerState::Candidate => Role::Candidate,
         ServerState::Learner => Role::Learner,
         ServerState::Shutdown => Role::Stopped,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_world::World;
+
+    use super::*;
+    use crate::leadership::lease::LeaseConfig;
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_takes_messages_briefly_after_its_lease_expires() {
+        let config = LeaseConfig { lease: Duration::from_millis(300), election_jitter: Duration::ZERO };
+        let roles = RolePublisher::new(Arc::new(Leases::new(1, config, &World::system())));
+        let unready = RoleState { role: Role::Leader, term: 2, leader: Some(1), ready: false };
+        roles.publish(unready.clone());
+        assert!(!roles.takes_messages(&roles.current()), "it has never served");
+        // No lease was granted, so the next look at the role finds it expired.
+        roles.publish(RoleState { ready: true, ..unready.clone() });
+        assert_eq!(roles.current(), unready);
+        assert!(roles.takes_messages(&unready));
+        assert!(!roles.takes_messages(&RoleState { term: 3, ..unready.clone() }));
+        assert!(!roles.takes_messages(&RoleState { role: Role::Follower, ..unready.clone() }));
+        tokio::time::advance(LEASE_LAPSE_GRACE).await;
+        assert!(!roles.takes_messages(&unready));
     }
 }

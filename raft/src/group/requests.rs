@@ -25,7 +25,11 @@ impl Group {
     pub fn submit(&self, batch: MessageBatch) {
         let inner = &self.inner;
         let role = inner.role_publisher.current();
-        if !role.ready || batch.term.is_some_and(|term| term != role.term) {
+        let is_taken = match batch.term {
+            Some(term) => role.ready && term == role.term,
+            None => inner.role_publisher.takes_messages(&role),
+        };
+        if !is_taken {
             return batch.completion.complete(Err(&ProposeError::NotLeader { leader: role.leader }));
         }
         match batch.change.as_ref().map_or(Ok(()), |change| inner.change_proposer.check_level(change)) {

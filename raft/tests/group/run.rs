@@ -190,6 +190,8 @@ async fn leader_without_a_majority_stops_serving() {
     let (pending, outcome) = batch(0, &bodies("open", 1));
     first.submit(pending);
     wait_until("a leader that no longer serves", || !first.status().ready).await;
+    // A leader proposes sends for half a second after its lease has lapsed.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(is_refused(&first, batch(0, &bodies("late", 1))).await);
 
     let other = members.iter().map(|m| m.id).find(|id| *id != own).unwrap();
