@@ -62,7 +62,7 @@ pub(super) async fn start_core(
         stop_sender.clone(),
     ));
     let log_repair = LogRepair::new(
-        (store.clone(), state.clone()),
+        (store.clone(), state.clone(), directory.leases.clone()),
         transport.clone(),
         others.values().cloned().collect(),
         directory.is_sole_member,

@@ -17,6 +17,7 @@ use raftmq_store::{Store, StoreError};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use crate::leadership::lease::Leases;
 use crate::log::log_purger::SnapshotInstaller;
 use crate::log::store_callback::wait_for_store;
 use crate::network::transport::Transport;
@@ -47,6 +48,7 @@ pub(crate) async fn retry_after_repair<T, F: Future<Output = Result<T, StoreErro
 pub(crate) struct LogRepair {
     store: Arc<Store>,
     state: Arc<AppliedState>,
+    leases: Arc<Leases>,
     transport: Transport,
     /// Configured addresses of other nodes, in addition to those that the nodes have reported.
     seeds: Vec<String>,
@@ -69,7 +71,7 @@ enum RepairOutcome {
 
 impl LogRepair {
     pub(crate) fn new(
-        (store, state): (Arc<Store>, Arc<AppliedState>),
+        (store, state, leases): (Arc<Store>, Arc<AppliedState>, Arc<Leases>),
         transport: Transport,
         seeds: Vec<String>,
         is_sole_member: bool,
@@ -81,7 +83,7 @@ impl LogRepair {
         if !is_sole_member {
             store.set_corruption_listener(Box::new(move || notify.notify_one()));
         }
-        Self { store, state, transport, seeds, corruption_found, snapshot_installer }
+        Self { store, state, leases, transport, seeds, corruption_found, snapshot_installer }
     }
 
     /// Repairs each corrupt frame that the store reports. Runs until its task is cancelled.
@@ -120,11 +122,12 @@ impl LogRepair {
         }
     }
 
-    /// Returns true if startup, the ConsumeQueues and indexes, or the replicated tables still need the corrupt frame. Otherwise
-    /// the frame, which has expired on the other members, can stay corrupt until it expires here too.
+    /// Returns true if startup, replication, the ConsumeQueues and indexes, or the replicated tables still need the corrupt frame.
+    /// Otherwise the frame, which has expired on the other members, can stay corrupt until it expires here too.
     fn is_frame_needed(&self, physical_offset: u64) -> bool {
-        // Any corrupt frame found during startup is one that startup has to read.
-        if !self.snapshot_installer.has_member_started() {
+        // Any corrupt frame found during startup is one that startup has to read. A leader may read any frame for a follower, and
+        // purges nothing while it waits for one.
+        if !self.snapshot_installer.has_member_started() || self.leases.is_leader() {
             return true;
         }
         let applied = self.state.last_applied().map(|index| self.store.log().frame(index));

@@ -350,3 +350,36 @@ async fn expired_corruption_is_skipped_while_another_member_is_empty() {
     stop_all(&groups).await;
     second.shutdown().await;
 }
+
+/// Node 2 is far behind, so the leader has to read a corrupt frame for it. That frame has expired on node 1.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_skips_expired_corruption_that_a_follower_waits_for() {
+    const LOG_START: u64 = 2 << 20;
+    let (dir, members) = (tempfile::tempdir().unwrap(), members());
+    let dir = dir.path();
+    let groups = start_all(&members, dir).await;
+    send_messages(&wait_for_leader(&groups).await, 0, &bodies("first", 1)).await;
+    wait_until("the first message", || read_all(&groups[1], 0).len() == 1).await;
+    groups[1].shutdown().await;
+    let pair = [groups[0].clone(), groups[2].clone()];
+    let expected: Vec<_> = (0..40).map(|n| format!("{n:03}-{}", "x".repeat(100_000))).collect();
+    for body in &expected {
+        send_messages(&wait_for_leader(&pair).await, 0, std::slice::from_ref(body)).await;
+    }
+    wait_until("every message", || pair.iter().all(|group| read_all(group, 0).len() == 41)).await;
+    pair[0].config().views.queues().expire(LOG_START);
+    wait_until("the log begins later", || pair[0].store().min_physical_offset() == LOG_START).await;
+    stop_all(&pair).await;
+    drop((groups, pair));
+    corrupt_message(dir, 3, &expected[2]);
+
+    let (second, third) = (start(2, &members, dir).await, start(3, &members, dir).await);
+    wait_until("the election", || third.status().role == Role::Leader).await;
+    let first = start(1, &members, dir).await;
+    assert!(restart_reason(&third).await.contains("begin at"));
+    let groups = [first, start(3, &members, dir).await];
+    assert_eq!(groups[1].store().min_physical_offset(), LOG_START);
+    send_messages(&wait_for_leader(&groups).await, 0, &bodies("after", 1)).await;
+    stop_all(&groups).await;
+    second.shutdown().await;
+}
