@@ -93,7 +93,7 @@ impl Identity {
         let contradiction = match IdentityFileState::of_text(&text) {
             IdentityFileState::Corrupt => None,
             IdentityFileState::WithoutChecksum => self.find_contradiction(&path, &text),
-            IdentityFileState::Intact => {
+            IdentityFileState::Intact | IdentityFileState::EarlierFormat => {
                 parse_settings(&path, &text)?;
                 return self.find_contradiction(&path, &text).map_or(Ok(()), Err);
             }
@@ -164,6 +164,8 @@ enum IdentityFileState {
     Intact,
     /// The file was written by an older release, which adds no checksum. All those releases use the current format.
     WithoutChecksum,
+    /// The file is from before the first release, and has no checksum either.
+    EarlierFormat,
     Corrupt,
 }
 
@@ -177,6 +179,7 @@ impl IdentityFileState {
         match checksum.map(str::parse) {
             Some(Ok(checksum)) if crc32c::crc32c(settings.as_bytes()) == checksum => Self::Intact,
             None if format == Some(FORMAT_VERSION) => Self::WithoutChecksum,
+            None if matches!(format, Some(1..FORMAT_VERSION)) => Self::EarlierFormat,
             _ => Self::Corrupt,
         }
     }
@@ -280,6 +283,19 @@ mod tests {
                 let error = check(&identity()).unwrap_err();
                 assert!(error.to_string().contains("another cluster or group"), "{error}");
             }
+        });
+    }
+
+    #[test]
+    fn directory_of_an_earlier_format_is_refused_and_left_unchanged() {
+        with_log("b", |path, check, text| {
+            let earlier = text[..text.find(CHECKSUM_KEY).unwrap()].replace("format=3", "format=1");
+            std::fs::write(path, &earlier).unwrap();
+            let read = Identity::read(&OsDisk, path.parent().unwrap());
+            for error in [check(&identity()).unwrap_err(), read.unwrap_err()].map(|error| error.to_string()) {
+                assert!(error.contains("format 1") && error.contains("raftmq migrate"), "{error}");
+            }
+            assert_eq!(std::fs::read_to_string(path).unwrap(), earlier);
         });
     }
 
