@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftmq_message::topic::{AUTO_CREATE_TOPIC, retry_topic, validate_group, validate_topic};
+use raftmq_message::topic::{retry_topic, validate_group, validate_topic};
 use raftmq_remoting::body::{
     BrokerStatsData, ClusterInfo, ConsumeStats, ConsumerConnection, KvTable, OffsetTable,
     SubscriptionGroupConfig, TopicConfig, TopicList, TopicStatsTable,
@@ -43,19 +43,7 @@ impl Client {
     /// ```
     pub async fn create_topic(&self, topic: &TopicConfig) -> Result<(), ClientError> {
         check_topic(&topic.topic_name)?;
-        let attributes: Vec<_> =
-            topic.attributes.iter().map(|(key, value)| format!("+{key}={value}")).collect();
-        let header = CreateTopicHeader {
-            topic: topic.topic_name.clone(),
-            default_topic: Some(AUTO_CREATE_TOPIC.to_owned()),
-            read_queue_nums: topic.read_queue_nums,
-            write_queue_nums: topic.write_queue_nums,
-            perm: topic.perm,
-            topic_filter_type: topic.topic_filter_type,
-            topic_sys_flag: Some(topic.topic_sys_flag),
-            order: topic.order,
-            attributes: (!attributes.is_empty()).then(|| attributes.join(",")),
-        };
+        let header = CreateTopicHeader::from(topic);
         let request = Command::request(request::UPDATE_AND_CREATE_TOPIC, header.to_ext());
         self.call_leaders(&request, None).await.map(drop)
     }

@@ -1,9 +1,9 @@
-//! What a migration asks and tells a broker. RocketMQ 4.9, 5.x and RaftMQ all serve these requests.
+//! The requests that a migration sends to brokers. RocketMQ 4.9, 5.x and RaftMQ all serve them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
-use raftmq_message::topic::{AUTO_CREATE_TOPIC, group_of_retry_topic, is_system_group};
+use raftmq_message::topic::{group_of_retry_topic, is_system_group};
 use raftmq_remoting::body::{
     ConsumeStats, GroupList, KvTable, LockBatchRequest, LockBatchResponse, MessageQueue,
     SubscriptionGroupConfig, SubscriptionGroupWrapper, TopicConfig, TopicConfigSerializeWrapper, TopicOffset,
@@ -67,19 +67,7 @@ impl Cluster {
 
     /// Creates or changes a topic. Attributes that `topic` lacks keep their values.
     pub(crate) async fn put_topic(&self, broker: &str, topic: &TopicConfig) -> anyhow::Result<()> {
-        let attributes: Vec<_> =
-            topic.attributes.iter().map(|(key, value)| format!("+{key}={value}")).collect();
-        let header = CreateTopicHeader {
-            topic: topic.topic_name.clone(),
-            default_topic: Some(AUTO_CREATE_TOPIC.to_owned()),
-            read_queue_nums: topic.read_queue_nums,
-            write_queue_nums: topic.write_queue_nums,
-            perm: topic.perm,
-            topic_filter_type: topic.topic_filter_type,
-            topic_sys_flag: Some(topic.topic_sys_flag),
-            order: topic.order,
-            attributes: (!attributes.is_empty()).then(|| attributes.join(",")),
-        };
+        let header = CreateTopicHeader::from(topic);
         let told =
             self.tell(broker, Command::request(request::UPDATE_AND_CREATE_TOPIC, header.to_ext())).await;
         told.map(drop).with_context(|| format!("change the topic {}", topic.topic_name))
@@ -151,10 +139,20 @@ impl Cluster {
 
     /// Returns the number of messages behind a group's offsets in a topic, without those that have expired.
     pub(crate) async fn backlog(&self, broker: &str, group: &str, topic: &str) -> anyhow::Result<u64> {
+        self.backlog_within(broker, group, topic, &self.queue_ends(broker, topic).await?).await
+    }
+
+    /// Returns the [`backlog`](Self::backlog) for a caller that has the topic's [`queue_ends`](Self::queue_ends).
+    pub(crate) async fn backlog_within(
+        &self,
+        broker: &str,
+        group: &str,
+        topic: &str,
+        ends: &BTreeMap<i32, TopicOffset>,
+    ) -> anyhow::Result<u64> {
         let stats: ConsumeStats = self
             .ask(broker, command(request::GET_CONSUME_STATS, [("consumerGroup", group), ("topic", topic)]))
             .await?;
-        let ends = self.queue_ends(broker, topic).await?;
         let backlogs = stats.offset_table.iter().map(|(queue, offsets)| {
             let first = ends.get(&queue.queue_id).map_or(0, |ends| ends.min_offset);
             u64::try_from(offsets.broker_offset.saturating_sub(offsets.consumer_offset.max(first)))

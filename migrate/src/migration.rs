@@ -15,7 +15,7 @@ use crate::brokers::WRITE;
 use crate::cluster::Cluster;
 use crate::record::Record;
 
-/// What an operator decides about a migration.
+/// The operator's choices for a migration.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// All name servers of the cluster.

@@ -18,7 +18,7 @@ struct Pending {
     half: u64,
 }
 
-/// What one old broker still has.
+/// The messages that one old broker still has.
 #[derive(Default)]
 struct Remains {
     backlog: u64,
@@ -103,7 +103,7 @@ impl Migration<'_> {
             remains.notes.push(format!("no group has offsets in {name}, whose {stored} messages stay here"));
         }
         for group in readers {
-            let backlog = self.cluster.backlog(broker, &group, name).await?;
+            let backlog = self.cluster.backlog_within(broker, &group, name, &ends).await?;
             let text = format!("{group} has a backlog of {backlog} in {name} on {broker}");
             match backlog {
                 0 => {}

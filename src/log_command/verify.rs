@@ -6,7 +6,7 @@ use raftmq_world::print_line;
 
 use crate::log_reader::{Corruption, Found, Frames, LogSource};
 
-/// What is known about a log before it is read.
+/// The facts about a log that are known before it is read.
 pub(super) struct LogFacts {
     /// Says whose log it is.
     pub(super) title: String,

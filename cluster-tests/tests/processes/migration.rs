@@ -35,18 +35,13 @@ impl Site {
         group.wait_feature_level(TIMEOUT).unwrap();
         let site = Self { group, folder: Folder::new(), runtime: Runtime::new().unwrap() };
         wait_until("both groups", || site.folder.run(&site.command("migrate plan --to broker-b")).0 == 0);
-        let TopicConfig { topic_filter_type, .. } = TopicConfig::default();
-        let header = CreateTopicHeader {
-            topic: "Orders".to_owned(),
-            default_topic: Some("TBW102".to_owned()),
+        let header = CreateTopicHeader::from(&TopicConfig {
+            topic_name: "Orders".to_owned(),
             read_queue_nums: 3,
             write_queue_nums: 3,
             perm: 6,
-            topic_filter_type,
-            topic_sys_flag: None,
-            order: false,
-            attributes: None,
-        };
+            ..TopicConfig::default()
+        });
         assert_eq!(
             site.call(OLD, Command::request(request::UPDATE_AND_CREATE_TOPIC, header.to_ext())).code,
             response::SUCCESS

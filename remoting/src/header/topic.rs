@@ -1,7 +1,7 @@
 //! Headers about topics and routes.
 
 use super::{FieldValue, header};
-use crate::body::TopicFilterType;
+use crate::body::{TopicConfig, TopicFilterType};
 use crate::ext::{Ext, FieldError};
 
 header! {
@@ -18,6 +18,26 @@ header! {
         order: bool = "order" or false,
         /// Attributes to set or remove, as `+key=value,-key`. 5.x clients send it.
         attributes: Option<String> = "attributes",
+    }
+}
+
+/// The request that gives a topic these settings. Attributes that `topic` lacks keep their values.
+impl From<&TopicConfig> for CreateTopicHeader {
+    fn from(topic: &TopicConfig) -> Self {
+        let attributes: Vec<_> =
+            topic.attributes.iter().map(|(key, value)| format!("+{key}={value}")).collect();
+        Self {
+            topic: topic.topic_name.clone(),
+            // RocketMQ requires the field, and ignores its value.
+            default_topic: Some("TBW102".to_owned()),
+            read_queue_nums: topic.read_queue_nums,
+            write_queue_nums: topic.write_queue_nums,
+            perm: topic.perm,
+            topic_filter_type: topic.topic_filter_type,
+            topic_sys_flag: Some(topic.topic_sys_flag),
+            order: topic.order,
+            attributes: (!attributes.is_empty()).then(|| attributes.join(",")),
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use raftmq_client::{
     Client, ClientConfig, LocalTransactionState, Message, MessageExt, MessageQueue, PullConsumer,
@@ -119,9 +120,17 @@ fn backup_under_load_restores_messages_offsets_timers_and_transactions() {
         consumer.pull(&queue, 0, PullOptions::default()).await.unwrap();
         consumer.update_offset(&queue, 1).await.unwrap();
         let producer = TransactionProducer::new(client, "shop", Undecided).unwrap();
-        producer.send_message_in_transaction(&Message::new("Orders", "undecided"), ()).await.unwrap();
+        // A check would add a record to one of the logs that are compared.
+        let message =
+            Message::new("Orders", "undecided").with_property("CHECK_IMMUNITY_TIME_IN_SECONDS", "7200");
+        producer.send_message_in_transaction(&message, ()).await.unwrap();
     });
-    let workload = Workload::start(WorkloadOptions::new(site.group.name_servers(), 1)).unwrap();
+    // The pause keeps the log small on a slow machine.
+    let options = WorkloadOptions {
+        pause: Duration::from_millis(50),
+        ..WorkloadOptions::new(site.group.name_servers(), 1)
+    };
+    let workload = Workload::start(options).unwrap();
     workload.wait_for_acks(2 * SERVING_ACKS_MIN, TIMEOUT).unwrap();
     site.manage("backup copy", "is complete");
     let (early, first_files) = (site.folder.expect("log messages --backup copy --json", 0, ""), site.files());
