@@ -80,6 +80,9 @@ impl Admin {
             Request::ListGroups(list) => operation.page(list.limit, GroupSummary::key, Merge::absorb).await?,
             Request::ListClients(list) => operation.page(list.limit, Client::key, Merge::absorb).await?,
             Request::ListUsers(list) => operation.page(list.limit, User::key, Merge::absorb).await?,
+            Request::ListInFlight(list) => {
+                operation.page(list.limit, InFlightMessage::key, |_, _| {}).await?
+            }
             Request::ListTransactions(list) => {
                 operation.page(list.limit, Transaction::key, |_, _| {}).await?
             }

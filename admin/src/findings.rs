@@ -289,7 +289,12 @@ pub(crate) fn diagnosed(mut group: Group, now_ms: i64) -> Group {
         found.insert(0, cause_of_lag(&group));
     }
     let mut queues = BTreeMap::new();
-    group.queues.iter().for_each(|queue| *queues.entry(&queue.topic).or_insert(0) += 1);
+    // Consumers that pop share the queues.
+    group
+        .queues
+        .iter()
+        .filter(|_| group.popped_topics.is_empty())
+        .for_each(|queue| *queues.entry(&queue.topic).or_insert(0) += 1);
     if let Some(most) = queues.into_values().max().filter(|most| *most < group.summary.consumers) {
         let text = format!(
             "Some of its {} consumers are idle, as its topics have at most {}.",
@@ -304,6 +309,13 @@ pub(crate) fn diagnosed(mut group: Group, now_ms: i64) -> Group {
 /// Explains the lag of a group whose consumers are connected and allowed to consume.
 fn cause_of_lag(group: &Group) -> Finding {
     let behind = format_duration(group.summary.lag_ms);
+    if group.in_flight > 0 {
+        return finding(
+            Warning,
+            format!("It is {behind} behind, and has {} in flight.", counted(group.in_flight, "message")),
+            "The lag counts from the oldest message in flight. List these messages, and check the consumer that has the oldest.",
+        );
+    }
     let used: Vec<_> = group
         .queues
         .iter()

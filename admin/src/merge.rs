@@ -85,6 +85,13 @@ impl Listed for DelayedMessage {
     }
 }
 
+impl Listed for InFlightMessage {
+    fn key(&self) -> String {
+        Cursor { time_ms: self.stored_ms, broker: &self.broker, physical_offset: self.physical_offset }
+            .key(Direction::OldestFirst)
+    }
+}
+
 impl Listed for Transaction {
     fn key(&self) -> String {
         offset_key(&self.broker, self.offset)
@@ -138,6 +145,9 @@ impl Merge for Group {
         }
         let topics = self.unreadable_topics.drain(..).chain(other.unreadable_topics);
         self.unreadable_topics = combined(topics, String::clone, |_, _| {});
+        self.in_flight += other.in_flight;
+        self.popped_topics =
+            combined(self.popped_topics.drain(..).chain(other.popped_topics), String::clone, |_, _| {});
         self.queues.extend(other.queues);
         self.queues.sort_by_key(|queue| std::cmp::Reverse(queue.lag));
         self.history = sum_of_histories(std::mem::take(&mut self.history), other.history);

@@ -2,6 +2,7 @@
 
 use crate::cluster::{MemberRole, SetMember};
 use crate::groups::Reset;
+use crate::leases::{EndLease, LeaseEnd};
 use crate::messages::Resent;
 use crate::operations::Request;
 use crate::pending::TransactionEnd;
@@ -84,6 +85,14 @@ impl Request {
                 copy.source,
                 copy.topic.as_ref().map(|topic| format!(" in the topic {topic}")).unwrap_or_default()
             ),
+            Self::SetRequestMode(set) => format!(
+                "Let the consumer group {} {} the topic {}. Consumers that assign their queues themselves keep pulling. Messages \
+                 in flight may be delivered twice.",
+                set.group,
+                name_of(&set.mode),
+                set.topic
+            ),
+            Self::EndLease(end) => lease_effect(end),
             Self::ResendDeadLetters(resend) => format!(
                 "Deliver {} to the consumer group {} again, with a new count of retries. Other groups get nothing.",
                 match &resend.positions[..] {
@@ -132,6 +141,12 @@ impl Request {
             Self::CopyOffsets(copy) => {
                 format!("{} has the offsets of {} on {brokers}.", copy.group, copy.source)
             }
+            Self::SetRequestMode(set) => {
+                format!("{} {}s {} on {brokers}.", set.group, name_of(&set.mode), set.topic)
+            }
+            Self::EndLease(end) => {
+                format!("The message {brokers}/{}/{} is {}d.", end.queue, end.offset, name_of(&end.end))
+            }
             Self::EndTransaction(end) => {
                 let result = if end.end == TransactionEnd::Commit { "committed" } else { "rolled back" };
                 format!("The transaction {brokers}/{} is {result}.", end.offset)
@@ -146,7 +161,9 @@ impl Request {
     /// Returns true if the action can lose messages or repeat them.
     pub fn is_destructive(&self) -> bool {
         match self {
-            Self::ResetOffsets(_) | Self::CopyOffsets(_) | Self::EndTransaction(_) => true,
+            Self::ResetOffsets(_) | Self::CopyOffsets(_) | Self::EndTransaction(_) | Self::EndLease(_) => {
+                true
+            }
             Self::ResendDeadLetters(resend) => resend.all,
             Self::ChangeTopic(change) => change.read_queues.is_some(),
             _ => self.spec().method == "DELETE",
@@ -213,6 +230,14 @@ fn member_effect(SetMember { broker, node, role, replaces, force }: &SetMember) 
         }
     };
     effect + if *force { " The broker may stop serving if too few voters remain." } else { "" }
+}
+
+fn lease_effect(EndLease { group, topic, broker, queue, offset, end }: &EndLease) -> String {
+    let (verb, result) = match end {
+        LeaseEnd::Release => ("Release", "gets it again, although its consumer may still work on it"),
+        LeaseEnd::Acknowledge => ("Acknowledge", "never gets it again, even if its consumer fails"),
+    };
+    format!("{verb} the message {broker}/{queue}/{offset} of {topic}. The consumer group {group} {result}.")
 }
 
 fn topic_effect(change: &ChangeTopic) -> String {

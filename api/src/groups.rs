@@ -140,6 +140,12 @@ pub struct Group {
     pub may_broadcast: bool,
     /// The messages a second that the group's topics get, as the average of the last minute.
     pub stored_per_second: f64,
+    /// The messages that are popped and not acknowledged.
+    #[serde(default)]
+    pub in_flight: u64,
+    /// The topics that the group pops.
+    #[serde(default)]
+    pub popped_topics: Vec<String>,
     pub clients: Vec<Client>,
     pub subscriptions: Vec<Subscription>,
     /// One list of client ids for each set of consumers with equal subscriptions; empty if all agree.

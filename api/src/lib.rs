@@ -7,7 +7,7 @@
 //! | module | content |
 //! |---|---|
 //! | `operations` | the table of all operations: method, path, permission and result |
-//! | `cluster`, `topics`, `messages`, `groups`, `pending`, `clients`, `settings`, `users` | parameters and results |
+//! | `cluster`, `topics`, `messages`, `groups`, `leases`, `pending`, `clients`, `settings`, `users` | parameters and results |
 //! | `effects` | the sentence that says what an action does |
 //! | `fields` | conversions between operations and paths, query strings and forms |
 //! | `openapi` | the OpenAPI description |
@@ -20,6 +20,7 @@ mod cluster;
 mod effects;
 mod fields;
 mod groups;
+mod leases;
 mod listing;
 mod messages;
 mod openapi;
@@ -39,6 +40,7 @@ pub use clients::*;
 pub use cluster::*;
 pub use fields::{HttpRequest, percent_encoded};
 pub use groups::*;
+pub use leases::*;
 pub use messages::*;
 pub use openapi::openapi;
 pub use operations::{API_PREFIX, OPERATIONS, Operation, Permission, Request, Service, Spec, split_answer};

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use crate::clients::Client;
 use crate::cluster::Broker;
 use crate::groups::GroupSummary;
+use crate::leases::InFlightMessage;
 use crate::messages::Message;
 use crate::operations::{Request, Service, split_answer};
 use crate::page::{PAGE_ITEMS_MAX, Page};
@@ -34,6 +35,7 @@ impl Request {
                 Table::of_dead_letters(&split_answer::<Page<Message>>(answer)?.0.items)
             }
             Self::ListGroups(_) => table::<GroupSummary>(answer)?,
+            Self::ListInFlight(_) => table::<InFlightMessage>(answer)?,
             Self::ListRetries(_) => table::<DelayedMessage>(answer)?.without(&["Topic"]),
             Self::ListDelayed(_) => table::<DelayedMessage>(answer)?,
             Self::ListTransactions(_) => table::<Transaction>(answer)?,

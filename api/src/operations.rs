@@ -13,6 +13,7 @@ use utoipa::{PartialSchema, ToSchema};
 use crate::clients::*;
 use crate::cluster::*;
 use crate::groups::*;
+use crate::leases::*;
 use crate::messages::*;
 use crate::page::{Done, Page};
 use crate::pending::*;
@@ -147,6 +148,9 @@ operations! {
     DeleteGroup: DELETE "/groups/{group}", Permission::Group(&[Action::Delete]) => Done;
     ResetOffsets: POST "/groups/{group}/offsets/reset", UPDATE_GROUP => Reset;
     CopyOffsets: POST "/groups/{group}/offsets/copy", UPDATE_GROUP => Done;
+    SetRequestMode: PUT "/groups/{group}/modes/{topic}", UPDATE_GROUP => Done;
+    ListInFlight: GET "/groups/{group}/in-flight", VIEW => Page<InFlightMessage>;
+    EndLease: POST "/groups/{group}/in-flight/{topic}/{broker}/{queue}/{offset}", OPERATE => Done;
     ListRetries: GET "/groups/{group}/retries", VIEW => Page<DelayedMessage>;
     ListDeadLetters: GET "/groups/{group}/dead-letters", Permission::DeadLetters => Page<Message>;
     ResendDeadLetters: POST "/groups/{group}/dead-letters/resend", UPDATE_GROUP => Resent;

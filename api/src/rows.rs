@@ -9,6 +9,7 @@ use raftmq_message::topic::group_of_retry_topic;
 use crate::clients::Client;
 use crate::cluster::{Broker, Disk, Member, MemberState, Rejection, Severity};
 use crate::groups::{Group, GroupSummary, QueueProgress, QueueReset, Subscription};
+use crate::leases::InFlightMessage;
 use crate::messages::{Consumption, ConsumptionState, GetMessage, Message, MessageDetails};
 use crate::pending::{DelayedMessage, Transaction};
 use crate::settings::Setting;
@@ -152,6 +153,8 @@ rows! {
         "Lagging topics": joined(group.lag_by_topic().into_iter().take(LAGGING_TOPICS_MAX).map(|(topic, lag)| format!("{topic} ({})", format_number(lag)))),
         "Incoming/s (1 min)": Rate(group.stored_per_second),
         "Dead letters": Cell::Link(group.summary.dead_letters.to_string(), Link::DeadLetters(group.summary.name.clone())),
+        "Popped topics": joined(&group.popped_topics),
+        "In flight": Count(group.in_flight),
         "Max retries": Cell::text(group.max_retries),
         "Brokers": joined(&group.summary.brokers),
     }
@@ -186,6 +189,18 @@ rows! {
         "Stored": Time(message.stored_ms),
         "Level": Cell::of(message.level, |level| Id(level.into())),
         "Retries": Count(message.reconsume_times.unsigned_abs().into()),
+    }
+    InFlightMessage, message {
+        "Topic": link(&message.topic, Link::Topic),
+        "Position": Cell::Link(message.position(), Link::Message(GetMessage {
+            topic: message.topic.clone(), broker: message.broker.clone(), queue: message.queue, offset: message.offset,
+        })),
+        "Id": Cell::text(&message.id),
+        "Stored": Time(message.stored_ms),
+        "Attempts": Count(message.attempts.into()),
+        "Owner": Cell::of(message.owner.as_ref(), Cell::text),
+        "Popped": Time(message.popped_ms),
+        "Visible again": Time(message.visible_ms),
     }
     Transaction, transaction {
         "Position": Cell::text(format!("{}/{}", transaction.broker, transaction.offset)),

@@ -5,6 +5,7 @@
 //! | `send` | sends in a closed loop or at a fixed rate; also fills topics for the other benchmarks |
 //! | `drain` | reading of a backlog |
 //! | `latency` | time from a send until a waiting long poll (a held pull) returns the message |
+//! | `pop` | pops and their acknowledgements |
 //! | `transactions` | closed loop of transactions |
 //! | `queries` | queries by message key |
 //! | `requests` | closed loop of request-reply messaging between two clients |
@@ -37,6 +38,7 @@ mod fanout;
 mod frames;
 mod latency;
 mod null_server;
+mod pop;
 mod pulls;
 mod queries;
 mod report;
@@ -71,6 +73,8 @@ enum BenchMode {
     Drain(drain::DrainArgs),
     /// Measure the time from a send to the response of a held pull, on an idle topic
     Latency(latency::LatencyArgs),
+    /// Pop messages and acknowledge them
+    Pop(pop::PopArgs),
     /// Send messages in transactions and commit each as soon as it is stored
     Transactions(transactions::TransactionArgs),
     /// Send messages with keys and query them by key
@@ -89,6 +93,7 @@ pub fn run(args: &BenchArgs, world: &World) -> anyhow::Result<()> {
         None => send::run(&args.send, world),
         Some(BenchMode::Drain(args)) => print(&drain::measure(args, world)?, args.json),
         Some(BenchMode::Latency(args)) => print(&latency::measure(args, world)?, args.json),
+        Some(BenchMode::Pop(args)) => print(&pop::measure(args, world)?, args.json),
         Some(BenchMode::Transactions(args)) => print(&transactions::measure(args, world)?, args.json),
         Some(BenchMode::Queries(args)) => print(&queries::measure(args, world)?, args.json),
         Some(BenchMode::Requests(args)) => print(&requests::measure(args, world)?, args.json),

@@ -82,6 +82,7 @@ fn answer_send(request: &Command, queue_offset: i64, output: &mut BytesMut) -> a
         transaction_id: None,
         region: Some("DefaultRegion".into()),
         trace_on: true,
+        recall_handle: None,
     };
     write_send_response(output, request.serialization, request.opaque, 0, None, &fields)?;
     Ok(())

@@ -22,7 +22,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct TargetArgs {
     /// Name servers as host:port;host:port
     #[arg(long, default_value = "127.0.0.1:9876")]
-    namesrv: String,
+    pub(super) namesrv: String,
     /// Broker address to use without a name server
     #[arg(long, value_name = "HOST:PORT")]
     addr: Option<String>,

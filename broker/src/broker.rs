@@ -21,6 +21,7 @@ use crate::limits::{Limits, SUBMIT_BATCH_BYTES};
 use crate::locks::QueueLockManager;
 use crate::message_search::MessageSearch;
 use crate::offsets::PendingOffsets;
+use crate::pop::PopService;
 use crate::pull::PullService;
 use crate::queues::QueueLookup;
 use crate::replica::Replica;
@@ -57,11 +58,12 @@ pub struct Broker<C: Connection> {
     pub replica: Arc<Replica>,
     pub config_manager: ConfigManager,
     pub dynamic_config: Arc<DynamicConfigStore>,
-    pub send_encoder: SendEncoder,
+    pub send_encoder: Arc<SendEncoder>,
     /// The broker batches sends until their records reach this many bytes, and submits each batch to the Raft log at once. A
     /// single larger request is submitted alone.
     pub submit_bytes: usize,
     pub pull_service: Arc<PullService>,
+    pub pop_service: Arc<PopService>,
     pub offsets: Arc<PendingOffsets>,
     pub resets: OffsetResetter,
     pub locks: Arc<QueueLockManager>,
@@ -117,6 +119,12 @@ impl<C: Connection> Broker<C> {
             traffic.clone(),
             (&limits, env.threads.clone()),
         ));
+        let pop_service = Arc::new(PopService::new(
+            (replica.clone(), dynamic_config.clone()),
+            (queues.clone(), offsets.clone(), traffic.clone()),
+            (&limits, entry_bytes),
+            env,
+        ));
         let half_message_limit = Arc::new(HalfMessageLimit::new(limits.pending_half_messages));
         let bytes = (dynamic_config.clone(), entry_bytes);
         let counts = (half_message_limit.clone(), traffic.clone());
@@ -132,13 +140,14 @@ impl<C: Connection> Broker<C> {
                 (dynamic_config.clone(), initial_settings),
                 &limits,
             ),
-            send_encoder: SendEncoder::new(replica.clone(), locks.clone(), send_settings, &views),
+            send_encoder: Arc::new(SendEncoder::new(replica.clone(), locks.clone(), send_settings, &views)),
             submit_bytes: SUBMIT_BATCH_BYTES.min(entry_bytes),
             resets: OffsetResetter::new(
                 replica.clone(),
                 queues.clone(),
                 offsets.clone(),
                 pull_service.clone(),
+                pop_service.clone(),
             ),
             delay: DelayDelivery::new(
                 replica.clone(),
@@ -170,6 +179,7 @@ impl<C: Connection> Broker<C> {
             views,
             replica,
             pull_service,
+            pop_service,
             offsets,
             locks,
             queues,
@@ -184,6 +194,7 @@ impl<C: Connection> Broker<C> {
     /// dispatching thread calls this.
     pub fn messages_arrived(&self, arrivals: &[Arrival]) {
         self.pull_service.messages_arrived(arrivals);
+        self.pop_service.messages_arrived(arrivals);
         let is_leader = self.role.borrow().role == Role::Leader;
         self.traffic.messages_arrived(arrivals, is_leader);
         self.delay.messages_arrived(arrivals);
@@ -196,6 +207,7 @@ impl<C: Connection> Broker<C> {
         let broker = || self.clone();
         vec![
             broker_task(broker(), |broker| Box::pin(broker.pull_service.run())),
+            broker_task(broker(), |broker| Box::pin(broker.serve_pops())),
             broker_task(broker(), |broker| Box::pin(broker.offsets.run(&broker.replica))),
             broker_task(broker(), |broker| Box::pin(broker.delay.run())),
             broker_task(broker(), |broker| Box::pin(broker.transactions.run())),
@@ -205,6 +217,11 @@ impl<C: Connection> Broker<C> {
             broker_task(broker(), |broker| Box::pin(broker.group_cleaner.run())),
             broker_task(broker(), |broker| Box::pin(broker.table_usage.run())),
         ]
+    }
+
+    async fn serve_pops(&self) {
+        let members_of = |group: &str| self.clients.consumer_ids(group);
+        self.pop_service.run(&self.send_encoder, &self.config_manager, &members_of).await;
     }
 
     /// Periodically drops the timer entries of delivered messages.

@@ -13,8 +13,9 @@ use crate::names::check_group_name;
 use crate::perm;
 use crate::replica::Replica;
 use crate::state::{
-    AddOutcome, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand, Offsets, Removal,
-    Removals, SubscriptionGroup, Topic, TopicCommand, Topics, UnusedGroupCommand, UnusedGroups,
+    AddOutcome, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand, Offsets,
+    POP_FEATURE_LEVEL, Removal, Removals, RequestMode, RequestModes, SubscriptionGroup, Topic, TopicCommand,
+    Topics, UnusedGroupCommand, UnusedGroups,
 };
 
 const READ_WRITE: u32 = perm::READ | perm::WRITE;
@@ -143,7 +144,35 @@ impl ConfigManager {
     }
 
     pub async fn create_dead_letter_topic(&self, group: &str) -> Result<(), Error> {
-        self.add_topic_if_missing(Topic::new(dlq_topic(group), 1, READ_WRITE)).await
+        self.create_topic_for_copies(&dlq_topic(group)).await
+    }
+
+    /// Creates a topic with one queue for the dead letters or the pop retries of a group, unless it exists.
+    pub(crate) async fn create_topic_for_copies(&self, name: &str) -> Result<(), Error> {
+        self.add_topic_if_missing(Topic::new(name, 1, READ_WRITE)).await
+    }
+
+    /// Returns the mode in which a group's consumers read a topic if the broker assigns their queues.
+    pub fn request_mode(&self, group: &str, topic: &str) -> RequestMode {
+        let is_pop = self.dynamic_config.current().pops_by_default && !topic.starts_with(topic::RETRY_PREFIX);
+        let own = self.replica.state().request_modes.get(&RequestMode::name_of(group, topic));
+        own.map_or_else(|| RequestMode::new(group, topic, is_pop, -1), |own| (*own).clone())
+    }
+
+    pub async fn set_request_mode(&self, mode: RequestMode) -> Result<(), Error> {
+        let (group, topic) = mode.group_and_topic();
+        // Groups that pull need no entry, so this also works before an upgrade is finished.
+        if !mode.is_pop && !self.request_mode(group, topic).is_pop {
+            return Ok(());
+        }
+        self.replica.require_feature_level(POP_FEATURE_LEVEL, "pop consumption").await?;
+        self.put_entry(
+            &self.replica.state().request_modes,
+            mode,
+            self.limits().groups,
+            LimitReached::RequestModes,
+        )
+        .await
     }
 
     /// Returns a consumer group's settings, and creates the group and its retry topic if they are missing. As in RocketMQ,
@@ -193,6 +222,12 @@ impl ConfigManager {
         if self.replica.state().unused_groups.has(name) {
             change =
                 change.with_command::<UnusedGroups>(&UnusedGroupCommand::Forget(vec![name.to_owned()]))?;
+        }
+        for mode in
+            self.replica.state().request_modes.all().iter().filter(|mode| mode.group_and_topic().0 == name)
+        {
+            change = change
+                .with_command::<RequestModes>(&NamedCommand::Delete { name: mode.name().to_owned() })?;
         }
         self.replica.propose_in_term(term, change).await.map(drop)
     }
@@ -263,8 +298,26 @@ impl ConfigManager {
         Ok(())
     }
 
-    /// Deletes a topic with its messages and consumer offsets. Succeeds if the topic does not exist.
+    /// Deletes a topic with its messages, its consumer offsets and its pop retries. Succeeds if the topic does not exist.
     pub async fn delete_topic(&self, term: u64, name: &str) -> Result<(), Error> {
+        let state = self.replica.state();
+        let mut groups = state.offsets.groups_with_offsets(name);
+        groups.sort_unstable();
+        // The name of a retry topic is ambiguous, so one is kept if another group may need it.
+        let is_shared = |retries: &str| {
+            let has_popped = |(group, topic)| state.offsets.get(group, topic, 0).is_some() && topic != name;
+            topic::group_of_retry_topic(retries).is_some_and(|group| state.groups.has(group))
+                || topic::pop_retry_origins(retries).any(has_popped)
+        };
+        let retries = groups
+            .iter()
+            .map(|group| topic::pop_retry_topic(group, name))
+            .filter(|retries| state.topics.has(retries) && !is_shared(retries));
+        for retries in retries.collect::<Vec<_>>() {
+            self.replica
+                .propose_freeing_space(term, Change::new::<Removals>(&Removal::Topic(retries))?)
+                .await?;
+        }
         let change = Change::new::<Removals>(&Removal::Topic(name.to_owned()))?;
         self.replica.propose_freeing_space(term, change).await.map(drop)
     }

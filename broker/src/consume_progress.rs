@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use raftmq_message::topic::pop_retry_topic;
+
 use crate::clients::{ClientRegistry, Connection};
 use crate::offsets::PendingOffsets;
 use crate::queues::QueueLookup;
@@ -66,11 +68,13 @@ impl<C: Connection> ConsumeProgress<C> {
         commits.into_iter().map(|commit| commit.topic).collect()
     }
 
-    /// Returns the topics that the connected members of a group subscribe to, including its retry topic. If no member is
+    /// Returns the topics that the connected members of a group subscribe to, including its retry topics. If no member is
     /// connected, returns the topics for which the group has committed offsets.
     pub fn consumed_topics(&self, group: &str) -> Vec<Arc<Topic>> {
         let subscribed: BTreeSet<String> = self.clients.subscribed_topics(group).into_iter().collect();
-        let names = if subscribed.is_empty() { self.committed_topics(group) } else { subscribed };
+        let mut names = if subscribed.is_empty() { self.committed_topics(group) } else { subscribed };
+        let pop_retries: Vec<_> = names.iter().map(|topic| pop_retry_topic(group, topic)).collect();
+        names.extend(pop_retries.into_iter().filter(|topic| self.offsets.get(group, topic, 0).is_some()));
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
     }
 

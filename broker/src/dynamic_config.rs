@@ -28,6 +28,10 @@ pub struct DynamicConfig {
     /// The size limit for the body of a message or of a whole batch, in bytes.
     pub message_bytes: usize,
     pub rejects_transactions: bool,
+    /// If true, a send is refused if its topic has another message type.
+    pub checks_message_types: bool,
+    /// If true, consumers that let the broker assign their queues pop, unless their group has another mode for the topic.
+    pub pops_by_default: bool,
     /// If true, the replies of RocketMQ's request-reply messaging are also stored as messages.
     pub stores_replies: bool,
     /// If false, clients that use message tracing stop sending traces.
@@ -54,6 +58,8 @@ impl Default for DynamicConfig {
             permission: perm::READ | perm::WRITE,
             message_bytes: 4 << 20,
             rejects_transactions: false,
+            checks_message_types: false,
+            pops_by_default: false,
             stores_replies: true,
             trace_on: true,
             busy_after: Duration::from_secs(2),
@@ -235,7 +241,7 @@ macro_rules! setting {
 }
 
 /// The settings that operators can change at run time.
-static SETTINGS: [SettingSpec; 23] = [
+static SETTINGS: [SettingSpec; 25] = [
     setting!("autoCreateTopicEnable", BOOL_VALUES, auto_create_topic),
     setting!("autoCreateSubscriptionGroup", BOOL_VALUES, auto_create_group),
     SettingSpec {
@@ -259,6 +265,17 @@ static SETTINGS: [SettingSpec; 23] = [
         },
     },
     setting!("rejectTransactionMessage", BOOL_VALUES, rejects_transactions),
+    setting!("enableTopicMessageTypeCheck", BOOL_VALUES, checks_message_types),
+    SettingSpec {
+        name: "defaultMessageRequestMode",
+        values: "PULL or POP",
+        get: |config| if config.pops_by_default { "POP" } else { "PULL" }.to_owned(),
+        set: |config, value| {
+            config.pops_by_default =
+                ["PULL", "POP"].iter().position(|mode| mode.eq_ignore_ascii_case(value))? == 1;
+            Some(())
+        },
+    },
     setting!("storeReplyMessageEnable", BOOL_VALUES, stores_replies),
     setting!("traceOn", BOOL_VALUES, trace_on),
     setting!("osPageCacheBusyTimeOutMills", in ms, busy_after),

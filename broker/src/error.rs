@@ -85,6 +85,14 @@ pub enum LimitReached {
     /// The subscriptions of all consumer groups together take too much memory.
     #[error("the subscriptions of all groups have {0} bytes, as many as allowed")]
     SubscriptionBytes(usize),
+    #[error("{0} pops wait for messages, as many as allowed")]
+    WaitingReceives(usize),
+    #[error("{0} popped messages are not acknowledged, as many as allowed")]
+    InFlightMessages(usize),
+    #[error("{0} recalled messages wait for their time, as many as allowed")]
+    Recalls(usize),
+    #[error("there are {0} request modes, as many as maxSubscriptionGroupCount allows: delete unused groups")]
+    RequestModes(usize),
     /// The log accepts no more proposals at the moment.
     #[error("{0}")]
     Log(String),
@@ -197,6 +205,13 @@ pub enum Error {
         /// Describes the problem with the message.
         detail: String,
     },
+    #[error(
+        "the topic {topic} takes messages of the type {own}, and this one is {sent}: send it to another topic, or set message.type to MIXED"
+    )]
+    WrongMessageType { topic: String, own: &'static str, sent: &'static str },
+    /// A parameter of a pop or of an acknowledgement is invalid.
+    #[error("{0}")]
+    InvalidPop(String),
     /// The message's property `DELAY` is not a number.
     #[error("the delay level {0:?} is not a number")]
     DelayLevel(String),

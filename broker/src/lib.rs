@@ -9,6 +9,7 @@
 //! | [`dynamic_config`] | settings that operators change at run time |
 //! | [`send`] | checks, encoding and deduplication of sent messages |
 //! | [`pull`] | answers to pull requests, and long polling |
+//! | [`pop`] | leases of single messages, their acknowledgement and their expiry |
 //! | [`filter`], [`filter_cache`] | subscription filters by tag or SQL92 expression, and a cache of them |
 //! | [`offsets`], [`resets`] | commits of consumer offsets, and offset resets by operators |
 //! | [`locks`] | queue locks of orderly consumers |
@@ -53,6 +54,7 @@ pub mod message_search;
 pub mod names;
 pub mod offsets;
 pub mod perm;
+pub mod pop;
 pub mod pull;
 pub mod queues;
 pub mod replica;

@@ -108,6 +108,24 @@ pub const PULL_HOLD_MAX: Duration = Duration::from_secs(25);
 /// If a follower gets a pull that only the leader can answer, it waits at most this long before it redirects the client. The wait
 /// keeps clients from retrying in a tight loop.
 pub const PULL_REDIRECT_DELAY_MAX: Duration = Duration::from_millis(500);
+/// A pop returns at most this many messages, as in RocketMQ.
+pub const POP_MESSAGES_MAX: usize = 32;
+/// A pop waits at most this long for a message. Clients ask for 15 to 30 s.
+pub const POP_WAIT_MAX: Duration = Duration::from_secs(60);
+/// A popped message is invisible for at most this time, which is RocketMQ's limit for any timer.
+pub const INVISIBLE_TIME_MAX: Duration = TIMER_DELAY_MAX;
+/// At most this many pops of a group wait for the same queues of a topic.
+pub const RECEIVES_PER_LINE_MAX: usize = 16 * 1024;
+/// At most this many messages of all groups are in flight. They take up to 64 bytes each, and are written with every checkpoint.
+pub const IN_FLIGHT_MESSAGES_MAX: usize = 4_000_000;
+/// A queue yields no more messages to a group that has this many of them in flight, so one group hardly reaches the limit of all.
+pub const IN_FLIGHT_PER_QUEUE_MAX: usize = 100_000;
+/// One command acknowledges at most this many messages.
+pub const RECEIPTS_PER_COMMAND_MAX: usize = 1024;
+/// The command that ends a lease has at most this many bytes, with the names of a group and a retry topic.
+pub const LEASE_END_BYTES_MAX: usize = 576;
+/// At most this many recalled messages wait for their due time. Each takes about 20 bytes of memory.
+pub const RECALLS_MAX: usize = 4_000_000;
 /// The broker yields to other connections after it has answered this many held pulls.
 pub const HELD_PULLS_PER_BATCH_MAX: usize = 64;
 /// At most this many threads read messages from the disk for pulls.

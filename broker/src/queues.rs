@@ -129,6 +129,25 @@ impl QueueLookup {
     }
 }
 
+/// Returns the message at a queue offset; `None` if it has expired or does not exist. May block on the disk.
+///
+/// # Errors
+/// The message is corrupt. It can be read again once it is repaired.
+pub fn message_at(
+    store: &Store,
+    topic: &str,
+    queue_id: u32,
+    offset: u64,
+) -> Result<Option<LogSlice>, StoreError> {
+    let queue = store
+        .queue(topic, queue_id)
+        .filter(|queue| (queue.min_offset()..queue.max_offset()).contains(&offset));
+    match queue.map(|queue| queue.try_read(offset, 1)).transpose()?.unwrap_or_default().first() {
+        Some(unit) => store.read_message(topic, queue_id, offset, unit.physical_offset),
+        None => Ok(None),
+    }
+}
+
 /// Returns the store time of a message in ms since the epoch, or `None` if the log no longer holds it.
 ///
 /// # Errors

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use raftmq_raft::{
-    BatchCompletion, Change, Group, MessageBatch, MessagePosition, Outcomes, ProposeError, Role, RoleState,
-    Table,
+    BatchCompletion, Change, FeatureLevel, Group, MessageBatch, MessagePosition, Outcomes, ProposeError,
+    Role, RoleState, Table,
 };
 use raftmq_store::Store;
 use tokio::sync::{oneshot, watch};
@@ -19,7 +19,7 @@ use crate::state::{State, SubscriptionGroup};
 
 /// A proposal that takes longer than this gets the result "outcome unknown", as clients do not wait longer
 /// for a response.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Messages, and possibly a change of the replicated state, that become one log entry.
 #[derive(Debug, Default)]
@@ -178,6 +178,23 @@ impl Replica {
                 NotServing::NotLeader { id, address: self.group.member_info(id).map(|member| member.client) }
             }
         }
+    }
+
+    /// Fails if the group has not reached the feature level that `feature` needs.
+    pub(crate) async fn require_feature_level(
+        &self,
+        level: FeatureLevel,
+        feature: &str,
+    ) -> Result<(), Error> {
+        if self.group.feature_level() < level {
+            Box::pin(self.group.wait_for_first_feature_level()).await;
+        }
+        if self.group.feature_level() >= level {
+            return Ok(());
+        }
+        Err(Error::ChangeRejected(format!(
+            "{feature} needs feature level {level}: upgrade all members, and run `raftmq cluster finish-upgrade`"
+        )))
     }
 
     /// Submits messages to the log. The batch's `completion` callback receives the outcome.

@@ -10,6 +10,7 @@ use raftmq_store::Boundary;
 
 use crate::error::Error;
 use crate::offsets::{PendingOffsets, split_into_batches};
+use crate::pop::PopService;
 use crate::pull::PullService;
 use crate::queues::QueueLookup;
 use crate::replica::Replica;
@@ -32,6 +33,7 @@ pub struct OffsetResetter {
     queues: Arc<QueueLookup>,
     offsets: Arc<PendingOffsets>,
     pulls: Arc<PullService>,
+    pops: Arc<PopService>,
 }
 
 impl OffsetResetter {
@@ -40,8 +42,9 @@ impl OffsetResetter {
         queues: Arc<QueueLookup>,
         offsets: Arc<PendingOffsets>,
         pulls: Arc<PullService>,
+        pops: Arc<PopService>,
     ) -> Self {
-        Self { replica, queues, offsets, pulls }
+        Self { replica, queues, offsets, pulls, pops }
     }
 
     /// Resets a group's offset in the queue `queue_id` of a topic, or in all its queues if that is `None`. Unless `is_force` is
@@ -126,7 +129,9 @@ impl OffsetResetter {
             self.replica.change_table_in_term::<Offsets>(term, &OffsetCommand::Reset(batch.clone())).await?;
             self.offsets.discard(&batch);
             let reset = batch.iter().map(|reset| (reset.group.as_str(), reset.topic.as_str()));
-            self.pulls.offsets_reset(&reset.collect());
+            let reset = reset.collect();
+            self.pulls.offsets_reset(&reset);
+            reset.iter().for_each(|(_, topic)| self.pops.wake(topic));
         }
         Ok(())
     }

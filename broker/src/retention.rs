@@ -3,7 +3,7 @@
 //!
 //! Segments expire in order, oldest first, once their last message exceeds the retention time, or when the log or a disk
 //! exceeds its size limit. Some messages keep their segment from expiring, which is called a *hold*: delayed messages that
-//! are not delivered, pending half messages and, if configured, unconsumed messages for a limited time. Messages that expire
+//! are not delivered, popped messages in flight, pending half messages and, if configured, unconsumed messages for a limited time. Messages that expire
 //! unconsumed are counted per group and topic, and logged.
 //!
 //! A full disk makes a segment expire early only if a voter's disk usage has stayed at or above `diskSpaceCleanForciblyRatio` for

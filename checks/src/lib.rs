@@ -12,6 +12,8 @@
 //! | [`ack_gap_monitor`] | the longest time without an acknowledgement |
 //! | [`topic_recreation`] | deletes and recreates a topic repeatedly |
 //! | [`transactions`] | transactional producers that commit or roll back late, or never |
+//! | [`pop`] | consumers that pop, producers that recall, and their checker |
+//! | `leader_calls` | single requests to the leader |
 //! | [`rng`] | random numbers from a seed |
 //!
 //! The checkers do not depend on the way in which the messages were sent, nor on the faults that happened meanwhile.
@@ -31,7 +33,9 @@ pub mod checker;
 pub mod deliveries;
 pub mod frames;
 pub mod history;
+mod leader_calls;
 pub mod listener;
+pub mod pop;
 pub mod readback;
 pub mod rng;
 pub mod sequential_producer;

@@ -12,23 +12,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftmq_client::{Client, ClientError, Routed};
+use raftmq_client::Client;
 use raftmq_message::RecordIter;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::TopicFilterType;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{CreateTopicHeader, PullHeader, SendResponse};
 use raftmq_world::Clock;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::sequential_producer::{BROKER_NAME, send_header};
+use crate::leader_calls::{LeaderCalls, RETRY_PAUSE};
+use crate::sequential_producer::send_header;
 
 /// The number of messages that are sent to the topic after each creation, before its deletion starts.
 const MESSAGES_PER_GENERATION: u64 = 5;
 /// The number of tasks that send messages while the topic is being deleted.
 const CONCURRENT_SENDERS: u64 = 2;
-/// The pause before a failed request is repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A request to create or delete the topic is retried for this long before the test fails.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The consumer group that commits offsets.
@@ -46,13 +45,9 @@ pub struct RecreationReport {
 /// A test that repeatedly deletes and recreates one topic.
 #[derive(Debug)]
 pub struct TopicRecreation {
-    client: Client,
+    calls: LeaderCalls,
     clock: Arc<dyn Clock>,
     topic: String,
-    /// A topic that is never deleted. Its route shows the current leader.
-    routed_topic: String,
-    /// The timeout of one try of a request.
-    try_timeout: Duration,
     state: Mutex<RecreationState>,
 }
 
@@ -68,7 +63,6 @@ struct RecreationState {
     may_delete_later: bool,
     /// True once a create request had to be retried. The failed attempt might still recreate the topic after a deletion.
     may_create_later: bool,
-    routed: Option<Routed>,
     report: RecreationReport,
 }
 
@@ -92,8 +86,8 @@ impl TopicRecreation {
         routed_topic: &str,
         try_timeout: Duration,
     ) -> Self {
-        let (topic, routed_topic) = (topic.to_owned(), routed_topic.to_owned());
-        Self { client, clock, topic, routed_topic, try_timeout, state: Mutex::default() }
+        let calls = LeaderCalls::new(client, routed_topic, try_timeout);
+        Self { calls, clock, topic: topic.to_owned(), state: Mutex::default() }
     }
 
     /// Runs the test until `stop` is set, and then creates and deletes the topic one last time.
@@ -179,7 +173,7 @@ impl TopicRecreation {
     async fn retry_until_done(&self, request: Command) -> Result<bool, String> {
         let (deadline, mut tries) = (self.clock.monotonic() + REQUEST_TIMEOUT, 0);
         loop {
-            let failure = match self.call_leader(request.clone()).await {
+            let failure = match self.calls.call(request.clone()).await {
                 Ok(answer) if answer.code == response::SUCCESS => return Ok(tries > 0),
                 Ok(answer) => format!("{}: {:?}", answer.code, answer.remark),
                 Err(error) => error.to_string(),
@@ -208,7 +202,7 @@ impl TopicRecreation {
         let header = send_header("reborn", &self.topic, 0);
         let body = Bytes::from(format!("{generation}-{number}"));
         let request = Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(body);
-        let sent = match self.call_leader(request).await {
+        let sent = match self.calls.call(request).await {
             Err(error) if error.may_have_been_executed() => SendOutcome::Unknown,
             Err(_) => SendOutcome::NotStored,
             Ok(answer) => match answer.code {
@@ -248,7 +242,7 @@ impl TopicRecreation {
         // Ask for the queue's end first: the broker answers only once all messages acknowledged so far are visible in the
         // queue. A pull alone would not wait for them.
         let queue = [("topic", self.topic.as_str()), ("queueId", "0")].into_iter().collect();
-        let end = self.call_leader(Command::request(request::GET_MAX_OFFSET, queue)).await;
+        let end = self.calls.call(Command::request(request::GET_MAX_OFFSET, queue)).await;
         if !end.is_ok_and(|answer| answer.code == response::SUCCESS) {
             return;
         }
@@ -269,7 +263,7 @@ impl TopicRecreation {
                 expression_type: Some(Cow::Borrowed("TAG")),
                 max_msg_bytes: None,
             };
-            let Ok(answer) = self.call_leader(Command::request(request::PULL_MESSAGE, header.to_ext())).await
+            let Ok(answer) = self.calls.call(Command::request(request::PULL_MESSAGE, header.to_ext())).await
             else {
                 return;
             };
@@ -335,14 +329,14 @@ impl TopicRecreation {
     }
 
     async fn commit_queue_offset(&self) {
-        let answer = self.call_leader(self.offset_request(request::UPDATE_CONSUMER_OFFSET, Some("3"))).await;
+        let answer = self.calls.call(self.offset_request(request::UPDATE_CONSUMER_OFFSET, Some("3"))).await;
         let done = answer.is_ok_and(|answer| answer.code == response::SUCCESS);
         self.state.lock().may_have_committed |= !done;
     }
 
     /// Checks that the deletion of the topic has removed the committed offset.
     async fn check_committed_offset(&self) {
-        let Ok(answer) = self.call_leader(self.offset_request(request::QUERY_CONSUMER_OFFSET, None)).await
+        let Ok(answer) = self.calls.call(self.offset_request(request::QUERY_CONSUMER_OFFSET, None)).await
         else {
             return;
         };
@@ -355,32 +349,5 @@ impl TopicRecreation {
             );
             state.report.violations.push(what);
         }
-    }
-
-    /// Sends a request to the leader once.
-    async fn call_leader(&self, request: Command) -> Result<Command, ClientError> {
-        let result = self.try_call_leader(request).await;
-        if result.as_ref().map_or(true, |answer| answer.code == response::SERVICE_NOT_AVAILABLE) {
-            let after = self.state.lock().routed.take().map_or(0, |routed| routed.lookup);
-            let refreshed = self.client.routes().refresh(&self.routed_topic, after, false);
-            // A failed lookup is ignored, because the next request fetches the route itself.
-            let routed = timeout(self.try_timeout, refreshed).await.ok().and_then(Result::ok);
-            self.state.lock().routed = routed;
-            sleep(RETRY_PAUSE).await;
-        }
-        result
-    }
-
-    async fn try_call_leader(&self, request: Command) -> Result<Command, ClientError> {
-        let cached_route = self.state.lock().routed.clone();
-        let routed = match cached_route {
-            Some(routed) => routed,
-            None => self.client.routes().get(&self.routed_topic).await?,
-        };
-        let unroutable =
-            || ClientError::Unroutable { topic: self.routed_topic.clone(), what: "leader".to_owned() };
-        let leader = routed.route.leader(BROKER_NAME).ok_or_else(unroutable)?;
-        let connection = self.client.connection_within(leader, self.try_timeout).await?;
-        Ok(connection.call(request, self.try_timeout).await?)
     }
 }

@@ -15,7 +15,7 @@ use raftmq_broker::retention::Retention;
 use raftmq_broker::state::{State, Views};
 use raftmq_message::kv::KvChange;
 use raftmq_raft::Group;
-use raftmq_remoting::body::TopicConfig;
+use raftmq_remoting::body::{MessageRequestMode, TopicConfig};
 use raftmq_world::Acceptor;
 use tokio::task::JoinHandle;
 
@@ -24,6 +24,7 @@ use crate::group::group_context::GroupContext;
 use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
 use crate::group::users::{self, UserChangeError};
+use crate::handlers::assignment::{mode_name, put_request_mode};
 use crate::handlers::convert::topic_config;
 use crate::handlers::topic_and_group_config::{delete_named_group, delete_named_topic, put_topics};
 use crate::handlers::transactions::TransactionReport;
@@ -236,6 +237,16 @@ impl BrokerServer {
     /// This member is not the leader.
     pub async fn delete_group(&self, name: &str) -> Result<(), Refusal> {
         delete_named_group(&self.context, name, true).await.map(drop)
+    }
+
+    /// Sets whether a consumer group pops or pulls a topic, and tells its consumers.
+    ///
+    /// # Errors
+    /// A name is invalid, or this member does not lead.
+    pub async fn set_request_mode(&self, group: &str, topic: &str, is_pop: bool) -> Result<(), Refusal> {
+        let (consumer_group, topic, mode) = (group.to_owned(), topic.to_owned(), mode_name(is_pop));
+        let mode = MessageRequestMode { consumer_group, mode, pop_share_queue_num: -1, topic };
+        put_request_mode(&self.context, mode).await.map(drop)
     }
 
     /// Returns the retention service, which decides when messages expire.

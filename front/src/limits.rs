@@ -226,3 +226,5 @@ pub(crate) const CLIENT_RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
 pub(crate) const LATE_REPLY_THRESHOLD: Duration = Duration::from_secs(1);
 /// Limits how many answers to retried sends duplicate detection remembers, each with the connection that it was sent over.
 pub(crate) const DUPLICATE_REPLIES_MAX: usize = 100_000;
+/// One request acknowledges at most this many popped messages.
+pub(crate) const BATCH_ACK_MESSAGES_MAX: usize = 16 * 1024;

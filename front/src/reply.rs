@@ -119,6 +119,11 @@ impl Refusal {
         Self::new(response::TOPIC_NOT_EXIST, format!("topic[{name}] not exist"))
     }
 
+    /// Returns the answer to a pop that has got no message. The client pops again at once.
+    pub(crate) fn no_popped_message() -> Self {
+        Self::new(response::POLLING_TIMEOUT, "NO_MESSAGE_IN_QUEUE")
+    }
+
     pub(crate) fn unsupported(remark: impl Into<Cow<'static, str>>) -> Self {
         Self::new(response::REQUEST_CODE_NOT_SUPPORTED, remark)
     }
@@ -183,9 +188,10 @@ impl From<Error> for Refusal {
             | Error::Forbidden(_)
             | Error::TransactionsForbidden
             | Error::BroadcastForbidden(_) => Self::new(response::NO_PERMISSION, remark),
-            Error::MessageIllegal { .. } | Error::DelayLevel(_) | Error::InvalidDeliveryTime => {
-                Self::new(response::MESSAGE_ILLEGAL, remark)
-            }
+            Error::MessageIllegal { .. }
+            | Error::WrongMessageType { .. }
+            | Error::DelayLevel(_)
+            | Error::InvalidDeliveryTime => Self::new(response::MESSAGE_ILLEGAL, remark),
             Error::Unsupported(_) => Self::unsupported(remark),
             Error::NoMembers | Error::NoSubscription => Self::new(response::SUBSCRIPTION_NOT_EXIST, remark),
             Error::SubscriptionNotLatest => Self::new(response::SUBSCRIPTION_NOT_LATEST, remark),
@@ -202,6 +208,7 @@ impl From<Error> for Refusal {
             | Error::GroupNameTooLong(_)
             | Error::TooManyQueues { .. }
             | Error::ClientId(_)
+            | Error::InvalidPop(_)
             | Error::TooManyQueuesInRequest { .. } => Self::invalid_parameter(remark),
             Error::EndTransactionRejected(_)
             | Error::ChangeRejected(_)

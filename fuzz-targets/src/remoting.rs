@@ -84,6 +84,7 @@ const HEADER_ROUND_TRIPS: &[HeaderRoundTrip] = headers! {
     QueryConsumerOffsetHeader QueryMessageHeader QueryMessageResponse QuerySubscriptionHeader QueueHeader
     RegisterBrokerHeader RegisterBrokerResponse ResetOffsetHeader RouteHeader SearchOffsetHeader SendBackHeader TopicHeader
     UnregisterBrokerHeader UnregisterClientHeader UpdateConsumerOffsetHeader ViewMessageHeader
+    AckHeader NotificationResponse PeekHeader PollingInfoResponse PopHeader PopResponse RecallHeader RecallResponse
 };
 
 /// Decodes `data` as a command's header and, if it is valid, asserts that it survives encoding and decoding again.
@@ -125,6 +126,7 @@ const BODY_ROUND_TRIPS: &[BodyRoundTrip] = bodies! {
     LockBatchResponse, OffsetTable.to_json, ProducerConnection, ProducerTable, QuerySubscription, RegisterBrokerBody,
     SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper, TopicConfig, TopicConfigList,
     TopicConfigSerializeWrapper, TopicList, TopicRouteData, TopicStatsTable.to_json,
+    AssignmentQuery, Assignments, BatchAckRequest, MessageRequestMode, MessageRequestModes,
 };
 
 /// Parses the input as a body. Its first byte selects the type.

@@ -55,6 +55,14 @@ pub mod names {
     /// Time of delivery in milliseconds since 1970.
     pub const TIMER_DELIVER_MS: &str = "TIMER_DELIVER_MS";
     pub const SHARDING_KEY: &str = "__SHARDINGKEY";
+    /// The receipt of a popped message, which a client adds.
+    pub const POP_CK: &str = "POP_CK";
+    /// The time of a message's first pop, in milliseconds since 1970.
+    pub const FIRST_POP_TIME: &str = "1ST_POP_TIME";
+    /// The group for which a popped message was copied to a retry topic.
+    pub const ORIGIN_GROUP: &str = "ORIGIN_GROUP";
+    pub const LITE_TOPIC: &str = "__LITE_TOPIC";
+    pub const PRIORITY: &str = "_SYS_MSG_PRIORITY_";
     /// Time at which a delayed message is due, in milliseconds since 1970. The broker sets it.
     pub const TIMER_OUT_MS: &str = "TIMER_OUT_MS";
     /// Time at which the broker received a delayed message, in milliseconds since 1970. The broker sets it.

@@ -101,6 +101,22 @@ pub fn retry_topic(group: &str) -> String {
     format!("{RETRY_PREFIX}{group}")
 }
 
+/// Returns the name of the topic from which a group gets the retries of a topic that it pops.
+pub fn pop_retry_topic(group: &str, topic: &str) -> String {
+    format!("{RETRY_PREFIX}{group}_{topic}")
+}
+
+/// Returns the topic for which `name` is the [`pop_retry_topic`] of `group`, and otherwise `name` itself.
+pub fn popped_topic<'a>(group: &str, name: &'a str) -> &'a str {
+    pop_retry_origins(name).find(|(owner, _)| *owner == group).map_or(name, |(_, topic)| topic)
+}
+
+/// Returns each group and topic whose [`pop_retry_topic`] has this name. There are several if their names have underscores.
+pub fn pop_retry_origins(name: &str) -> impl Iterator<Item = (&str, &str)> {
+    let names = name.strip_prefix(RETRY_PREFIX).unwrap_or_default();
+    names.match_indices('_').map(|(at, _)| (&names[..at], &names[at + 1..]))
+}
+
 /// Returns the name of a group's dead-letter topic, which gets the messages that were retried too often.
 pub fn dlq_topic(group: &str) -> String {
     format!("{DLQ_PREFIX}{group}")

@@ -77,6 +77,7 @@ fn encode_answer_ns(serialization: Serialization) -> Result<f64, BenchError> {
         transaction_id: Some("7F0000010000F5BF00000000000043E8".into()),
         region: Some("DefaultRegion".into()),
         trace_on: true,
+        recall_handle: None,
     };
     let mut out = BytesMut::new();
     let mut quickest = Duration::MAX;

@@ -83,7 +83,9 @@ pub fn write_send_response(
 fn write_send_response_from_template(out: &mut BytesMut, opaque: i32, fields: &SendResponse<'_>) -> bool {
     const TEXT_BYTES_MAX: usize = 256;
     const { assert!(ROCKETMQ_VERSION_ORDINAL == 493, "the template names the version") };
-    let SendResponse { msg_id, transaction_id: Some(key), region: Some(region), .. } = fields else {
+    let SendResponse { msg_id, transaction_id: Some(key), region: Some(region), recall_handle: None, .. } =
+        fields
+    else {
         return false;
     };
     if ![msg_id, key, region].into_iter().all(|text| text.len() <= TEXT_BYTES_MAX && is_plain(text)) {
@@ -125,6 +127,9 @@ fn write_send_response_by_fields(
         }
         if let Some(region) = &fields.region {
             header.put_text_field("MSG_REGION", region);
+        }
+        if let Some(handle) = &fields.recall_handle {
+            header.put_text_field("recallHandle", handle);
         }
         header.put_text_field("TRACE_ON", if fields.trace_on { "true" } else { "false" });
     })

@@ -18,6 +18,7 @@
 //! | `membership` | runs in which the group's members change: replacement, forced recovery, copies, backups |
 //! | `nemesis` | chooses random faults from the seed and injects them |
 //! | `programs` | the programs that use the cluster in normal runs |
+//! | `pop_programs` | the programs that pop and recall, in both kinds of runs |
 //! | `promise` | the guarantees that are checked |
 //! | `report` | the options of a run, and its report |
 //! | `retention` | checks that no message was deleted too early |
@@ -40,6 +41,7 @@ mod log_copy;
 mod membership;
 mod nemesis;
 mod network;
+mod pop_programs;
 mod process;
 mod programs;
 mod promise;

@@ -18,6 +18,7 @@ use crate::fault::FaultKind;
 use crate::group_view::{GroupView, GroupViews, request_role};
 use crate::log_copy::LogCopy;
 use crate::network::{HostId, LinkConditions, host_ip};
+use crate::pop_programs::PopPrograms;
 use crate::promise::{Breach, Breaches, Promise};
 use crate::report::{Report, ScenarioOptions};
 use crate::security::SecurityFiles;
@@ -82,6 +83,8 @@ struct StaleDirectory {
 struct MembershipRun<'a> {
     cluster: &'a mut Cluster,
     users: UserPrograms,
+    /// `None` in runs with a forced recovery, which may discard acknowledgements.
+    popping: Option<PopPrograms>,
     views: GroupViews,
     breaches: Breaches,
     /// Decides the time and kind of each fault. It is separate from `random`, so that leaving out a fault does not change the
@@ -160,6 +163,7 @@ pub(crate) fn run(seed: u64, options: &ScenarioOptions, kinds: Vec<FaultKind>) -
     let users = UserPrograms::new(cluster.clock(), &name_servers.join(";"));
     let mut run = MembershipRun {
         users,
+        popping: None,
         views: GroupViews::default(),
         breaches: Breaches::default(),
         random: Random::seeded(plan.number()),
@@ -270,6 +274,11 @@ impl MembershipRun<'_> {
         self.cluster.start_program(|world| later.consume_delayed(world));
         self.cluster.start_program(|world| returned.produce_for_send_back(world));
         self.cluster.start_program(|world| back.run_send_back_consumer(world));
+        if !self.kinds.contains(&FaultKind::ForcedRecovery) {
+            let users = self.users.clone();
+            self.popping =
+                PopPrograms::start(self.cluster, self.random.number(), move |world| users.config(world, 0));
+        }
         true
     }
 
@@ -828,6 +837,7 @@ impl MembershipRun<'_> {
 
     /// Checks all promises at the end of the run.
     fn check_promises(&mut self) {
+        self.popping.iter().for_each(PopPrograms::stop_producers);
         if !self.run_until(SETTLE_TIMEOUT, Self::is_healthy) && self.breaches.is_empty() {
             self.report_unhealthy_members();
         }
@@ -839,6 +849,9 @@ impl MembershipRun<'_> {
             return;
         }
         self.check_stored_messages();
+        if let Some(popping) = &self.popping {
+            popping.check(self.cluster, |world| self.users.config(world, 0), false, &mut self.breaches);
+        }
         // These checks do not apply after a forced recovery: the old group can elect leaders of its own, and discarded messages
         // lower a queue's maximum offset, which would look like a stale read.
         if !self.done.contains_key(&FaultKind::ForcedRecovery) {

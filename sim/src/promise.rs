@@ -17,6 +17,11 @@ pub enum Promise {
     Transactions,
     /// Every message is consumed. With ordered consumption, a queue's messages arrive in order and at one consumer at a time.
     Consumed,
+    /// Every popped message is acknowledged or becomes a dead letter, and none is delivered after its acknowledgement was
+    /// confirmed. An orderly group gets a queue's messages in order.
+    Popped,
+    /// A recall says truly whether its message is delivered.
+    Recalled,
     /// Committed offsets never decrease.
     Offsets,
     /// A deleted topic loses its messages, and is empty when it is recreated.
@@ -50,12 +55,14 @@ pub enum Promise {
 }
 
 impl Promise {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 22] = [
         Self::Stored,
         Self::Retained,
         Self::Delayed,
         Self::Transactions,
         Self::Consumed,
+        Self::Popped,
+        Self::Recalled,
         Self::Offsets,
         Self::Deleted,
         Self::FreshReads,

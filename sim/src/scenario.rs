@@ -22,6 +22,7 @@ use crate::fault::FaultKind;
 use crate::log_copy::LogCopy;
 use crate::membership;
 use crate::nemesis::Nemesis;
+use crate::pop_programs::PopPrograms;
 use crate::programs::{
     ConsumeMode, DELAYED_TOPICS, PLAIN_PRODUCERS, PLAIN_TAG, ProducerHistories, ProgramState,
     QUEUES_PER_TOPIC, RECREATED_TOPICS, TRANSACTION_TOPIC, change_retention, change_roles,
@@ -96,6 +97,10 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
             format_args!("the topics were not created within {TOPIC_CREATION_TIMEOUT:?}"),
         );
     }
+    let popping = PopPrograms::start(&mut cluster, seed, client_config);
+    if popping.is_none() {
+        breaches.add(Promise::Service, "the popped topics were not created");
+    }
     let groups = CONSUMER_GROUPS.map(|(group, mode)| (group, mode, Deliveries::new(cluster.clock())));
     for (group, mode, log) in &groups {
         for number in 0..CONSUMERS_PER_GROUP {
@@ -165,6 +170,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
         breaches.add(Promise::Service, what);
     }
     shared.stop.store(true, Ordering::Relaxed);
+    popping.iter().for_each(PopPrograms::stop_producers);
     // From now on, expiry cannot be relied on to free space, so the disks' size limits are lifted for the remaining writes.
     (0..MEMBER_COUNT).for_each(|member| cluster.machine(member).set_size(None));
     if !cluster.run_until(PRODUCERS_END_TIMEOUT, |cluster| cluster.has_program_ended(producing)) {
@@ -232,6 +238,8 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
             breaches.add(Promise::Consumed, format_args!("group {group}: {breach}"));
         }
     }
+    operations +=
+        popping.map_or(0, |popping| popping.check(&mut cluster, client_config, may_expire, &mut breaches));
     let disks_were_whole = !nemesis.has_lost_durable_data();
     if !options.ignored.contains(&Promise::SlowDisks) {
         check_slow_disks(&mut cluster, &mut breaches);

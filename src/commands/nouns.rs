@@ -75,9 +75,34 @@ pub(crate) enum GroupVerb {
     List(ListGroups),
     Show(GetGroup),
     Retries(ListRetries),
+    Mode(SetRequestMode),
+    InFlight(ListInFlight),
+    /// Deliver a message in flight again at once
+    Release(LeaseArgs),
+    /// Acknowledge a message in flight without asking its consumer
+    #[command(alias = "ack")]
+    Acknowledge(LeaseArgs),
     Create(CreateGroup),
     Change(ChangeGroup),
     Delete(DeleteGroup),
+}
+
+// Names a message in flight.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LeaseArgs {
+    group: String,
+    /// The topic, as `group in-flight` shows it
+    topic: String,
+    /// BROKER/QUEUE/OFFSET
+    position: String,
+}
+
+impl LeaseArgs {
+    fn request(self, end: LeaseEnd) -> Result<Request, Problem> {
+        let (broker, queue, offset) = parse_position(&self.position)?;
+        Ok(EndLease { group: self.group, topic: self.topic, broker: broker.to_owned(), queue, offset, end }
+            .into())
+    }
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -209,6 +234,10 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
                 GroupVerb::List(list) => list.into(),
                 GroupVerb::Show(get) => get.into(),
                 GroupVerb::Retries(list) => list.into(),
+                GroupVerb::Mode(set) => set.into(),
+                GroupVerb::InFlight(list) => list.into(),
+                GroupVerb::Release(lease) => lease.request(LeaseEnd::Release)?,
+                GroupVerb::Acknowledge(lease) => lease.request(LeaseEnd::Acknowledge)?,
                 GroupVerb::Create(new) => new.into(),
                 GroupVerb::Change(change) => change.into(),
                 GroupVerb::Delete(old) => old.into(),

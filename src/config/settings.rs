@@ -314,6 +314,10 @@ pub(crate) static SETTINGS: &[Setting] = &[
         .means("The number of checks after which a message is moved to `TRANS_CHECK_MAX_TIME_TOPIC`"),
     group!("reject_transactions", switch, "rejectTransactionMessage").default("false")
         .means("Refuse transactional messages"),
+    group!("check_message_types", switch, "enableTopicMessageTypeCheck").default("false")
+        .means("Refuse a message if its topic's attribute `message.type` names another type"),
+    group!("request_mode", "PULL|POP", "defaultMessageRequestMode", |text| ["PULL", "POP"].into_iter().find(|mode| mode.eq_ignore_ascii_case(text)).ok_or("PULL or POP")?).default("PULL")
+        .means("The way in which consumers read if they let the broker assign their queues, unless `raftmq group mode` has set another"),
     group!("store_replies", switch, "storeReplyMessageEnable").default("true")
         .means("Also store the replies of request-reply messaging"),
     group!("trace", switch, "traceOn").default("true")

@@ -51,10 +51,24 @@ pub enum Mutation {
     LeadAfterRemoval,
     /// A request is served although its signature is wrong.
     AcceptAnySignature,
+    /// The committed offset of a popped queue passes messages that are not acknowledged.
+    CommitUnacknowledged,
+    /// A lease ends without a copy of its message.
+    ExpireWithoutCopy,
+    /// A message is copied for a retry although it was acknowledged after the scan for ended leases.
+    ExpireAcknowledged,
+    /// An acknowledgement is confirmed although its message has been copied for a retry.
+    ConfirmLateAcknowledgement,
+    /// A popped message never becomes a dead letter.
+    RetryForever,
+    /// An orderly receive gets later messages while earlier ones are not acknowledged.
+    PopPastUnacknowledged,
+    /// A recall enters the log between the planning of a delivery and its entry.
+    RecallDuringDelivery,
 }
 
 impl Mutation {
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 30] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
         Self::VoteInDoubt,
@@ -78,6 +92,13 @@ impl Mutation {
         Self::AcceptClonedDirectory,
         Self::LeadAfterRemoval,
         Self::AcceptAnySignature,
+        Self::CommitUnacknowledged,
+        Self::ExpireWithoutCopy,
+        Self::ExpireAcknowledged,
+        Self::ConfirmLateAcknowledgement,
+        Self::RetryForever,
+        Self::PopPastUnacknowledged,
+        Self::RecallDuringDelivery,
     ];
 
     /// Returns true if the environment variable `RAFTMQ_MUTATION` names this fault.

@@ -9,7 +9,7 @@ use raftmq_broker::names::check_group_name;
 use raftmq_broker::perm;
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_broker::traffic::TrafficKind;
-use raftmq_message::topic::dlq_topic;
+use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
 
 use super::backlog::Backlog;
 use super::local::{LocalMember, matcher, problem_of, problem_of_refusal};
@@ -105,7 +105,16 @@ impl LocalMember {
             broker.clients.consumer_group(name).into_iter().flat_map(|info| info.subscriptions);
         let is_readable = |bits: u32| bits & self.server.settings().permission & perm::READ != 0;
         let history = self.history.lock().lag_of(name);
+        let leases = self.state().pops.of_group(name);
+        let is_popped = |topic: &&String| {
+            broker.config_manager.request_mode(name, topic).is_pop
+                || leases.binary_search_by_key(topic, |(topic, ..)| topic).is_ok()
+        };
+        let own_topics =
+            topics.iter().map(|topic| &topic.name).filter(|topic| !topic.starts_with(RETRY_PREFIX));
         Ok(Group {
+            in_flight: leases.iter().map(|(.., leases)| leases.count() as u64).sum(),
+            popped_topics: own_topics.filter(is_popped).cloned().collect(),
             summary: self.group_summary(&group),
             findings: Vec::new(),
             max_retries: group.retry_max_times,

@@ -6,6 +6,7 @@
 //! | `topics`, `groups`, `clients`, `users` | lists, details and changes |
 //! | `backlog`, `offsets` | unconsumed messages; resets |
 //! | `messages`, `dead_letters`, `traces` | stored messages |
+//! | `leases` | popped messages in flight, and request modes |
 //! | `pending` | delayed messages and transactions |
 //! | `report` | the member's state, its settings, leadership and membership |
 
@@ -13,6 +14,7 @@ mod backlog;
 mod clients;
 mod dead_letters;
 mod groups;
+mod leases;
 mod local;
 mod messages;
 mod offsets;
@@ -64,6 +66,7 @@ impl LocalMember {
             Request::GetGroup(get) => json_of(self.group(&get.group)),
             Request::ResetOffsets(reset) => json_of(self.preview_reset(&reset)),
             Request::ListDeadLetters(list) => json_of(self.list_dead_letters(&list)),
+            Request::ListInFlight(list) => json_of(self.list_in_flight(&list)),
             Request::ListRetries(list) => json_of(self.list_retries(list)),
             Request::ListDelayed(list) => json_of(self.list_delayed(&list)),
             Request::ListTransactions(list) => json_of(self.list_transactions(&list)),
@@ -92,6 +95,8 @@ impl LocalMember {
             Request::ResetOffsets(reset) => json_of(self.reset_offsets(reset).await),
             Request::CopyOffsets(copy) => json_of(self.copy_offsets(&copy).await),
             Request::ResendDeadLetters(resend) => json_of(self.resend_dead_letters(resend).await),
+            Request::SetRequestMode(set) => json_of(self.set_request_mode(&set).await),
+            Request::EndLease(end) => json_of(self.end_lease(end).await),
             Request::EndTransaction(end) => json_of(self.end_transaction(&end).await),
             Request::ChangeSetting(change) => json_of(self.change_setting(&change).await),
             Request::PutUser(user) => json_of(self.change_users(|editor| edit_user(&user, editor)).await),

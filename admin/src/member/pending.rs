@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use raftmq_api::*;
+use raftmq_broker::state::Recall;
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
@@ -39,6 +40,7 @@ impl LocalMember {
         let timers = self.next_timers(cursor, count)?;
         let is_complete = timers.len() < count;
         let mut pages = vec![page(timers, is_complete)];
+        pages[0].items.retain(|message| !self.is_recalled(message));
         for level in 1..=self.state().topics.get(SCHEDULE_TOPIC).map_or(0, |topic| topic.read_queues) {
             let messages = self.next_of_level(level, cursor, count)?;
             let is_complete = messages.len() < count;
@@ -100,6 +102,12 @@ impl LocalMember {
                 Some(DelayedMessage { due_ms: entry.due_ms, ..self.delayed_message(entry.physical_offset)? })
             })
             .collect())
+    }
+
+    fn is_recalled(&self, timer: &DelayedMessage) -> bool {
+        let queue = self.broker().replica.store().queue(TIMER_TOPIC, 0);
+        let offset = queue.and_then(|queue| queue.offset_from(timer.physical_offset).ok());
+        offset.is_some_and(|offset| self.state().recalls.has(Recall { due_ms: timer.due_ms, offset }))
     }
 
     /// Describes a waiting message, except for its due time.

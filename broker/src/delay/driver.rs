@@ -14,7 +14,7 @@ use crate::state::DelayTable;
 use raftmq_raft::{Change, Role, RoleState};
 use raftmq_store::{StoreError, TimerIndex};
 use raftmq_world::{Mutation, Threads};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, RwLock, watch};
 
 use super::redelivery::Redelivery;
 use super::schedule::{
@@ -44,6 +44,8 @@ pub(super) struct DeliveryDriver {
     pub(super) bytes: usize,
     pub(super) clock: GroupClock,
     pub(super) threads: Arc<dyn Threads>,
+    /// A delivery holds this exclusively until its outcome is known, and recalls share it; see `recall.rs`.
+    pub(super) recall_lock: Arc<RwLock<()>>,
 }
 
 /// Delivers the messages of one schedule until this member is no longer the leader of `term`. `make` creates the schedule from
@@ -68,6 +70,7 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
             tokio::time::sleep(DELIVERY_RETRY_DELAY).await;
             continue;
         }
+        let no_recall = driver.recall_lock.write().await;
         let action = match plan_blocking(&driver, schedule, now, limit).await {
             Some((returned, action)) => {
                 schedule = returned;
@@ -88,6 +91,7 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
             Ok(DeliveryAction::Deliver(delivery)) => delivery,
             Ok(DeliveryAction::Wait(wait)) => {
                 has_failed = false;
+                drop(no_recall);
                 sleep(&driver.clock, wait, &wake, &mut role).await;
                 continue;
             }
@@ -101,7 +105,9 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
         };
         has_failed = false;
         let (has_more, progress) = (delivery.has_more && limit == default_limit, delivery.progress);
-        match append_delivery(&driver.replica, term, delivery).await {
+        let outcome = append_delivery(&driver.replica, term, delivery).await;
+        drop(no_recall);
+        match outcome {
             TermEntryOutcome::Done => {
                 schedule.delivery_applied();
                 limit = default_limit;
@@ -155,7 +161,8 @@ async fn plan_blocking<L: DeliverySchedule + Send + 'static>(
 ) -> Option<(L, Result<DeliveryAction, StoreError>)> {
     let DeliveryDriver { replica, timers, redelivery, .. } = driver.clone();
     let planning = driver.threads.run(move || {
-        let stored = StoreSource { store: replica.store(), timers: &timers };
+        let stored =
+            StoreSource { store: replica.store(), timers: &timers, recalls: &replica.state().recalls };
         let action = schedule.plan_delivery(&stored, &redelivery, &now, limit);
         (schedule, action)
     });
@@ -244,6 +251,7 @@ mod tests {
             bytes: 1 << 16,
             clock: GroupClock::new(replica.group().clone()),
             threads: world.threads,
+            recall_lock: Arc::default(),
         };
         let term = replica.leader_term().unwrap();
         let plans = Arc::<AtomicU32>::default();

@@ -108,6 +108,10 @@ impl MemoryLog {
 impl DelayedMessageSource for MemoryLog {
     type Record = Vec<u8>;
 
+    fn is_recalled(&self, _: crate::state::Recall) -> bool {
+        false
+    }
+
     fn queue_range(&self, topic: &str, queue_id: u32) -> Range<u64> {
         let len = self.queues.get(&(topic.to_owned(), queue_id)).map_or(0, |queue| queue.len() as u64);
         0..len.saturating_sub(self.unpublished)

@@ -11,6 +11,7 @@
 //! | `level`, `timers` | the schedules of a delay level and of all timer messages |
 //! | `redelivery` | encodes the copy of a delayed message for its real queue |
 //! | `driver` | the task that runs a schedule while this member leads |
+//! | `recall` | takes back timer messages before they are due |
 
 #[cfg(test)]
 mod corrupt;
@@ -19,6 +20,7 @@ mod driver;
 mod fixture;
 mod level;
 mod levels;
+mod recall;
 mod redelivery;
 mod schedule;
 mod timers;
@@ -36,13 +38,16 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use crate::env::BrokerEnv;
+use crate::error::Error;
 use crate::group_clock::GroupClock;
 use crate::limits::{DELAY_PROGRESS_BYTES_MAX, SUBMIT_BATCH_BYTES};
 use crate::replica::Replica;
+use crate::state::RecallOutcome;
 use driver::DeliveryDriver;
 use level::LevelSchedule;
 use levels::DELAY_LEVELS_MAX;
 pub use levels::{DEFAULT_LEVELS, DelayLevels};
+pub use recall::TimerMessage;
 use redelivery::Redelivery;
 use timers::TimerSchedule;
 
@@ -75,6 +80,7 @@ impl DelayDelivery {
             redelivery: Redelivery { store_host },
             bytes: SUBMIT_BATCH_BYTES.min(entry_bytes).saturating_sub(DELAY_PROGRESS_BYTES_MAX),
             threads: env.threads.clone(),
+            recall_lock: Arc::default(),
         };
         let level_wakes = (0..DELAY_LEVELS_MAX).map(|_| Arc::default()).collect();
         Self { driver, levels, level_wakes, timer_wake: Arc::default() }
@@ -82,6 +88,11 @@ impl DelayDelivery {
 
     pub fn levels(&self) -> &DelayLevels {
         &self.levels
+    }
+
+    /// Keeps a timer message from being delivered, unless it is too late. Only the leader can do that.
+    pub async fn recall(&self, message: TimerMessage) -> Result<RecallOutcome, Error> {
+        self.driver.recall(message).await
     }
 
     /// Wakes the delivery tasks for which delayed messages have arrived. The store's dispatching thread calls this.
@@ -113,7 +124,8 @@ impl DelayDelivery {
                     LevelSchedule::new(level, delay_ms, replica.state().delay.next_offset_of_level(level))
                 };
                 schedules.spawn(in_current_scope(driver::run_schedule(
-                    self.driver.clone(),
+                    // Only timer messages can be recalled, so a level excludes nobody.
+                    DeliveryDriver { recall_lock: Arc::default(), ..self.driver.clone() },
                     term,
                     make,
                     wake.clone(),

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use crate::state::DelayProgress;
+use crate::state::{DelayProgress, Recall, Recalls};
 use bytes::BytesMut;
 use raftmq_message::RecordView;
 use raftmq_message::topic::TIMER_TOPIC;
@@ -100,12 +100,14 @@ pub(super) trait DelayedMessageSource {
     /// Returns the start of the first minute in which a timer message is due, searching from the minute that contains `due_ms`;
     /// see [`TimerIndex::next_slot_ms`].
     fn next_timer_slot_ms(&self, due_ms: i64) -> Option<i64>;
+    fn is_recalled(&self, message: Recall) -> bool;
 }
 
 /// Reads from this member's store and timer index.
 pub(super) struct StoreSource<'a> {
     pub(super) store: &'a Store,
     pub(super) timers: &'a TimerIndex,
+    pub(super) recalls: &'a Recalls,
 }
 
 impl DelayedMessageSource for StoreSource<'_> {
@@ -153,6 +155,10 @@ impl DelayedMessageSource for StoreSource<'_> {
 
     fn next_timer_slot_ms(&self, due_ms: i64) -> Option<i64> {
         self.timers.next_slot_ms(due_ms)
+    }
+
+    fn is_recalled(&self, message: Recall) -> bool {
+        self.recalls.has(message)
     }
 }
 
@@ -212,6 +218,13 @@ impl<'a> DeliveryBatch<'a> {
         }
         self.processed += 1;
         Ok(true)
+    }
+
+    /// Passes a message without delivering it. Returns `false` if that would exceed the [`DeliveryLimit`].
+    pub(super) fn pass_message(&mut self) -> bool {
+        let fits = self.processed < self.limit.messages;
+        self.processed += usize::from(fits);
+        fits
     }
 
     /// Appends the record of the delivered message. Returns `false` if the record exceeds the byte limit of the

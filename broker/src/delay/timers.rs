@@ -18,7 +18,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::state::{DelayProgress, TimerProgress};
+use crate::state::{DelayProgress, Recall, TimerProgress};
 use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_message::{RecordView, timer};
 use raftmq_store::StoreError;
@@ -182,6 +182,19 @@ fn read_timer_message<S: DelayedMessageSource>(
     source.read_message(TIMER_TOPIC, 0, offset, physical_offset)
 }
 
+/// Returns `false` if the batch is full.
+fn push_unless_recalled(
+    batch: &mut DeliveryBatch<'_>,
+    source: &impl DelayedMessageSource,
+    (due_ms, offset): TimerKey,
+    physical_offset: u64,
+) -> Result<bool, StoreError> {
+    if source.is_recalled(Recall { due_ms, offset }) {
+        return Ok(batch.pass_message());
+    }
+    batch.push_message(offset, || read_timer_message(source, offset, physical_offset))
+}
+
 /// Returns the bound: the key of the last delivered message that was not late.
 fn last_delivered_key(progress: &TimerProgress) -> TimerKey {
     (progress.due_ms, progress.offset)
@@ -205,8 +218,8 @@ impl DeliverySchedule for TimerSchedule {
         // have to wait too: their queue offsets may be beyond `to.scanned`, so the progress could not record them as delivered.
         for (offset, LateMessage { due_ms, physical_offset }) in &self.late {
             not_due = *due_ms > now_ms;
-            full = !not_due
-                && !batch.push_message(*offset, || read_timer_message(source, *offset, *physical_offset))?;
+            full =
+                !not_due && !push_unless_recalled(&mut batch, source, (*due_ms, *offset), *physical_offset)?;
             if not_due || full {
                 to.scanned = *offset;
                 break;
@@ -214,7 +227,7 @@ impl DeliverySchedule for TimerSchedule {
         }
         let late_remain = not_due || full;
         for (key, physical_offset) in self.due_soon.range(..=(now_ms, u64::MAX)).filter(|_| !late_remain) {
-            full = !batch.push_message(key.1, || read_timer_message(source, key.1, *physical_offset))?;
+            full = !push_unless_recalled(&mut batch, source, *key, *physical_offset)?;
             if full {
                 break;
             }

@@ -19,7 +19,7 @@ use crate::filter_cache::FilterCache;
 use crate::limits::{PULL_BYTES_MAX, PULL_MESSAGES_MAX};
 use crate::perm;
 use crate::replica::{ReadRole, Replica};
-use crate::state::{SubscriptionGroup, Topic};
+use crate::state::{State, SubscriptionGroup, Topic};
 use crate::traffic::{Traffic, TrafficCounts, TrafficKind};
 
 /// The subscriptions of consumer groups, as their members have registered them.
@@ -117,6 +117,26 @@ impl ValidPull {
     }
 }
 
+/// Returns a topic if the broker, the group and the topic permit reading it.
+pub(crate) fn readable_topic(
+    state: &State,
+    dynamic_config: &DynamicConfigStore,
+    group: &SubscriptionGroup,
+    name: &str,
+) -> Result<Arc<Topic>, Error> {
+    if dynamic_config.current().permission & perm::READ == 0 {
+        return Err(Error::Forbidden("pulling"));
+    }
+    if !group.consume_enable {
+        return Err(Error::GroupMayNotConsume(group.name.clone()));
+    }
+    let topic = state.topics.existing_topic(name)?;
+    if topic.perm & perm::READ == 0 {
+        return Err(Error::TopicNotReadable(name.to_owned()));
+    }
+    Ok(topic)
+}
+
 /// Checks the permissions of pulls, and looks up their filters.
 pub(super) struct PullValidator {
     pub(super) replica: Arc<Replica>,
@@ -192,16 +212,7 @@ impl PullValidator {
         queue_id: i32,
         filter: impl FnOnce() -> Result<Filter, Error>,
     ) -> Result<(Arc<Topic>, u32, Filter), Error> {
-        if self.dynamic_config.current().permission & perm::READ == 0 {
-            return Err(Error::Forbidden("pulling"));
-        }
-        if !group.consume_enable {
-            return Err(Error::GroupMayNotConsume(group.name.clone()));
-        }
-        let topic = self.replica.state().topics.existing_topic(name)?;
-        if topic.perm & perm::READ == 0 {
-            return Err(Error::TopicNotReadable(name.to_owned()));
-        }
+        let topic = readable_topic(self.replica.state(), &self.dynamic_config, group, name)?;
         let queues = topic.read_queues;
         let queue = u32::try_from(queue_id).ok().filter(|id| *id < queues);
         let none = || Error::NoReadQueue { topic: name.to_owned(), queue_id, queues };

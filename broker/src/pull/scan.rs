@@ -19,14 +19,14 @@ const READ_AHEAD_BYTES: u64 = 1 << 20;
 
 /// The parameters of a search in one queue.
 #[derive(Clone, Debug)]
-pub(super) struct QueueSearch<'a> {
-    pub(super) topic: &'a str,
-    pub(super) queue_id: u32,
+pub(crate) struct QueueSearch<'a> {
+    pub(crate) topic: &'a str,
+    pub(crate) queue_id: u32,
     /// The first offset to return. Negative if the client has sent a negative value.
-    pub(super) offset: i64,
-    pub(super) max_messages: usize,
-    pub(super) max_bytes: usize,
-    pub(super) filter: &'a Filter,
+    pub(crate) offset: i64,
+    pub(crate) max_messages: usize,
+    pub(crate) max_bytes: usize,
+    pub(crate) filter: &'a Filter,
 }
 
 /// The action that the answer to a pull asks the client to take.
@@ -85,7 +85,7 @@ impl PullStatus {
 
 /// The reasons for which a message cannot be read now.
 #[derive(Debug)]
-pub(super) enum UnreadableReason {
+pub(crate) enum UnreadableReason {
     /// The message has to be read from the disk, but the caller must not block.
     NotInMemory,
     /// The message or its ConsumeQueue unit is corrupt.
@@ -100,19 +100,19 @@ impl From<StoreError> for UnreadableReason {
 
 /// The messages that a search has found, or the reason for finding none.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct ScanResult {
-    pub(super) status: PullStatus,
+pub(crate) struct ScanResult {
+    pub(crate) status: PullStatus,
     /// The offset for the next pull.
-    pub(super) next_offset: i64,
-    pub(super) min_offset: i64,
-    pub(super) max_offset: i64,
+    pub(crate) next_offset: i64,
+    pub(crate) min_offset: i64,
+    pub(crate) max_offset: i64,
     /// The locations of the messages in the commit log. Adjacent records are merged into one run.
-    pub(super) runs: Vec<RecordRun>,
-    pub(super) messages: u64,
+    pub(crate) runs: Vec<RecordRun>,
+    pub(crate) messages: u64,
     /// The estimated CPU cost of the search, in multiples of about 4 ns.
-    pub(super) work: usize,
+    pub(crate) work: usize,
     /// The duration of the search; zero until the caller sets it.
-    pub(super) elapsed: Duration,
+    pub(crate) elapsed: Duration,
 }
 
 impl ScanResult {
@@ -263,7 +263,7 @@ fn collect_messages<R: Deref<Target = [u8]>>(
 }
 
 /// Searches for messages in the store. Blocks on the disk only if `may_block` is true.
-pub(super) fn find(
+pub(crate) fn find(
     store: &Store,
     search: &QueueSearch<'_>,
     may_block: bool,

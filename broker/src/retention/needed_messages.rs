@@ -36,8 +36,8 @@ pub struct UnconsumedLoss {
     pub messages: u64,
 }
 
-/// Returns the first physical offset that the leader still needs for each kind of pending work: each delay level, timer messages
-/// and undecided transactions.
+/// Returns the first physical offset that the leader still needs for each kind of pending work: each delay level, timer messages,
+/// popped messages and undecided transactions.
 ///
 /// `transactions` is the lowest physical offset that undecided transactions still need.
 pub(super) fn needed_by_leader(
@@ -67,6 +67,14 @@ pub(super) fn needed_by_leader(
     if let Some(queue) = store.queue(TIMER_TOPIC, 0) {
         let first = physical_offset_of(store, &queue, (TIMER_TOPIC, 0), progress.scanned)?;
         need(first, "delayed messages");
+    }
+    // An orderly queue keeps its leases for as long as no consumer comes, so its messages count only as unconsumed.
+    for (group, topic, queue_id, leases) in
+        state.pops.queues().all().filter(|(.., leases)| !leases.is_orderly)
+    {
+        let (Some(queue), Some(first)) = (store.queue(topic, queue_id), leases.first()) else { continue };
+        let first = physical_offset_of(store, &queue, (topic, queue_id), first)?;
+        need(first, &format!("messages of {topic} that group {group} has popped and not acknowledged"));
     }
     need(transactions, "transactions that are not decided");
     Ok(needed)

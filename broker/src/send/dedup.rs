@@ -31,6 +31,8 @@ pub struct StoredDuplicate {
     /// Offset in the queue of half messages, if the stored message is a half message. The transaction may have been
     /// committed or rolled back since.
     pub half_message_offset: Option<u64>,
+    /// True if the message is in the queue of timer messages.
+    pub is_timer: bool,
 }
 
 /// Times of one attempt to send, in ms since the epoch.
@@ -96,6 +98,7 @@ fn duplicate_at(
         born_host: first.born_host(),
         send_times: SendTimes { born_ms: first.born_timestamp_ms(), received_ms: first.store_timestamp_ms() },
         half_message_offset: (first.topic() == TRANS_HALF_TOPIC).then_some(first.queue_offset() as u64),
+        is_timer: first.topic() == TIMER_TOPIC,
     }))
 }
 

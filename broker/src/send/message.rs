@@ -55,6 +55,9 @@ pub(super) fn encode_send(
         return Err(Error::Forbidden("sending").into());
     }
     check_body(settings, config, body)?;
+    if config.checks_message_types && group_of_retry_topic(name).is_none() {
+        topic.check_message_type(property_scan::PropertyScan::new(send.properties)?.message_type()?)?;
+    }
     let queue_id = choose_queue(settings, topic, send.queue_id)?;
     let dead_letter_group = match group_of_retry_topic(name) {
         Some(group) => {
@@ -72,7 +75,7 @@ pub(super) fn encode_send(
     });
     let encoded = encoded.inspect_err(|_| out.truncate(start))?;
     let may_be_duplicate = encoded.may_be_duplicate && topic.dedup_window() != Some(Duration::ZERO);
-    Ok(EncodedSend { queue_id, records: encoded.count, may_be_duplicate })
+    Ok(EncodedSend { queue_id, records: encoded.count, may_be_duplicate, is_timer: encoded.is_timer })
 }
 
 /// Returns the error for a send to a topic that does not exist or that clients are not allowed to send to.

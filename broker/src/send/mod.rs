@@ -3,7 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `message` | checks of a send request, and its records |
-//! | `send_back` | the copy of a message that a consumer sends back |
+//! | `send_back` | the copy of a message that a consumer sends back, or pops and does not acknowledge |
 //! | `redirect` | system topics for delayed messages and half messages; dead letter topics |
 //! | `dead_letter` | decides which messages are dead letters |
 //! | `dedup` | search for the stored messages that a retried send duplicates |
@@ -23,8 +23,10 @@ pub use message::{SendRequest, TopicCache};
 pub use records::{
     BufferPosition, EncodedSend, MissingTarget, REGION_NAME, RecordBuffer, SendError, SendSettings,
 };
+pub(crate) use send_back::ExpiredLease;
 pub use send_back::SendBack;
 
+use bytes::BytesMut;
 use raftmq_message::RecordView;
 use raftmq_store::IndexFiles;
 
@@ -108,6 +110,23 @@ impl SendEncoder {
         out: &mut RecordBuffer,
     ) -> Result<EncodedSend, SendError> {
         send_back::encode_resend(&self.settings, self.replica.state(), group, dead_letter, out)
+    }
+
+    /// Returns the record with which a popped message is delivered again.
+    pub(crate) fn copy_for_retry(
+        &self,
+        lease: &ExpiredLease<'_>,
+        record: &RecordView<'_>,
+    ) -> Result<BytesMut, Error> {
+        lease.encode_retry(&self.settings, record)
+    }
+
+    pub(crate) fn copy_as_dead_letter(
+        &self,
+        lease: &ExpiredLease<'_>,
+        record: &RecordView<'_>,
+    ) -> Result<BytesMut, Error> {
+        lease.encode_dead_letter(&self.settings, record)
     }
 
     /// Returns true if a message is in this member's log but not yet dispatched to its ConsumeQueue. A consumer may have

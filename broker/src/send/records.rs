@@ -150,6 +150,8 @@ pub struct EncodedSend {
     /// True if an earlier attempt may have stored the same messages, see
     /// [`SendEncoder::find_duplicates`](super::SendEncoder::find_duplicates).
     pub may_be_duplicate: bool,
+    /// True if the message waits in the queue of timer messages, where it can be recalled.
+    pub is_timer: bool,
 }
 
 /// Checks that `bytes` fit into one log entry. The caller includes the bytes by which a delayed message or half message can

@@ -8,9 +8,10 @@
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
+use bytes::BytesMut;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, names};
-use raftmq_message::topic::{dlq_topic, retry_topic};
+use raftmq_message::topic::{dlq_topic, pop_retry_topic, retry_topic};
 use raftmq_message::{RecordParts, RecordView};
 use raftmq_store::Store;
 
@@ -20,6 +21,7 @@ use super::records::{
 };
 use super::redirect::{self, Redirect};
 use crate::error::Error;
+use crate::limits::LEASE_END_BYTES_MAX;
 use crate::perm;
 use crate::state::{State, SubscriptionGroup};
 use crate::traffic::{TrafficCounts, TrafficKind};
@@ -98,6 +100,68 @@ pub(super) fn encode_resend(
     let properties = properties::remove_all(&properties_with_origin(record, &own), &outdated);
     let redirect = Redirect { topic: retry_topic(group).into(), queue_id, properties };
     Ok(append_message_copy(settings, &redirect, (record, 0), out)?)
+}
+
+/// The lease of a popped message that was not acknowledged in time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExpiredLease<'a> {
+    pub(crate) group: &'a str,
+    /// The topic that the group pops.
+    pub(crate) topic: &'a str,
+    /// The number of deliveries that count as attempts.
+    pub(crate) attempts: i32,
+    pub(crate) popped_ms: i64,
+}
+
+impl ExpiredLease<'_> {
+    /// Returns the message's record for the group's retry topic of the popped topic.
+    pub(super) fn encode_retry(
+        &self,
+        settings: &SendSettings,
+        record: &RecordView<'_>,
+    ) -> Result<BytesMut, Error> {
+        let popped_ms = self.popped_ms.to_string();
+        let first_pop = record
+            .property(names::FIRST_POP_TIME)
+            .filter(|_| record.topic() != self.topic)
+            .unwrap_or(&popped_ms);
+        let properties = properties_with_origin(
+            record,
+            &[(names::ORIGIN_GROUP, self.group), (names::FIRST_POP_TIME, first_pop)],
+        );
+        self.encode(
+            settings,
+            Redirect { topic: pop_retry_topic(self.group, self.topic).into(), queue_id: 0, properties },
+            record,
+        )
+    }
+
+    /// Returns the message's record as a dead letter. It keeps its properties unchanged if more do not fit.
+    pub(super) fn encode_dead_letter(
+        &self,
+        settings: &SendSettings,
+        record: &RecordView<'_>,
+    ) -> Result<BytesMut, Error> {
+        let unchanged = || Redirect {
+            topic: dlq_topic(self.group).into(),
+            queue_id: 0,
+            properties: record.properties().to_owned(),
+        };
+        self.encode(settings, dead_letter_redirect(self.group, record), record)
+            .or_else(|_| self.encode(settings, unchanged(), record))
+    }
+
+    fn encode(
+        &self,
+        settings: &SendSettings,
+        redirect: Redirect,
+        record: &RecordView<'_>,
+    ) -> Result<BytesMut, Error> {
+        let mut out = RecordBuffer::default();
+        append_message_copy(settings, &redirect, (record, self.attempts), &mut out)?;
+        check_entry_size(settings, out.bytes.len() + LEASE_END_BYTES_MAX)?;
+        Ok(out.bytes)
+    }
 }
 
 /// Selects the next queue of the group's retry topic.
@@ -199,5 +263,5 @@ fn append_message_copy(
     };
     check_entry_size(settings, parts.encoded_len() + redirect.delivery_growth_bytes())?;
     append_record(settings, &parts, &mut out.bytes)?;
-    Ok(EncodedSend { queue_id: redirect.queue_id, records: 1, may_be_duplicate: false })
+    Ok(EncodedSend { queue_id: redirect.queue_id, records: 1, may_be_duplicate: false, is_timer: false })
 }

@@ -23,6 +23,19 @@ impl<V: Clone> QueueMap<V> {
         self.0.get(group)?.get(topic)?.get(&queue_id)
     }
 
+    pub(crate) fn get_mut(&mut self, group: &str, topic: &str, queue_id: u32) -> Option<&mut V> {
+        Arc::make_mut(self.0.get_mut(group)?).get_mut(topic)?.get_mut(&queue_id)
+    }
+
+    /// Returns a group's values, in no particular order.
+    pub(crate) fn values_of_group_mut(&mut self, group: &str) -> impl Iterator<Item = &mut V> {
+        self.0
+            .get_mut(group)
+            .into_iter()
+            .flat_map(|topics| Arc::make_mut(topics).values_mut())
+            .flat_map(BTreeMap::values_mut)
+    }
+
     /// Inserts a value. It allocates strings only for a new group or topic.
     pub(crate) fn insert(&mut self, group: &str, topic: &str, queue_id: u32, value: V) {
         if !self.0.contains_key(group) {

@@ -68,14 +68,17 @@ impl Table for DelayTable {
     const ID: u8 = 5;
     const NAME: &'static str = "delay";
     const IMAGE_VERSION: u8 = 1;
-    /// *Invariant 7* of ARCHITECTURE.md: delivered messages and their delivery progress are written in one log entry.
-    const WITH_MESSAGES: bool = true;
     type Command = DelayProgress;
     type Outcome = ();
     type Image = DeliveryProgressImage;
 
     fn level(_: &DelayProgress) -> FeatureLevel {
         FIRST_LEVEL
+    }
+
+    /// *Invariant 7* of ARCHITECTURE.md: delivered messages and their delivery progress are written in one log entry.
+    fn is_with_messages(_: &DelayProgress) -> bool {
+        true
     }
 
     /// *Invariant 7*: only one leader delivers at a time, and each step's `from` is the previous step's `to`. A step that starts

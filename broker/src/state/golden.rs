@@ -118,7 +118,74 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("groups unused", change::<UnusedGroups>(add_unused_groups_command())),
         ("group used", change::<UnusedGroups>(UnusedGroupCommand::Forget(vec!["h".into()]))),
         ("users changed", change::<Users>(user_command())),
+        (
+            "pops started",
+            change::<Pops>(PopCommand::Start {
+                group: "p".into(),
+                topic: "t".into(),
+                offsets: vec![(3, 300)],
+            }),
+        ),
+        (
+            "delivered",
+            change::<Pops>(PopCommand::Deliver {
+                queue: pop_queue(),
+                from: 300,
+                to: 400,
+                offsets: vec![300, 301, 302, 399],
+                terms: TERMS,
+                is_orderly: true,
+            }),
+        ),
+        (
+            "redelivered",
+            change::<Pops>(PopCommand::Redeliver { queue: pop_queue(), offsets: vec![399], terms: TERMS }),
+        ),
+        (
+            "acknowledged",
+            change::<Pops>(PopCommand::Acknowledge { queue: pop_queue(), receipts: vec![receipt(300)] }),
+        ),
+        (
+            "postponed",
+            change::<Pops>(PopCommand::Postpone {
+                queue: pop_queue(),
+                receipt: receipt(302),
+                since_ms: 9,
+                invisible_ms: 8,
+                is_attempt: true,
+            }),
+        ),
+        ("released", change::<Pops>(PopCommand::Release { group: "p".into(), owner: 5, now_ms: 11 })),
+        ("lease expired", change::<Pops>(PopCommand::Expire { queue: pop_queue(), offset: 301 })),
+        ("mode put", change::<RequestModes>(RequestModeCommand::Put(RequestMode::new("p", "t", true, -1)))),
+        (
+            "mode added",
+            change::<RequestModes>(RequestModeCommand::Add {
+                value: RequestMode::new("q", "t", false, 2),
+                max: 9,
+            }),
+        ),
+        ("mode deleted", change::<RequestModes>(RequestModeCommand::Delete { name: "q t".into() })),
+        ("recalled", change::<Recalls>(Recall { due_ms: 1_800_000_000_001, offset: 7 })),
     ]
+}
+
+const TERMS: LeaseTerms = LeaseTerms {
+    popped_ms: 1,
+    since_ms: 2,
+    invisible_ms: 3,
+    deliveries: 4,
+    owner: Some(5),
+    ends_with_owner: true,
+    attempt_id: Some(6),
+};
+
+fn pop_queue() -> PopQueue {
+    PopQueue { group: "p".into(), topic: "t".into(), queue_id: 3 }
+}
+
+fn receipt(offset: u64) -> Receipt {
+    Receipt { offset, popped_ms: TERMS.popped_ms }
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -176,7 +243,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        8,
+        10,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

@@ -16,6 +16,9 @@
 //! | [`KvConfigTable`] | 10 | KV configuration of the name servers inside the members |
 //! | [`UnusedGroups`] | 11 | consumer groups without members, and when each became unused |
 //! | [`Users`] | 12 | users with their encrypted secrets and their permissions |
+//! | [`Pops`] | 13 | popped messages that are not acknowledged |
+//! | [`RequestModes`] | 14 | the groups that pop a topic instead of pulling it |
+//! | [`Recalls`] | 15 | recalled timer messages |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -32,11 +35,15 @@ mod extractors;
 mod golden;
 mod groups;
 mod kv;
+mod leases;
 mod locks;
 mod named;
 mod offsets;
+mod pops;
 mod producer_keys;
+mod recalls;
 mod removals;
+mod request_modes;
 mod topics;
 mod unused_groups;
 mod users;
@@ -54,17 +61,23 @@ pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress}
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use kv::{KvCommand, KvConfigTable};
+pub use leases::{Lease, LeaseTerms, QueueLeases, short_id};
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
 pub use offsets::{AppliedReset, OffsetCommand, OffsetCommit, Offsets, OffsetsImage, PendingReset};
+pub use pops::{POP_FEATURE_LEVEL, PopCommand, PopQueue, PopQueueImage, Pops, Receipt};
 pub use producer_keys::{DedupWindow, ProducerKeys};
+pub use recalls::{Recall, RecallOutcome, Recalls};
 pub use removals::{Removal, Removals};
-pub use topics::{DEDUP_WINDOW_MS, FilterType, RETENTION_MS, Topic, TopicCommand, Topics};
+pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
+pub use topics::{
+    DEDUP_WINDOW_MS, FilterType, MESSAGE_TYPE, MessageType, RETENTION_MS, Topic, TopicCommand, Topics,
+};
 pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
 pub use users::{UserCommand, Users};
 
 /// The highest feature level (format version of replicated changes) that this release can read.
-pub const FEATURE_LEVEL: FeatureLevel = 5;
+pub const FEATURE_LEVEL: FeatureLevel = 6;
 
 /// Handles to all tables. Clones share the same tables.
 #[derive(Clone, Debug)]
@@ -91,19 +104,26 @@ pub struct State {
     pub unused_groups: Arc<UnusedGroups>,
     /// Users and their permissions.
     pub users: Arc<Users>,
+    pub pops: Arc<Pops>,
+    pub request_modes: Arc<RequestModes>,
+    pub recalls: Arc<Recalls>,
 }
 
 impl Default for State {
     fn default() -> Self {
         let (topics, locks) = (Arc::<Topics>::default(), Arc::<Locks>::default());
         let offsets = Arc::new(Offsets::new(topics.clone()));
+        let (pops, delay) = (Arc::new(Pops::new(offsets.clone())), Arc::<DelayTable>::default());
         Self {
-            removals: Arc::new(Removals::new(topics.clone(), offsets.clone(), locks.clone())),
+            removals: Arc::new(Removals::new(topics.clone(), offsets.clone(), locks.clone(), pops.clone())),
+            recalls: Arc::new(Recalls::new(delay.clone())),
             topics,
             groups: Arc::default(),
             offsets,
             locks,
-            delay: Arc::default(),
+            delay,
+            pops,
+            request_modes: Arc::default(),
             config_overrides: Arc::default(),
             expiry_offsets: Arc::default(),
             kv: Arc::default(),
@@ -137,6 +157,9 @@ impl State {
             .with(self.kv.clone())
             .with(self.unused_groups.clone())
             .with(self.users.clone())
+            .with(self.pops.clone())
+            .with(self.request_modes.clone())
+            .with(self.recalls.clone())
     }
 }
 

@@ -183,6 +183,22 @@ impl Offsets {
         });
     }
 
+    /// Stores an offset, unless its topic has been deleted.
+    pub(super) fn set(&self, group: &str, topic: &str, queue_id: u32, offset: u64) {
+        if self.topics.has(topic) {
+            self.committed.write().insert(group, topic, queue_id, offset);
+        }
+    }
+
+    /// Removes a queue's pending reset, and returns true if there was one.
+    pub(super) fn end_reset(&self, group: &str, topic: &str, queue_id: u32) -> bool {
+        let is_pending = self.pending_reset(group, topic, queue_id).is_some();
+        if is_pending {
+            self.change_resets(|resets| resets.pending.remove_value_if(group, topic, queue_id, |_| true));
+        }
+        is_pending
+    }
+
     pub(super) fn forget_topic(&self, topic: &str) {
         self.committed.write().remove_topic(topic);
         self.change_resets(|resets| resets.pending.remove_topic(topic));

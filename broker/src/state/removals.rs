@@ -9,28 +9,30 @@ use serde::{Deserialize, Serialize};
 use super::locks::Locks;
 use super::named::NamedCommand;
 use super::offsets::Offsets;
+use super::pops::Pops;
 use super::topics::Topics;
 
 /// A command that removes entries from several tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Removal {
-    /// Removes a topic with its configuration, messages, committed offsets and queue locks. A new topic of
+    /// Removes a topic with its configuration, messages, committed offsets, leases and queue locks. A new topic of
     /// the same name starts empty.
     Topic(String),
 }
 
-/// A table without content of its own, whose commands remove entries from the topic, offset and lock tables.
+/// A table without content of its own, whose commands remove entries from the tables of topics, offsets, locks and pops.
 #[derive(Debug)]
 pub struct Removals {
     topics: Arc<Topics>,
     offsets: Arc<Offsets>,
     locks: Arc<Locks>,
+    pops: Arc<Pops>,
 }
 
 impl Removals {
     /// Creates the table of removals, which changes these other tables.
-    pub fn new(topics: Arc<Topics>, offsets: Arc<Offsets>, locks: Arc<Locks>) -> Self {
-        Self { topics, offsets, locks }
+    pub fn new(topics: Arc<Topics>, offsets: Arc<Offsets>, locks: Arc<Locks>, pops: Arc<Pops>) -> Self {
+        Self { topics, offsets, locks, pops }
     }
 }
 
@@ -51,6 +53,7 @@ impl Table for Removals {
         self.topics.remove(&topic);
         self.offsets.forget_topic(&topic);
         self.locks.forget_topic(&topic);
+        self.pops.forget_topic(&topic);
         Ok(())
     }
 

@@ -22,6 +22,28 @@ pub enum FilterType {
     MultiTag,
 }
 
+/// The kind of a message, to which the attribute [`MESSAGE_TYPE`] can restrict a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MessageType {
+    Normal,
+    Fifo,
+    Delay,
+    Transaction,
+}
+
+impl MessageType {
+    pub const ALL: [Self; 4] = [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Normal => "NORMAL",
+            Self::Fifo => "FIFO",
+            Self::Delay => "DELAY",
+            Self::Transaction => "TRANSACTION",
+        }
+    }
+}
+
 /// A topic's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
@@ -89,6 +111,17 @@ impl Topic {
         self.duration_attribute(RETENTION_MS)
     }
 
+    /// Checks a message's type against the topic's. A topic that is `MIXED` or has no type takes every message.
+    pub fn check_message_type(&self, sent: MessageType) -> Result<(), Error> {
+        let named = self.attributes.get(MESSAGE_TYPE);
+        match MessageType::ALL.into_iter().find(|kind| named.is_some_and(|name| name == kind.name())) {
+            Some(own) if own != sent => {
+                Err(Error::WrongMessageType { topic: self.name.clone(), own: own.name(), sent: sent.name() })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the value of an attribute that contains a number of ms.
     fn duration_attribute(&self, attribute: &str) -> Option<Duration> {
         let millis = self.attributes.get(attribute)?.parse().ok()?;
@@ -111,6 +144,9 @@ pub const DEDUP_WINDOW_MS: &str = "dedup.window.ms";
 
 /// Attribute with the topic's retention time in ms. It applies only if it is shorter than the broker's (`fileReservedTime`).
 pub const RETENTION_MS: &str = "retention.ms";
+
+/// Attribute with the name of the topic's [`MessageType`], or `MIXED`.
+pub const MESSAGE_TYPE: &str = "message.type";
 
 /// A command that changes the table of topics.
 pub type TopicCommand = NamedCommand<Topic>;

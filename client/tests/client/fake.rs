@@ -108,6 +108,7 @@ pub(crate) fn store_response(request: &Command) -> Reply {
         transaction_id: None,
         region: None,
         trace_on: true,
+        recall_handle: None,
     };
     let mut out = BytesMut::new();
     let json = Serialization::Json;

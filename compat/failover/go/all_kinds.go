@@ -34,7 +34,8 @@ func (*committer) CheckLocalTransaction(*primitive.MessageExt) primitive.LocalTr
 
 // startAllKinds starts the further senders and the second consumer that FAILOVER_ALL_KINDS turns on, as AllKinds.java describes them.
 func startAllKinds(topic string, resolver primitive.NsResolver, plain, ordered rocketmq.Producer, keepSending func(string, func(string))) error {
-	c, err := rocketmq.NewPushConsumer(consumer.WithNsResolver(resolver), consumer.WithGroupName(topic+"-retrying"))
+	c, err := rocketmq.NewPushConsumer(consumer.WithNsResolver(resolver), consumer.WithGroupName(topic+"-retrying"),
+		consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset))
 	if err != nil {
 		return err
 	}

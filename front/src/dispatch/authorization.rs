@@ -7,9 +7,10 @@ use std::sync::atomic::Ordering;
 use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::RecordView;
-use raftmq_message::topic::reply_topic;
+use raftmq_message::topic::{popped_topic, reply_topic};
 use raftmq_remoting::body::{
-    HeartbeatData, LockBatchRequest, SubscriptionGroupConfig, SubscriptionGroupList, TopicConfigList,
+    AssignmentQuery, BatchAckRequest, HeartbeatData, LockBatchRequest, SubscriptionGroupConfig,
+    SubscriptionGroupList, TopicConfigList,
 };
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::SendHeader;
@@ -79,7 +80,7 @@ impl Authorization<'_> {
             grants.record(&principal, Some(need));
             Ok(())
         })?;
-        grants.has_pulled |= matches!(spec.handler, Handler::Pull);
+        grants.has_pulled |= spec.is_long_poll();
         drop(grants);
         self.check_rate(spec, &principal)?;
         Ok(principal)
@@ -122,6 +123,12 @@ impl Authorization<'_> {
                         .try_for_each(|topic| require(Need::topic(topic, actions)))?;
                 }
             }
+            ProtectedResource::GroupAndPoppedTopic => {
+                let [group, topic] =
+                    ["consumerGroup", "topic"].map(|field| ext.get(field).unwrap_or_default());
+                require(Need::group(&group, actions))?;
+                require(Need::topic(popped_topic(&group, &topic), actions))?;
+            }
             ProtectedResource::NamedInBody => for_each_need_of_body(command, actions, require)?,
         }
         Ok(())
@@ -132,6 +139,7 @@ impl Authorization<'_> {
         let code = match spec.handler {
             // Consumers pause after this code, and producers try again after the other.
             Handler::Pull => response::FLOW_CONTROL,
+            _ if matches!(spec.code, request::POP_MESSAGE | request::PEEK_MESSAGE) => response::FLOW_CONTROL,
             Handler::Send => response::SERVICE_NOT_AVAILABLE,
             _ if matches!(spec.code, request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID) => {
                 response::SERVICE_NOT_AVAILABLE
@@ -206,16 +214,26 @@ fn for_each_need_of_body(
         request::HEART_BEAT => {
             for consumer in parse::<HeartbeatData>(command)?.consumer_data_set {
                 require(Need::group(&consumer.group_name, actions))?;
-                consumer
-                    .subscription_data_set
-                    .iter()
-                    .try_for_each(|data| require(Need::topic(&data.topic, actions)))?;
+                consumer.subscription_data_set.iter().try_for_each(|data| {
+                    require(Need::topic(popped_topic(&consumer.group_name, &data.topic), actions))
+                })?;
             }
         }
         request::LOCK_BATCH_MQ | request::UNLOCK_BATCH_MQ => {
             let batch: LockBatchRequest = parse(command)?;
             require(Need::group(&batch.consumer_group, actions))?;
             batch.mq_set.iter().try_for_each(|queue| require(Need::topic(&queue.topic, actions)))?;
+        }
+        request::BATCH_ACK_MESSAGE => {
+            for ack in parse::<BatchAckRequest>(command)?.acks {
+                require(Need::group(&ack.consumer_group, actions))?;
+                require(Need::topic(popped_topic(&ack.consumer_group, &ack.topic), actions))?;
+            }
+        }
+        request::QUERY_ASSIGNMENT => {
+            let query: AssignmentQuery = parse(command)?;
+            require(Need::group(&query.consumer_group, actions))?;
+            require(Need::topic(popped_topic(&query.consumer_group, &query.topic), actions))?;
         }
         request::UPDATE_AND_CREATE_TOPIC_LIST => {
             let topics = parse::<TopicConfigList>(command)?.topic_config_list;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use raftmq_access::{AccessControl, Denial, FAILED_AUTHENTICATION_PAUSE, Principal};
 use raftmq_broker::clients::accepting_broker;
+use raftmq_remoting::codes::response;
 use raftmq_remoting::header::SendBackHeader;
 use raftmq_remoting::{Command, signature};
 
@@ -81,7 +82,7 @@ impl RequestDispatcher {
                 self.finish(sends);
                 match self.check_role(spec).and_then(|()| handle(&self.context, &self.channel, command)) {
                     // Later requests of the connection do not wait for this answer.
-                    Ok(result) => self.reply_in_background(command, result),
+                    Ok(result) => self.reply_in_background(spec, command, result),
                     Err(refusal) => self.refuse(command, refusal),
                 }
             }
@@ -206,6 +207,7 @@ impl RequestDispatcher {
     /// request, `result` is dropped without being run.
     fn reply_in_background(
         &self,
+        spec: &RequestSpec,
         command: &Command,
         result: impl Future<Output = HandlerResult> + Send + 'static,
     ) -> Result<(), Refusal> {
@@ -219,7 +221,12 @@ impl RequestDispatcher {
         self.channel.begin_requests(1, 0);
         // `may_be_refused` is false for consumer offset queries, as clients misread a temporary error as "no offset". If this
         // member loses leadership, such a query is forwarded instead of refused, which needs a full copy of the request.
-        let request = if may_be_refused { command.without_content() } else { command.with_own_memory() };
+        let follows_the_leader = spec.follows_the_leader();
+        let request = if may_be_refused && !follows_the_leader {
+            command.without_content()
+        } else {
+            command.with_own_memory()
+        };
         let (context, channel, forward_alone) =
             (self.context.clone(), self.channel.clone(), self.forward_alone);
         let is_local = self.is_local_client();
@@ -227,12 +234,17 @@ impl RequestDispatcher {
             let result = result.await;
             if let Err(refusal) = &result
                 && is_local
-                && refusal.is_withheld(request.code)
+                && (refusal.is_withheld(request.code) || (follows_the_leader && refusal.needs_leader))
             {
                 if refusal.needs_leader {
                     forward_alone(&context, &channel, &request);
                 }
             } else {
+                // This code makes the member that has forwarded the request try the next leader.
+                let result = result.map_err(|refusal| match follows_the_leader && refusal.needs_leader {
+                    true => Refusal::new(response::NOT_LEADER_FOR_QUEUE, refusal.remark),
+                    false => refusal,
+                });
                 context.stats.count_failed_result(&result);
                 channel.write_when_drained(|out| write_result(out, &request, result)).await;
             }

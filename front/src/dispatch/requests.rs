@@ -13,10 +13,11 @@ use crate::limits::{ADMIN_REQUEST_BYTES_MAX, HEARTBEAT_BYTES_MAX, SETTINGS_BYTES
 use crate::network::channel::Channel;
 use crate::reply::{HandlerResult, Refusal};
 use crate::{
-    handlers::admin, handlers::broker_config, handlers::broker_stats, handlers::call_consumer,
-    handlers::cleaning, handlers::group_info, handlers::heartbeat, handlers::kv_config, handlers::locks,
-    handlers::offset_admin, handlers::offsets, handlers::plain_acl, handlers::queries, handlers::replies,
-    handlers::runtime_info, handlers::topic_and_group_config, handlers::transactions, handlers::users,
+    handlers::admin, handlers::assignment, handlers::broker_config, handlers::broker_stats,
+    handlers::call_consumer, handlers::cleaning, handlers::group_info, handlers::heartbeat,
+    handlers::kv_config, handlers::locks, handlers::offset_admin, handlers::offsets, handlers::plain_acl,
+    handlers::pop, handlers::queries, handlers::recall, handlers::replies, handlers::runtime_info,
+    handlers::topic_and_group_config, handlers::transactions, handlers::users,
 };
 
 /// The members that may serve a request.
@@ -40,6 +41,8 @@ pub(crate) enum ProtectedResource {
     Group,
     /// The consumer groups in the header, and its topics if it has any.
     GroupAndTopic,
+    /// The consumer group in the header, and the topic that it pops. The header may name the retry topic for that.
+    GroupAndPoppedTopic,
     /// The topic of the stored message that the header names.
     MessageTopic,
     GroupAndMessageTopic,
@@ -121,6 +124,16 @@ impl RequestSpec {
             && !changes_users
             && !OVERWRITING_CODES.contains(&self.code)
             && !STORING_CODES.contains(&self.code)
+    }
+
+    /// Returns true if the request may wait for messages, so that its answer takes long on purpose.
+    pub(crate) fn is_long_poll(&self) -> bool {
+        matches!(self.handler, Handler::Pull) || matches!(self.code, POP_MESSAGE | NOTIFICATION)
+    }
+
+    /// Returns true if the request is forwarded when this member ceases to lead before it has answered.
+    pub(crate) fn follows_the_leader(&self) -> bool {
+        matches!(self.code, ACK_MESSAGE | BATCH_ACK_MESSAGE | CHANGE_MESSAGE_INVISIBLETIME | RECALL_MESSAGE)
     }
 
     /// Returns true if the audit log records the request, because it changes something other than a client's own progress.
@@ -209,6 +222,40 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     ),
     RequestSpec::new(SEND_REPLY_MESSAGE, Leader, (SentTopic, &[Pub]), REPLY_HANDLER),
     RequestSpec::new(SEND_REPLY_MESSAGE_V2, Leader, (SentTopic, &[Pub]), REPLY_HANDLER),
+    RequestSpec::new(RECALL_MESSAGE, Leader, (Topic, &[Pub]), background!(recall::recall)),
+    // Popping messages.
+    RequestSpec::new(POP_MESSAGE, Leader, (GroupAndTopic, &[Sub]), background!(pop::pop, channel)),
+    RequestSpec::new(ACK_MESSAGE, Leader, (GroupAndPoppedTopic, &[Sub]), background!(pop::acknowledge)),
+    RequestSpec::new(BATCH_ACK_MESSAGE, Leader, (NamedInBody, &[Sub]), background!(pop::acknowledge_batch))
+        .with_body_max(SETTINGS_BYTES_MAX),
+    RequestSpec::new(
+        CHANGE_MESSAGE_INVISIBLETIME,
+        Leader,
+        (GroupAndPoppedTopic, &[Sub]),
+        background!(pop::change_invisible_time),
+    ),
+    RequestSpec::new(PEEK_MESSAGE, Leader, (GroupAndTopic, &[Sub]), ordered!(pop::peek)),
+    RequestSpec::new(NOTIFICATION, Leader, (GroupAndTopic, &[Sub]), background!(pop::notify, channel)),
+    RequestSpec::new(POLLING_INFO, Leader, (GroupAndTopic, &[Sub, Get]), ordered!(pop::polling_info)),
+    RequestSpec::new(
+        QUERY_ASSIGNMENT,
+        Leader,
+        (NamedInBody, &[Sub]),
+        background!(assignment::query_assignment),
+    )
+    .with_body_max(SETTINGS_BYTES_MAX),
+    RequestSpec::new(
+        SET_MESSAGE_REQUEST_MODE,
+        Leader,
+        (Cluster, &[Update]),
+        ordered!(assignment::set_request_mode),
+    ),
+    RequestSpec::new(
+        GET_ALL_MESSAGE_REQUEST_MODE,
+        Any,
+        (Cluster, &[Get]),
+        immediate!(assignment::request_modes, context),
+    ),
     // Consuming messages.
     RequestSpec::new(PULL_MESSAGE, Reader, (GroupAndTopic, &[Sub]), Handler::Pull),
     RequestSpec::new(LITE_PULL_MESSAGE, Reader, (GroupAndTopic, &[Sub]), Handler::Pull),
@@ -323,12 +370,6 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         Leader,
         (Group, &[Delete]),
         ordered!(topic_and_group_config::delete_group),
-    ),
-    RequestSpec::new(
-        SET_MESSAGE_REQUEST_MODE,
-        Any,
-        (Cluster, &[Update]),
-        immediate!(topic_and_group_config::set_request_mode),
     ),
     // Administration of consumer groups.
     RequestSpec::new(
@@ -534,6 +575,16 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::unsupported(REMOVE_COLD_DATA_FLOW_CTR_CONFIG, NO_COLD_READ_LIMIT),
     RequestSpec::unsupported(GET_COLD_DATA_FLOW_CTR_INFO, NO_COLD_READ_LIMIT),
     RequestSpec::unsupported(SET_COMMITLOG_READ_MODE, "the operating system controls read-ahead of the log"),
+    RequestSpec::unsupported(POP_ROLLBACK, "there is only one store for popped messages"),
+    RequestSpec::unsupported(POP_LITE_MESSAGE, NO_LITE_TOPICS),
+    RequestSpec::unsupported(LITE_SUBSCRIPTION_CTL, NO_LITE_TOPICS),
+    RequestSpec::unsupported(ACK_LITE_MESSAGE, NO_LITE_TOPICS),
+    RequestSpec::unsupported(GET_BROKER_LITE_INFO, NO_LITE_TOPICS),
+    RequestSpec::unsupported(GET_PARENT_TOPIC_INFO, NO_LITE_TOPICS),
+    RequestSpec::unsupported(GET_LITE_TOPIC_INFO, NO_LITE_TOPICS),
+    RequestSpec::unsupported(GET_LITE_CLIENT_INFO, NO_LITE_TOPICS),
+    RequestSpec::unsupported(GET_LITE_GROUP_INFO, NO_LITE_TOPICS),
+    RequestSpec::unsupported(TRIGGER_LITE_DISPATCH, NO_LITE_TOPICS),
 ];
 
 const REPLY_HANDLER: Handler = Handler::Background(|context, channel, command| {
@@ -543,6 +594,7 @@ const REPLY_HANDLER: Handler = Handler::Background(|context, channel, command| {
 
 /// The reason given when a request about RocketMQ's cold data flow control is refused.
 const NO_COLD_READ_LIMIT: &str = "reads of old messages cannot be limited for a consumer group";
+const NO_LITE_TOPICS: &str = "lite topics are not supported";
 
 #[cfg(test)]
 mod tests {
@@ -556,7 +608,7 @@ mod tests {
         match resource {
             Topic | SentTopic => "the topic",
             Group => "the group",
-            GroupAndTopic => "the group and the topic",
+            GroupAndTopic | GroupAndPoppedTopic => "the group and the topic",
             MessageTopic => "the message's topic",
             GroupAndMessageTopic => "the group and the message's topic",
             NamedInBody => "each topic and group",

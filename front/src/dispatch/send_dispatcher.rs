@@ -259,7 +259,9 @@ impl SendDispatcher {
             self.context.message_time_ms(),
         );
         let trace_on = self.context.broker.dynamic_config.current().trace_on;
-        let answer = SendAnswer { queue_id: *queue_id, positions, key, trace_on };
+        let timer_topic = SendHeader::topic(command).filter(|_| stored.is_timer);
+        let answer =
+            SendAnswer { queue_id: *queue_id, positions, key, trace_on, timer_topic: timer_topic.as_deref() };
         self.channel.append(|out| {
             if let Err(error) = answer.write(&self.context, out, (command.serialization, command.opaque)) {
                 tracing::warn!(%error, "the answer to a duplicate send cannot be encoded");

@@ -233,9 +233,11 @@ impl Stats {
         self.refusals[usize::from(are_sends)][refusal.reason as usize].fetch_add(requests, Ordering::Relaxed);
     }
 
-    /// Counts the result of a request other than a send, if it is a refusal.
+    /// Counts the result of a request other than a send, if it is a refusal. A pop that has found no message is none.
     pub(crate) fn count_failed_result(&self, result: &HandlerResult) {
-        if let Err(refusal) = result {
+        if let Err(refusal) = result
+            && refusal.code != raftmq_remoting::codes::response::POLLING_TIMEOUT
+        {
             self.count_refusals(false, refusal, 1);
         }
     }

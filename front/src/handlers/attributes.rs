@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftmq_broker::state::{DEDUP_WINDOW_MS, RETENTION_MS};
+use raftmq_broker::state::{DEDUP_WINDOW_MS, MESSAGE_TYPE, RETENTION_MS};
 
 use crate::reply::Refusal;
 
@@ -31,12 +31,11 @@ enum AllowedValues {
 /// The attributes that a topic can have.
 pub(crate) const TOPIC_ATTRIBUTES: &[Attribute] = &[
     Attribute {
-        name: "message.type",
+        name: MESSAGE_TYPE,
         is_changeable: true,
         values: AllowedValues::Words {
-            supported: &["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION"],
-            // RocketMQ brokers accept MIXED only if a setting allows it.
-            unsupported: &["PRIORITY", "MIXED"],
+            supported: &["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"],
+            unsupported: &["PRIORITY", "LITE"],
         },
     },
     Attribute {
@@ -111,7 +110,10 @@ pub(crate) fn apply_changes(
         }
         let attribute = known.iter().find(|attribute| attribute.name == name);
         if signed.starts_with('+') {
-            let attribute = attribute.ok_or_else(|| Refusal::error(format!("unsupported key: {name}")))?;
+            let attribute = attribute.ok_or_else(|| {
+                let reason = if name.starts_with("lite.") { "; lite topics are not supported" } else { "" };
+                Refusal::error(format!("unsupported key: {name}{reason}"))
+            })?;
             attribute.check_change(before.is_some())?;
             attribute.check_value(value)?;
             after.insert(name.to_owned(), value.clone());

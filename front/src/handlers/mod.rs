@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `admin` | queries and actions that other nodes ask for |
+//! | `assignment` | queues that the broker assigns, and request modes |
 //! | `attributes`, `topic_and_group_config` | settings of topics and consumer groups, and their attributes |
 //! | `broker_config`, `kv_config` | settings of the broker and of the embedded name servers |
 //! | `broker_stats`, `runtime_info` | statistics and runtime values for tools |
@@ -13,14 +14,17 @@
 //! | `heartbeat`, `subscription_refresh` | registrations and subscriptions of clients |
 //! | `locks` | queue locks |
 //! | `offsets`, `offset_admin` | queue and consumer offsets, and their reset by operators |
+//! | `pop` | pops and their acknowledgements |
 //! | `pull` | pulls and their answers |
 //! | `queries` | messages by id and by key, entries of consume queues |
+//! | `recall` | recalls of delayed messages |
 //! | `replies` | replies in RocketMQ's request-reply messaging |
 //! | `sending`, `send_batch` | sends and messages that consumers send back |
 //! | `transactions` | commits and rollbacks, and transaction checks sent to producers |
 //! | `users`, `plain_acl` | users and their permissions, in ACL 2.0 and in ACL 1.0 |
 
 pub(crate) mod admin;
+pub(crate) mod assignment;
 pub(crate) mod attributes;
 pub(crate) mod broker_config;
 pub(crate) mod broker_stats;
@@ -34,8 +38,10 @@ pub(crate) mod locks;
 pub(crate) mod offset_admin;
 pub(crate) mod offsets;
 pub(crate) mod plain_acl;
+pub(crate) mod pop;
 pub(crate) mod pull;
 pub(crate) mod queries;
+pub(crate) mod recall;
 pub(crate) mod replies;
 pub(crate) mod runtime_info;
 pub(crate) mod send_batch;

@@ -64,6 +64,7 @@ async fn deliver_and_store(context: &GroupContext, channel: &Channel, command: &
         transaction_id: Some(keys.into()),
         region: Some(REGION_NAME.into()),
         trace_on: context.broker.dynamic_config.current().trace_on,
+        recall_handle: None,
     };
     Reply::with_fields(fields.to_ext())
 }

@@ -10,7 +10,7 @@ use raftmq_message::id::OffsetMessageId;
 use raftmq_raft::{BatchCompletion, MessageBatch, MessagePosition, ProposeError};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::{EncodeError, write_response, write_send_response};
-use raftmq_remoting::header::SendResponse;
+use raftmq_remoting::header::{RecallHandle, SendHeader, SendResponse};
 use raftmq_remoting::{Command, Serialization};
 use tokio::time::Instant;
 
@@ -47,6 +47,8 @@ struct PendingReply {
     /// End of the message's unique key in `RecordBuffer::keys`, which concatenates all keys of the batch. The key begins where
     /// the previous one ends.
     key_end: usize,
+    /// The topic of a message that can be recalled.
+    timer_topic: Option<Box<str>>,
 }
 
 impl SendBatch {
@@ -108,6 +110,7 @@ impl SendBatch {
             queue_id: encoded.queue_id,
             records: encoded.records,
             key_end: self.records.keys.len(),
+            timer_topic: encoded.is_timer.then(|| SendHeader::topic(request)).flatten().map(Box::from),
         });
     }
 
@@ -276,7 +279,13 @@ impl PendingSends {
         let written = if reply.is_code_only {
             write_response(out, reply.serialization, reply.opaque, response::SUCCESS, None, &[], &[])
         } else {
-            let answer = SendAnswer { queue_id: reply.queue_id, positions, key, trace_on };
+            let answer = SendAnswer {
+                queue_id: reply.queue_id,
+                positions,
+                key,
+                trace_on,
+                timer_topic: reply.timer_topic.as_deref(),
+            };
             answer.write(&self.context, out, (reply.serialization, reply.opaque))
         };
         if let Err(error) = written {
@@ -306,6 +315,8 @@ pub(crate) struct SendAnswer<'a> {
     pub(crate) key: &'a str,
     /// True if clients should record message traces.
     pub(crate) trace_on: bool,
+    /// The topic of a message that can be recalled.
+    pub(crate) timer_topic: Option<&'a str>,
 }
 
 impl SendAnswer<'_> {
@@ -316,7 +327,7 @@ impl SendAnswer<'_> {
         out: &mut BytesMut,
         (serialization, opaque): (Serialization, i32),
     ) -> Result<(), EncodeError> {
-        let Self { queue_id, positions, key, trace_on } = *self;
+        let Self { queue_id, positions, key, trace_on, timer_topic } = *self;
         let store_host = context.config.store_host;
         let id = |position: &MessagePosition| {
             OffsetMessageId { store_host, physical_offset: position.physical_offset }.format()
@@ -331,6 +342,12 @@ impl SendAnswer<'_> {
             joined = positions.iter().map(|position| id(position).to_string()).collect::<Vec<_>>().join(",");
             &joined
         };
+        let recall_handle = timer_topic.map(|topic| RecallHandle {
+            topic: topic.to_owned(),
+            broker_name: context.config.broker_name.clone(),
+            position: positions[0].queue_offset,
+            unique_key: key.to_owned(),
+        });
         let fields = SendResponse {
             msg_id: msg_id.into(),
             queue_id,
@@ -339,6 +356,7 @@ impl SendAnswer<'_> {
             transaction_id: (!key.is_empty()).then(|| key.into()),
             region: Some(REGION_NAME.into()),
             trace_on,
+            recall_handle: recall_handle.map(|handle| handle.encode().into()),
         };
         write_send_response(out, serialization, opaque, response::SUCCESS, None, &fields)
     }
@@ -369,6 +387,7 @@ mod tests {
             queue_id: 0,
             records: 2,
             key_end: 0,
+            timer_topic: None,
         };
         context.connections.add(channel.clone());
         let (own, keys) = (context.clone(), String::new());

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::state::{FilterType, GroupSubscription, RetryPolicy, SubscriptionGroup, Topic};
-use raftmq_message::topic::{RETRY_PREFIX, is_system_topic, validate_topic};
+use raftmq_message::topic::{is_system_topic, validate_topic};
 use raftmq_remoting::body::{
-    CustomizedRetryPolicy, DataVersion, ExponentialRetryPolicy, GroupRetryPolicy, MessageRequestMode,
-    SimpleSubscriptionData, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper,
-    TopicConfig, TopicConfigList, TopicFilterType,
+    CustomizedRetryPolicy, DataVersion, ExponentialRetryPolicy, GroupRetryPolicy, SimpleSubscriptionData,
+    SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper, TopicConfig, TopicConfigList,
+    TopicFilterType,
 };
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::{CreateTopicHeader, DeleteGroupHeader, GroupConfigHeader, TopicHeader};
@@ -122,30 +122,6 @@ fn topic_from(config: &TopicConfig, before: Option<&Topic>) -> Result<Topic, Ref
         },
         attributes: attributes::apply_changes(attributes::TOPIC_ATTRIBUTES, before, &config.attributes)?,
     })
-}
-
-/// Handles request 401: selects PULL or POP mode for a group and topic. Only PULL is supported, and every group already uses it.
-pub(crate) fn set_request_mode(context: &GroupContext, command: &Command) -> HandlerResult {
-    let MessageRequestMode { mode, topic, consumer_group, .. } =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("request mode: {error}")))?;
-    if topic.starts_with(RETRY_PREFIX) {
-        let remark = format!("a retry topic has no request mode of its own: {topic}");
-        return Err(Refusal::new(response::NO_PERMISSION, remark));
-    }
-    if !context.state.topics.has(&topic) {
-        return Err(Refusal::no_topic(&topic));
-    }
-    // The group need not exist, because its first pull creates it. Only its name has to be valid.
-    if !context.state.groups.has(&consumer_group) {
-        check_group_name(&consumer_group)
-            .map_err(|error| Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, error.to_string()))?;
-    }
-    match mode.as_str() {
-        "PULL" => Reply::empty(),
-        _ => Err(Refusal::unsupported(format!(
-            "consumers pull from {topic}: the mode {mode:?} is not supported"
-        ))),
-    }
 }
 
 /// Handles request 215: deletes a topic. Succeeds even if the topic does not exist.

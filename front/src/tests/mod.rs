@@ -49,6 +49,7 @@ mod groups;
 mod kv;
 mod operators;
 mod other_protocols;
+mod pop;
 mod pull;
 mod queries;
 mod registration;

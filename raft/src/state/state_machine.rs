@@ -244,7 +244,9 @@ impl AppliedState {
         wait_for_store(|callback| self.store.notify_when_checkpointed(end, callback)).await?;
         let began = self.clock.monotonic();
         self.write_checkpoint(frozen, false).await?;
-        Ok(self.clock.monotonic().saturating_sub(began))
+        let duration = self.clock.monotonic().saturating_sub(began);
+        tracing::debug!(took_ms = duration.as_millis(), "a checkpoint is written");
+        Ok(duration)
     }
 
     /// Writes the final checkpoint when the member stops.

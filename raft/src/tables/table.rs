@@ -55,9 +55,6 @@ pub trait Table: Send + Sync + 'static {
     const NAME: &'static str;
     /// Version of the image's layout.
     const IMAGE_VERSION: u8;
-    /// True if the table's commands must be stored atomically with messages. A command then shares a log entry with its messages,
-    /// and the entry is appended only in the term in which the leader prepared it.
-    const WITH_MESSAGES: bool = false;
     type Command: Serialize + DeserializeOwned + Debug;
     /// The result of an applied command.
     type Outcome: Debug + Send + Sync + 'static;
@@ -69,6 +66,12 @@ pub trait Table: Send + Sync + 'static {
     /// This is [`FIRST_LEVEL`] for commands that all releases can read. Commands of a new table need a higher level,
     /// because earlier releases do not know the table.
     fn level(command: &Self::Command) -> FeatureLevel;
+
+    /// Returns true if a command must be stored atomically with messages. It then shares a log entry with them, and the entry is
+    /// appended only in the term in which the leader prepared it.
+    fn is_with_messages(_command: &Self::Command) -> bool {
+        false
+    }
 
     /// Applies a committed command.
     ///
@@ -185,7 +188,7 @@ impl Change {
         let len = (self.bytes.len() - at) as u32;
         self.bytes[at - 4..at].copy_from_slice(&len.to_le_bytes());
         self.bytes[0] = self.level().max(T::level(command));
-        self.with_messages |= T::WITH_MESSAGES;
+        self.with_messages |= T::is_with_messages(command);
         Ok(self)
     }
 
@@ -194,7 +197,7 @@ impl Change {
         self.bytes[0]
     }
 
-    /// Returns true if the change must share a log entry with messages; see [`Table::WITH_MESSAGES`].
+    /// Returns true if the change must share a log entry with messages; see [`Table::is_with_messages`].
     pub fn is_with_messages(&self) -> bool {
         self.with_messages
     }
@@ -273,6 +276,13 @@ impl Outcomes {
         let first: Box<dyn Any> = self.0.into_iter().next()?;
         first.downcast().ok().map(|outcome| *outcome)
     }
+
+    /// Returns the results of the commands in order, up to the first that is not of type `T::Outcome`.
+    pub fn all<T: Table>(self) -> impl Iterator<Item = T::Outcome> {
+        self.0
+            .into_iter()
+            .map_while(|outcome| (outcome as Box<dyn Any>).downcast().ok().map(|outcome| *outcome))
+    }
 }
 
 /// The image of a table in a checkpoint.
@@ -287,18 +297,21 @@ pub struct TableImage {
 }
 
 /// A decoded command that can be applied.
-type PreparedCommand<'a> = Box<dyn FnOnce() -> Result<Box<dyn AnyOutcome>, StoreError> + 'a>;
+struct PreparedCommand<'a> {
+    table: &'static str,
+    is_with_messages: bool,
+    apply: Box<dyn FnOnce() -> Result<Box<dyn AnyOutcome>, StoreError> + 'a>,
+}
+
 /// A closure that owns the captured content of a table and converts it to an image.
 type CapturedTable = Box<dyn FnOnce() -> Result<TableImage, StoreError> + Send + Sync>;
 
 /// A [`Table`] without its associated types, so that tables can be kept in one map.
 trait AnyTable: Send + Sync {
     fn name(&self) -> &'static str;
-    /// Returns true if the table's commands must be stored atomically with messages.
-    fn is_with_messages(&self) -> bool;
     /// Returns true if checkpoints contain this table.
     fn has_image(&self) -> bool;
-    /// Decodes a command and returns a closure that applies it.
+    /// Decodes a command.
     fn prepare(&self, command: &[u8]) -> Result<PreparedCommand<'_>, ChangeError>;
     fn describe(&self, command: &[u8]) -> Result<String, ChangeError>;
     fn capture_table(&self) -> CapturedTable;
@@ -310,17 +323,19 @@ impl<T: Table> AnyTable for T {
         T::NAME
     }
 
-    fn is_with_messages(&self) -> bool {
-        T::WITH_MESSAGES
-    }
-
     fn has_image(&self) -> bool {
         Table::has_image(self)
     }
 
     fn prepare(&self, command: &[u8]) -> Result<PreparedCommand<'_>, ChangeError> {
         let command = decode_command::<T>(command)?;
-        Ok(Box::new(move || self.apply(command).map(|outcome| Box::new(outcome) as Box<dyn AnyOutcome>)))
+        Ok(PreparedCommand {
+            table: T::NAME,
+            is_with_messages: T::is_with_messages(&command),
+            apply: Box::new(move || {
+                self.apply(command).map(|outcome| Box::new(outcome) as Box<dyn AnyOutcome>)
+            }),
+        })
     }
 
     fn describe(&self, command: &[u8]) -> Result<String, ChangeError> {
@@ -386,14 +401,13 @@ impl Tables {
     /// The change cannot be read, or contradicts a table.
     pub fn apply(&self, change: &[u8], is_with_messages: bool) -> Result<Outcomes, StoreError> {
         let prepared = self.prepare_commands(change).map_err(|e| StoreError::Illegal(e.to_string()))?;
-        let alone = prepared.iter().find(|(table, _)| table.is_with_messages() && !is_with_messages);
-        if let Some((table, _)) = alone {
+        if let Some(alone) = prepared.iter().find(|command| command.is_with_messages && !is_with_messages) {
             return Err(StoreError::Divergence(format!(
                 "a change of table {} without its messages",
-                table.name()
+                alone.table
             )));
         }
-        prepared.into_iter().map(|(_, apply)| apply()).collect::<Result<_, _>>().map(Outcomes)
+        prepared.into_iter().map(|command| (command.apply)()).collect::<Result<_, _>>().map(Outcomes)
     }
 
     /// Returns one text for each command of a change, which says what it is or why it cannot be read.
@@ -404,11 +418,8 @@ impl Tables {
         commands(change).map(|command| describe(command).unwrap_or_else(|error| error.to_string())).collect()
     }
 
-    /// Decodes all commands of a change without applying any, and returns each with its table.
-    fn prepare_commands(
-        &self,
-        change: &[u8],
-    ) -> Result<Vec<(&dyn AnyTable, PreparedCommand<'_>)>, ChangeError> {
+    /// Decodes all commands of a change without applying any.
+    fn prepare_commands(&self, change: &[u8]) -> Result<Vec<PreparedCommand<'_>>, ChangeError> {
         let (&level, mut rest) = change.split_first().ok_or(ChangeError::Empty)?;
         match level {
             0 => return Err(ChangeError::NoLevel),
@@ -422,7 +433,7 @@ impl Tables {
         while let Some((id, behind)) = rest.split_first() {
             let table = self.tables.get(id).ok_or(ChangeError::Table(*id))?;
             let (command, behind) = split_command(*id, behind)?;
-            prepared.push((&**table, table.prepare(command)?));
+            prepared.push(table.prepare(command)?);
             rest = behind;
         }
         Ok(prepared)
@@ -496,10 +507,13 @@ pub(crate) mod tests {
         const ID: u8 = ID_;
         const NAME: &'static str = "sum";
         const IMAGE_VERSION: u8 = 1;
-        const WITH_MESSAGES: bool = ID_ == 9;
         type Command = SumCommand;
         type Outcome = u64;
         type Image = u64;
+
+        fn is_with_messages(_: &SumCommand) -> bool {
+            ID_ == 9
+        }
 
         fn level(command: &SumCommand) -> FeatureLevel {
             if matches!(command, SumCommand::Sub(_)) { 2 } else { 1 }
@@ -661,7 +675,7 @@ pub(crate) mod tests {
         let _ = new_tables(1).2.with(Arc::<FirstTable>::default());
     }
 
-    /// A change to a table with [`Table::WITH_MESSAGES`] must share a log entry with its messages (*Invariant 7* in
+    /// A command for which [`Table::is_with_messages`] is true must share a log entry with its messages (*Invariant 7* in
     /// `ARCHITECTURE.md`). The rule is checked again when the change is applied.
     #[test]
     fn message_change_is_refused_without_its_messages() {

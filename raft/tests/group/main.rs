@@ -76,10 +76,13 @@ impl<const ID_: u8> Table for SumTable<ID_> {
     const ID: u8 = ID_;
     const NAME: &'static str = "sum";
     const IMAGE_VERSION: u8 = 1;
-    const WITH_MESSAGES: bool = ID_ == 2;
     type Command = SumCommand;
     type Outcome = u64;
     type Image = u64;
+
+    fn is_with_messages(_: &Self::Command) -> bool {
+        ID_ == 2
+    }
 
     fn level(command: &SumCommand) -> FeatureLevel {
         if matches!(command, SumCommand::Double) { 2 } else { 1 }

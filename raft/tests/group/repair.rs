@@ -358,13 +358,16 @@ async fn leader_skips_expired_corruption_that_a_follower_waits_for() {
     let (dir, members) = (tempfile::tempdir().unwrap(), members());
     let dir = dir.path();
     let groups = start_all(&members, dir).await;
-    send_messages(&wait_for_leader(&groups).await, 0, &bodies("first", 1)).await;
+    let leader = wait_for_leader(&groups).await;
+    send_messages(&leader, 0, &bodies("first", 1)).await;
+    drop(leader);
     wait_until("the first message", || read_all(&groups[1], 0).len() == 1).await;
     groups[1].shutdown().await;
     let pair = [groups[0].clone(), groups[2].clone()];
     let expected: Vec<_> = (0..40).map(|n| format!("{n:03}-{}", "x".repeat(100_000))).collect();
     for body in &expected {
-        send_messages(&wait_for_leader(&pair).await, 0, std::slice::from_ref(body)).await;
+        let leader = wait_for_leader(&pair).await;
+        send_messages(&leader, 0, std::slice::from_ref(body)).await;
     }
     wait_until("every message", || pair.iter().all(|group| read_all(group, 0).len() == 41)).await;
     pair[0].config().views.queues().expire(LOG_START);
@@ -379,7 +382,8 @@ async fn leader_skips_expired_corruption_that_a_follower_waits_for() {
     assert!(restart_reason(&third).await.contains("begin at"));
     let groups = [first, start(3, &members, dir).await];
     assert_eq!(groups[1].store().min_physical_offset(), LOG_START);
-    send_messages(&wait_for_leader(&groups).await, 0, &bodies("after", 1)).await;
+    let leader = wait_for_leader(&groups).await;
+    send_messages(&leader, 0, &bodies("after", 1)).await;
     stop_all(&groups).await;
     second.shutdown().await;
 }

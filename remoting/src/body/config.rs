@@ -217,14 +217,3 @@ pub struct SubscriptionGroupWrapper {
     pub forbidden_table: BTreeMap<String, BTreeMap<String, i32>>,
     pub subscription_group_table: BTreeMap<String, SubscriptionGroupConfig>,
 }
-
-/// Body of request 401: sets whether a consumer group reads a topic in pull mode or in pop mode.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct MessageRequestMode {
-    pub consumer_group: String,
-    /// `PULL` or `POP`.
-    pub mode: String,
-    pub pop_share_queue_num: i32,
-    pub topic: String,
-}

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `client` | heartbeats, subscriptions, connections, consumer ids |
 //! | `queue` | message queues, locks, statistics keyed by queue |
+//! | `pop` | request modes, assignments, batches of acknowledgements |
 //! | `route` | routes, cluster, topic lists |
 //! | `running` | a consumer's report about its work |
 //! | `stats` | counters of the last minute, hour and day |
@@ -21,6 +22,7 @@ use serde::de::{Error, Unexpected, Visitor};
 mod access;
 mod client;
 mod config;
+mod pop;
 mod queue;
 mod route;
 mod running;
@@ -29,6 +31,7 @@ mod stats;
 pub use access::*;
 pub use client::*;
 pub use config::*;
+pub use pop::*;
 pub use queue::*;
 pub use route::*;
 pub use running::*;

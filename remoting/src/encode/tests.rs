@@ -26,6 +26,7 @@ fn send_response_equals_the_recorded_one() {
         transaction_id: Some("FD00".into()),
         region: Some("DefaultRegion".into()),
         trace_on: true,
+        recall_handle: None,
     };
     for serialization in BOTH_SERIALIZATIONS {
         let mut out = BytesMut::new();
@@ -142,7 +143,7 @@ proptest! {
         key in proptest::option::of("[0-9A-F]{0,40}[\u{0}-\u{ff}]?"),
     ) {
         let (msg_id, region) = ("7F0000010000F5BF00000000000043E8".into(), Some("DefaultRegion".into()));
-        let fields = SendResponse { msg_id, queue_id, queue_offset, transaction_id: key.map(Into::into), region, trace_on };
+        let fields = SendResponse { msg_id, queue_id, queue_offset, transaction_id: key.map(Into::into), region, trace_on, recall_handle: None };
         let [mut fast, mut general] = [(); 2].map(|()| BytesMut::from("earlier"));
         write_send_response(&mut fast, Serialization::Json, opaque, 0, None, &fields).unwrap();
         let fixed = FixedHeader::response(opaque, 0, None);

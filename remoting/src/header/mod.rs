@@ -10,6 +10,8 @@
 //! | `broker` | 100, 102, 103, 104, 315, 904 |
 //! | `transaction` | 37, 39 |
 //! | `reply` | 326 |
+//! | `pop` | 200050 to 200055 |
+//! | `recall` | 370 |
 //!
 //! Every type has `decode`, which reads it from a command (its error names the missing or invalid field), and `to_ext`, which
 //! does the reverse. Unknown fields are ignored.
@@ -17,7 +19,9 @@
 mod broker;
 mod group;
 mod offset;
+mod pop;
 mod pull;
+mod recall;
 mod reply;
 mod send;
 mod topic;
@@ -26,7 +30,9 @@ mod transaction;
 pub use broker::*;
 pub use group::*;
 pub use offset::*;
+pub use pop::*;
 pub use pull::*;
+pub use recall::*;
 pub use reply::*;
 pub use send::*;
 pub use topic::*;

@@ -247,6 +247,8 @@ pub struct SendResponse<'a> {
     pub transaction_id: Option<Cow<'a, str>>,
     pub region: Option<Cow<'a, str>>,
     pub trace_on: bool,
+    /// The [`RecallHandle`](super::RecallHandle) of a message with a delivery time.
+    pub recall_handle: Option<Cow<'a, str>>,
 }
 
 impl<'a> SendResponse<'a> {
@@ -261,7 +263,11 @@ impl<'a> SendResponse<'a> {
         ext.set("msgId", &self.msg_id);
         self.queue_id.write(&mut ext, "queueId");
         self.queue_offset.write(&mut ext, "queueOffset");
-        for (name, text) in [("transactionId", &self.transaction_id), ("MSG_REGION", &self.region)] {
+        for (name, text) in [
+            ("transactionId", &self.transaction_id),
+            ("MSG_REGION", &self.region),
+            ("recallHandle", &self.recall_handle),
+        ] {
             if let Some(text) = text {
                 ext.set(name, text);
             }
@@ -279,6 +285,7 @@ impl<'a> SendResponse<'a> {
             transaction_id: ext.get("transactionId"),
             region: ext.get("MSG_REGION"),
             trace_on: ext.get_bool("TRACE_ON").unwrap_or(false),
+            recall_handle: ext.get("recallHandle"),
         })
     }
 }

@@ -29,8 +29,10 @@ static ROWS: &[Row] = &[
     Row { keys: "regionId", agrees: "DefaultRegion", reason: "the region is always DefaultRegion" },
     Row { keys: "rejectPullConsumerEnable disableConsumeIfConsumerReadSlowly", agrees: "false", reason: "the broker serves every consumer whose group is enabled" },
     Row { keys: "enableLmq enableMultiDispatch enableCompaction", agrees: "false", reason: "there are no light message queues and no compacted topics" },
-    Row { keys: "recallMessageEnable", agrees: "false", reason: "delayed messages cannot be recalled" },
-    Row { keys: "defaultMessageRequestMode", agrees: "PULL", reason: "there is no pop consumption" },
+    Row { keys: "recallMessageEnable", agrees: "true", reason: "delayed messages can always be recalled" },
+    Row { keys: "defaultPopShareQueueNum", agrees: "-1", reason: "consumers pop all queues, unless mqadmin's setConsumeMode has set a number for their group" },
+    Row { keys: "serverLoadBalancerEnable", agrees: "true", reason: "the broker assigns queues to every consumer that asks for that" },
+    Row { keys: "enableRetryTopicV2", agrees: "false", reason: "the retries of a popped topic are in %RETRY%group_topic" },
     Row { keys: "filterServerNums", agrees: "0", reason: "there are no filter servers; use tags or SQL92" },
     Row { keys: "fetchNamesrvAddrByAddressServer fetchNameSrvAddrByDnsLookup", agrees: "false", reason: "the name servers are those in `namesrv`, which takes host names" },
     Row { keys: "asyncLearner", agrees: "false", reason: "a node votes unless `raftmq member demote` has made it a learner" },
@@ -49,8 +51,8 @@ static ROWS: &[Row] = &[
           reason: "metrics are always at /metrics of the `admin` address" },
     Row { keys: "messageStorePlugIn tiered* objectStore*", agrees: NO_VALUE, reason: "messages are kept only on the members' disks" },
     Row { keys: "coldData* coldCtr* *ColdReadThreshold usePIDColdCtrStrategy", agrees: "", reason: "`backlog_read_percent` limits the reading of old messages" },
-    Row { keys: "pop* enablePop* *PopLog revive* maxPopPollingSize initPopOffset* defaultPopShareQueueNum serverLoadBalancerEnable loadBalance* \
-                 enableRetryTopicV2 appendAckAsync appendCkAsync", agrees: NO_VALUE, reason: "there is no pop consumption" },
+    Row { keys: "pop* enablePop* *PopLog revive* maxPopPollingSize initPopOffset* loadBalance* appendAckAsync appendCkAsync", agrees: "",
+          reason: "the leases of popped messages are in the group's log, and need no tuning" },
     Row { keys: "*Thread* *Threads *PoolQueueCapacity waitTimeMillsIn* brokerFastFailureEnable *SemaphoreValue *Lock* putMessageTimeout", agrees: "",
           reason: "there are no pools of threads with queues; `threads` and `busy_after_ms` come closest" },
     Row { keys: "ha* brokerIP2 dLegerGroup enableBatchPush enableController* controller* jRaft* *InSync* totalReplicas inSyncReplicas slaveTimeout \

@@ -1,4 +1,4 @@
-//! The pages of consumer groups, with their retries and dead letters.
+//! The pages of consumer groups, with their messages in flight, retries and dead letters.
 
 use std::collections::BTreeSet;
 
@@ -41,6 +41,7 @@ fn group_tabs(visit: &Visit, group: &GroupSummary, current: &str) -> Markup {
     let dead_letters = ListDeadLetters { group: name(), ..Default::default() };
     let mut pages = vec![
         ("Details".to_owned(), url_of(GetGroup { group: name() })),
+        ("In flight".to_owned(), url_of(ListInFlight { group: name(), ..Default::default() })),
         ("Retries".to_owned(), url_of(ListRetries { group: name(), ..Default::default() })),
     ];
     if visit.may(dead_letters.clone()) {
@@ -106,11 +107,39 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             (switch("May broadcast", "may_broadcast", group.may_broadcast))
             (input("Max retries", "max_retries").number().hint("Empty for unchanged"))
         }))
+        (visit.form("Choose pull or pop", SetRequestMode { group: name(), ..Default::default() }, &["group"], html! {
+            (input("Topic", "topic").required())
+            (select("Mode", "mode", [("pop", "pop"), ("pull", "pull")], None))
+        }))
         (visit.form("Copy offsets from another group", CopyOffsets { source: name(), group: name(), topic: None }, &["group"], html! {
             (input("Other group", "source").required()) (input("Topic", "topic").hint("Empty for all"))
         }))
         (visit.button("Delete the group", "", DeleteGroup { group: name(), broker: None }))
     }
+}
+
+pub(super) async fn in_flight(visit: &mut Visit, query: ListInFlight) -> Result<View, Problem> {
+    let group = visit.call(GetGroup { group: query.group.clone() }).await?.summary;
+    let list = List::<InFlightMessage>::fetch(visit, query).await?;
+    let controls = |at: usize| {
+        let (position, InFlightMessage { topic, broker, queue, offset, .. }) =
+            (list.page.items[at].position(), list.page.items[at].clone());
+        let lease =
+            EndLease { group: group.name.clone(), topic, broker, queue, offset, end: LeaseEnd::Release };
+        html! {
+            (visit.button("Release", &position, lease.clone()))
+            (visit.button("Acknowledge", &position, EndLease { end: LeaseEnd::Acknowledge, ..lease }))
+        }
+    };
+    let content = html! {
+        (group_tabs(visit, &group, "In flight"))
+        p.hint { "The consumers have popped these messages and not acknowledged them. The oldest comes first." }
+        div #list data-live {
+            (table_with("messages in flight", &list.table, visit.may(EndLease::default()).then_some("Actions"), controls))
+            (list.pager())
+        }
+    };
+    Ok(View::new(SECTION, format!("Messages in flight of {}", group.name), content))
 }
 
 pub(super) async fn retries(visit: &mut Visit, list: ListRetries) -> Result<View, Problem> {

@@ -25,6 +25,7 @@ pub(crate) async fn view(visit: &mut Visit, query: Request) -> Result<View, Prob
         Request::GetMessage(get) => messages::message(visit, get).await,
         Request::ListGroups(list) => groups::groups(visit, list).await,
         Request::GetGroup(get) => groups::group(visit, get).await,
+        Request::ListInFlight(list) => groups::in_flight(visit, list).await,
         Request::ListRetries(list) => groups::retries(visit, list).await,
         Request::ListDeadLetters(list) => groups::dead_letters(visit, list).await,
         Request::ListDelayed(list) => operations::delayed(visit, list).await,

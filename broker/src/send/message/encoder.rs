@@ -7,7 +7,7 @@ use raftmq_message::RecordParts;
 use raftmq_message::batch::BatchIter;
 use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
-use raftmq_message::topic::RETRY_PREFIX;
+use raftmq_message::topic::{RETRY_PREFIX, TIMER_TOPIC};
 
 use super::property_scan::PropertyScan;
 use crate::dynamic_config::DynamicConfig;
@@ -60,6 +60,7 @@ pub(super) struct EncodedRecords {
     pub(super) growth: usize,
     /// True if an earlier attempt may have stored the same messages.
     pub(super) may_be_duplicate: bool,
+    pub(super) is_timer: bool,
 }
 
 /// Encodes one send request as records.
@@ -89,17 +90,18 @@ impl MessageEncoder<'_> {
             None => (self.target_queue(), &*list),
         };
         let growth = redirect.as_ref().map_or(0, Redirect::delivery_growth_bytes);
-        let broker_properties = self.broker_properties();
+        let (broker_properties, is_timer) =
+            (self.broker_properties(), redirect.is_some() && target.0 == TIMER_TOPIC);
         if let Some(key) = scanned.unique_key {
             out.keys.push_str(key);
             self.append_message(target, flag, body, &[list, broker_properties], &mut out.bytes)?;
-            return Ok(EncodedRecords { count: 1, growth, may_be_duplicate: self.keys.add(key) });
+            return Ok(EncodedRecords { count: 1, growth, may_be_duplicate: self.keys.add(key), is_timer });
         }
         let key = self.settings.unique_keys.next(born_timestamp_ms);
         out.keys.push_str(&key);
         let key_property = properties::from_pairs([(names::UNIQ_KEY, key.as_str())]);
         self.append_message(target, flag, body, &[list, &key_property, broker_properties], &mut out.bytes)?;
-        Ok(EncodedRecords { count: 1, growth, may_be_duplicate: false })
+        Ok(EncodedRecords { count: 1, growth, may_be_duplicate: false, is_timer })
     }
 
     /// Returns the properties that the broker adds.
@@ -161,7 +163,7 @@ impl MessageEncoder<'_> {
         }
         self.scan_batched_properties(self.send.properties)?;
         let start = out.len();
-        let mut encoded = EncodedRecords { count: 0, growth: 0, may_be_duplicate: false };
+        let mut encoded = EncodedRecords { count: 0, growth: 0, may_be_duplicate: false, is_timer: false };
         for message in BatchIter::new(self.send.body) {
             let message = message.map_err(|error| illegal_message(self.settings, error.to_string()))?;
             let scanned = self.scan_batched_properties(&message.properties)?;

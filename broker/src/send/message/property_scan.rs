@@ -6,6 +6,7 @@ use raftmq_message::properties::{self, names};
 
 use crate::error::Error;
 use crate::send::redirect::DeliveryTiming;
+use crate::state::MessageType;
 
 /// Properties that decide how a message is stored.
 #[derive(Default)]
@@ -28,7 +29,9 @@ impl<'a> PropertyScan<'a> {
         for (key, value) in properties::iter(list) {
             match key {
                 names::UNIQ_KEY => scanned.unique_key = Some(value),
-                names::MSG_REGION | names::TRACE_ON | names::CLUSTER => scanned.has_broker_properties = true,
+                names::MSG_REGION | names::TRACE_ON | names::CLUSTER | names::POP_CK => {
+                    scanned.has_broker_properties = true
+                }
                 names::TRAN_MSG => scanned.is_transactional = value.eq_ignore_ascii_case("true"),
                 names::PGROUP => scanned.producer_group = Some(value),
                 _ => scanned.timing.add_property(key, value)?,
@@ -43,6 +46,23 @@ impl<'a> PropertyScan<'a> {
         if !self.has_broker_properties {
             return Cow::Borrowed(self.list);
         }
-        properties::remove_all(self.list, &[names::MSG_REGION, names::TRACE_ON, names::CLUSTER]).into()
+        // A consumer would acknowledge with an old `POP_CK` instead of the receipt that it gets.
+        properties::remove_all(
+            self.list,
+            &[names::MSG_REGION, names::TRACE_ON, names::CLUSTER, names::POP_CK],
+        )
+        .into()
+    }
+
+    /// Returns the message's type, by the rules of RocketMQ's proxy.
+    pub(super) fn message_type(&self) -> Result<MessageType, Error> {
+        Ok(match properties::get_each(self.list, [names::SHARDING_KEY, names::PRIORITY, names::LITE_TOPIC]) {
+            _ if self.is_transactional => MessageType::Transaction,
+            _ if self.timing.is_delayed() => MessageType::Delay,
+            [Some(_), ..] => MessageType::Fifo,
+            [_, Some(_), _] => return Err(Error::Unsupported("messages with a priority are not supported")),
+            [.., Some(_)] => return Err(Error::Unsupported("lite topics are not supported")),
+            _ => MessageType::Normal,
+        })
     }
 }

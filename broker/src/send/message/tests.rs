@@ -121,7 +121,7 @@ fn record_equals_that_of_a_5_x_broker() {
     let mut f = SendFixture::new();
     assert_eq!(
         f.send(&send_request("T"), b"hello"),
-        Ok(EncodedSend { queue_id: 1, records: 1, may_be_duplicate: false })
+        Ok(EncodedSend { queue_id: 1, records: 1, may_be_duplicate: false, is_timer: false })
     );
     let record = RecordIter::new(&f.out.bytes).next().unwrap().unwrap();
     let expected = format!(
@@ -195,7 +195,10 @@ fn batch_becomes_consecutive_records() {
     }
     let list = "TAGS\u{1}first\u{2}UNIQ_KEY\u{1}whole\u{2}";
     let header = SendRequest { is_batch: true, properties: list, ..send_request("T") };
-    assert_eq!(f.send(&header, &body), Ok(EncodedSend { queue_id: 1, records: 2, may_be_duplicate: false }));
+    assert_eq!(
+        f.send(&header, &body),
+        Ok(EncodedSend { queue_id: 1, records: 2, may_be_duplicate: false, is_timer: false })
+    );
     let records: Vec<_> = RecordIter::new(&f.out.bytes).map(Result::unwrap).collect();
     let seen: Vec<_> =
         records.iter().map(|r| (r.flag(), r.property("UNIQ_KEY"), r.property("TAGS"))).collect();
@@ -229,7 +232,7 @@ fn delayed_message_keeps_its_original_topic_and_queue() {
     let list = "TAGS\u{1}a\u{2}UNIQ_KEY\u{1}FD00\u{2}DELAY\u{1}3";
     let added = "MSG_REGION\u{1}DefaultRegion\u{2}TRACE_ON\u{1}true\u{2}CLUSTER\u{1}C1\u{2}";
     let own = "TAGS\u{1}a\u{2}UNIQ_KEY\u{1}FD00\u{2}";
-    let stored = Ok(EncodedSend { queue_id: 1, records: 1, may_be_duplicate: false });
+    let stored = Ok(EncodedSend { queue_id: 1, records: 1, may_be_duplicate: false, is_timer: false });
     assert_eq!(f.send(&SendRequest { properties: list, ..send_request("T") }, b"x"), stored);
     let record = f.last_record();
     assert_eq!((record.topic(), record.queue_id()), ("SCHEDULE_TOPIC_XXXX", 2));
@@ -291,7 +294,10 @@ fn half_message_keeps_its_original_queue_and_drops_its_delay() {
     f.settings.entry_bytes = 2000;
     let list = "TRAN_MSG\u{1}true\u{2}PGROUP\u{1}shop.order\u{2}UNIQ_KEY\u{1}FD00\u{2}DELAY\u{1}3\u{2}";
     let header = SendRequest { properties: list, sys_flag: 5, reconsume_times: 0, ..send_request("T") };
-    assert_eq!(f.send(&header, b"x"), Ok(EncodedSend { queue_id: 1, records: 1, may_be_duplicate: false }));
+    assert_eq!(
+        f.send(&header, b"x"),
+        Ok(EncodedSend { queue_id: 1, records: 1, may_be_duplicate: false, is_timer: false })
+    );
     let record = f.last_record();
     assert_eq!((record.topic(), record.queue_id(), record.sys_flag()), ("RMQ_SYS_TRANS_HALF_TOPIC", 0, 1));
     assert_eq!((record.property("REAL_TOPIC"), record.property("REAL_QID")), (Some("T"), Some("1")));

@@ -47,7 +47,7 @@ fn entries() -> impl Iterator<Item = (&'static str, &'static str)> {
 #[test]
 fn commands_print_what_the_transcript_says() {
     let _shared = share_machine();
-    let shop = Shop::start();
+    let mut shop = Shop::start();
     std::fs::write(shop.folder.path("lines.txt"), "\u{feff}one\r\n\r\ntwo\r\n").unwrap();
     std::fs::write(
         shop.folder.path("lines.json"),
@@ -55,6 +55,9 @@ fn commands_print_what_the_transcript_says() {
     )
     .unwrap();
     for (command, expected) in entries() {
+        if command.starts_with("group mode") {
+            shop.pop_orders();
+        }
         let is_client = command.starts_with("message send") || command.starts_with("message receive");
         let place = if is_client {
             format!("--namesrv {}", shop.group.name_servers())
@@ -73,7 +76,9 @@ fn commands_print_what_the_transcript_says() {
         };
         let mut lines = run();
         // A follower shows a message a moment after the leader has acknowledged it.
-        let is_query = [" list", " show", " overview", " brokers"].iter().any(|verb| command.contains(verb));
+        let is_query = [" list", " show", " overview", " brokers", " in-flight"]
+            .iter()
+            .any(|verb| command.contains(verb));
         for _ in (0..50).take_while(|_| is_query) {
             if is_expected(&lines) {
                 break;

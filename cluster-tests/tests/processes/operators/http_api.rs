@@ -97,6 +97,11 @@ fn every_operation_answers_as_the_description_says() {
     assert_eq!(column(&call("GET /delayed-messages", none(), 200)["items"], "id"), json!(["D0", "A1"]));
     assert_eq!(column(&call("GET /groups/billing/retries", none(), 200)["items"], "level"), json!([18]));
 
+    call("PUT /groups/mail/modes/Orders", json!({ "mode": "pop" }), 200);
+    assert_eq!(shop.get("/groups/mail")["popped_topics"], json!(["Orders"]));
+    assert_eq!(call("GET /groups/mail/in-flight", none(), 200)["items"], json!([]));
+    call("POST /groups/mail/in-flight/Orders/broker-a/0/0", json!({ "end": "release" }), 404);
+
     let resend = "POST /groups/billing/dead-letters/resend";
     assert_eq!(call(resend, json!({ "positions": ["broker-a/0/1"] }), 200)["resent"], 1);
     assert_eq!(
@@ -351,4 +356,26 @@ fn node_reaches_brokers_on_other_nodes_through_the_name_server() {
     assert!(partial["warnings"][0].as_str().unwrap().starts_with("The part of far is missing"), "{partial}");
     assert_eq!(partial["items"][0]["brokers"], json!(["near"]));
     [far, near].into_iter().for_each(stop);
+}
+
+#[test]
+fn messages_in_flight_are_listed_released_and_acknowledged() {
+    let _shared = share_machine();
+    let mut shop = Shop::start();
+    shop.pop_orders();
+    let first = shop.get("/groups/workers/in-flight?limit=2");
+    let rest =
+        shop.get(&format!("/groups/workers/in-flight?after={}", encoded(first["after"].as_str().unwrap())));
+    assert_eq!(
+        [column(&first["items"], "id"), column(&rest["items"], "id")],
+        [json!(["A0", "A1"]), json!(["A2"])]
+    );
+    shop.ok("POST /groups/workers/in-flight/Orders/broker-a/0/0", json!({ "end": "acknowledge" }));
+    shop.ok("POST /groups/workers/in-flight/Orders/broker-a/0/1", json!({ "end": "release" }));
+    wait_until("the end of the lease", || {
+        column(&shop.get("/groups/workers/in-flight")["items"], "id") == json!(["A2"])
+    });
+    let retries = || shop.get("/topics/%25RETRY%25workers_Orders/messages")["items"].clone();
+    wait_until("the copy", || column(&retries(), "id") == json!(["A1"]));
+    assert_eq!(retries()[0]["reconsume_times"], 0, "a release is no attempt");
 }

@@ -8,7 +8,8 @@ use crate::share_machine;
 #[test]
 fn every_linked_page_renders_and_keeps_users_text_as_text() {
     let _shared = share_machine();
-    let shop = Shop::start();
+    let mut shop = Shop::start();
+    shop.pop_orders();
     assert!(http(shop.address, "GET /", "Accept: text/html\r\n", "").head.contains("location: /ui\r\n"));
     let (mut seen, mut open, mut hostile_pages) = (BTreeSet::new(), vec!["/ui".to_owned()], 0);
     while let Some(url) = open.pop() {
@@ -33,6 +34,7 @@ fn every_linked_page_renders_and_keeps_users_text_as_text() {
         }
     }
     assert!(seen.iter().all(|link| link.starts_with("/ui")), "{seen:?}");
+    assert!(http(shop.address, "GET /ui/groups/workers/in-flight", "", "").body.contains("Acknowledge"));
     assert!(seen.len() > 50 && hostile_pages >= 5, "{} pages, {hostile_pages} with the text", seen.len());
 }
 

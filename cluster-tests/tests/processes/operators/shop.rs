@@ -75,7 +75,7 @@ impl Shop {
         let mut group = Group::start(&options).unwrap();
         let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
         let is_current = |name, id| {
-            group.status_of(name, id).is_some_and(|status| status.ready && status.feature_level >= 5)
+            group.status_of(name, id).is_some_and(|status| status.ready && status.feature_level >= 6)
         };
         wait_until("both brokers", || {
             NODE_IDS.into_iter().all(|id| is_current("broker-a", id) && is_current("broker-b", id))
@@ -120,6 +120,15 @@ impl Shop {
         OffsetMessageId::parse(&self.call(0, request::SEND_MESSAGE_V2, fields, body).unwrap())
             .unwrap()
             .physical_offset
+    }
+
+    /// Lets the new group `workers` pop the messages of the topic Orders.
+    pub(super) fn pop_orders(&mut self) {
+        let fields = json!({
+            "consumerGroup": "workers", "topic": "Orders", "queueId": "-1", "maxMsgNums": "3", "invisibleTime": "3600000", "pollTime": "5000",
+        });
+        self.call(0, request::POP_MESSAGE, fields, "");
+        wait_until("the leases", || self.get("/groups/workers")["in_flight"] == 3);
     }
 
     fn fill(&mut self) {

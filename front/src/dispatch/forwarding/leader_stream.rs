@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use raftmq_remoting::codes::response;
+use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::encode::encode_command;
 use raftmq_remoting::{Command, Ext, frame};
 use raftmq_world::hash::HashMap;
@@ -182,7 +182,10 @@ async fn receive_replies(
 fn retry_or_refuse(queue: &ForwardQueue, mut unanswered: Vec<Request>) {
     unanswered.sort_unstable_by_key(|request| request.number);
     for request in unanswered {
-        if request.is_idempotent {
+        if request.reply_to.code == request::POP_MESSAGE {
+            // A second wait could outlast the client's timeout, and lease messages to nobody.
+            queue.refuse(&request.reply_to, &Refusal::no_popped_message());
+        } else if request.is_idempotent {
             let until = request.deadline.max(Instant::now() + LEADER_WAIT_MAX);
             queue.requeue(Request { deadline: until, ..request });
         } else {

@@ -8,7 +8,7 @@ use raftmq_remoting::header::SendHeader;
 use raftmq_remoting::{Command, Serialization, frame};
 use tokio::time::Instant;
 
-use crate::dispatch::requests::{self, Handler, RequestSpec};
+use crate::dispatch::requests::{self, RequestSpec};
 use crate::group::process_context::ProcessContext;
 use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX, OFFSET_QUERY_LEADER_WAIT_MAX};
 use crate::network::channel::Channel;
@@ -23,7 +23,7 @@ pub(super) struct Request {
     /// True if the request can safely run twice.
     pub(super) is_idempotent: bool,
     pub(super) is_send: bool,
-    /// True for a pull, which needs no answer when the client has disconnected.
+    /// True for a pull or pop, which needs no answer when the client has disconnected.
     pub(super) is_pull: bool,
     /// Time at which the request is refused if no leader has received it.
     pub(super) deadline: Instant,
@@ -48,7 +48,7 @@ impl Request {
             reply_to,
             is_idempotent: spec.is_some_and(RequestSpec::is_idempotent),
             is_send: requests::is_send(command.code),
-            is_pull: spec.is_some_and(|spec| matches!(spec.handler, Handler::Pull)),
+            is_pull: spec.is_some_and(RequestSpec::is_long_poll),
             deadline: now + reply_to.max_wait(),
             is_deadline_extended: false,
             forwarded_at: now,

@@ -8,6 +8,7 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.TransactionListener;
 import org.apache.rocketmq.client.producer.TransactionMQProducer;
+import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 
@@ -26,6 +27,8 @@ final class AllKinds {
     static void start(String nameServers, String topic, DefaultMQProducer producer) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(topic + "-retrying");
         consumer.setNamesrvAddr(nameServers);
+        // The sends begin while the consumer still chooses its first offsets.
+        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(topic, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             String key = new String(messages.get(0).getBody());

@@ -27,7 +27,7 @@ final class FailoverCases {
     private static final int BEFORE = 100;
     private static final int AFTER = 100;
     /** The longest wait for clients to use the new leader. They refresh routes only every 30 s. */
-    private static final long FAILOVER_MS_MAX = 75_000;
+    static final long FAILOVER_MS_MAX = 75_000;
 
     private FailoverCases() {}
 

@@ -85,6 +85,7 @@ public final class Suite {
         TransactionCases.addTo(cases);
         RequestCases.addTo(cases);
         QueryCases.addTo(cases);
+        PopCases.addTo(cases);
         FailoverCases.addTo(cases);
         return cases;
     }

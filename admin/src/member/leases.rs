@@ -1,0 +1,103 @@
+//! Lists and ends the leases of popped messages on one broker, and sets request modes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raftmq_api::text::quoted;
+use raftmq_api::*;
+use raftmq_broker::state::{LeaseTerms, PopQueue, Receipt, short_id};
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+use raftmq_message::topic::RETRY_PREFIX;
+
+use super::local::{LocalMember, problem_of, problem_of_refusal};
+use crate::cursor::{Cursor, Direction};
+use crate::merge::Listed;
+
+impl LocalMember {
+    pub(super) fn list_in_flight(&self, list: &ListInFlight) -> Result<Page<InFlightMessage>, Problem> {
+        self.existing_group(&list.group)?;
+        let (size, queues) = (page_size(list.limit)?, self.state().pops.of_group(&list.group));
+        let cursor =
+            list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
+        // Store times never decrease along the log (invariant 6), so only the messages of the page have to be read.
+        let mut oldest = BTreeMap::new();
+        for (topic, queue_id, leases) in &queues {
+            let Some(queue) = self.broker().replica.store().queue(topic, *queue_id) else { continue };
+            let first = cursor.map_or(Ok(0), |cursor| {
+                self.offset_of_cursor(topic, *queue_id, cursor, Direction::OldestFirst)
+            })?;
+            for (offset, terms) in leases.messages_from(first.max(queue.min_offset())).take(size + 1) {
+                oldest.extend(queue.get(offset).map(|unit| (unit.physical_offset, terms)));
+                if oldest.len() > size + 1 {
+                    oldest.pop_last();
+                }
+            }
+        }
+        let owners = self
+            .broker()
+            .clients
+            .consumer_ids(&list.group)
+            .into_iter()
+            .map(|id| (short_id(&id), id))
+            .collect();
+        let messages =
+            oldest.into_iter().filter_map(|(at, terms)| self.in_flight_message(at, terms, &owners));
+        Ok(Page::first_of(messages, size, Listed::key))
+    }
+
+    fn in_flight_message(
+        &self,
+        physical_offset: u64,
+        terms: LeaseTerms,
+        owners: &BTreeMap<u32, String>,
+    ) -> Option<InFlightMessage> {
+        let slice = self.broker().replica.store().record_at(physical_offset)?;
+        let record = RecordView::parse(&slice).ok()?;
+        let earlier = if record.topic().starts_with(RETRY_PREFIX) {
+            record.reconsume_times().unsigned_abs()
+        } else {
+            0
+        };
+        Some(InFlightMessage {
+            topic: record.topic().to_owned(),
+            broker: self.name().to_owned(),
+            queue: record.queue_id().unsigned_abs(),
+            offset: record.queue_offset().unsigned_abs(),
+            physical_offset,
+            id: text::shortened(record.property(names::UNIQ_KEY).unwrap_or_default(), 256),
+            stored_ms: record.store_timestamp_ms(),
+            attempts: earlier.saturating_add(terms.deliveries),
+            owner: terms.owner.and_then(|owner| owners.get(&owner).cloned()),
+            popped_ms: terms.popped_ms,
+            visible_ms: terms.visible_ms(),
+        })
+    }
+
+    pub(super) async fn end_lease(&self, end: EndLease) -> Result<(), Problem> {
+        let EndLease { group, topic, queue: queue_id, offset, end, .. } = end;
+        let missing = ProblemKind::NotFound.with(format!(
+            "{queue_id}/{offset} of {} is not in flight in the consumer group {}: list the messages in flight again",
+            quoted(&topic),
+            quoted(&group)
+        ));
+        let terms = self.state().pops.get(&group, &topic, queue_id).and_then(|leases| leases.get(offset));
+        let receipt = Receipt { offset, popped_ms: terms.ok_or_else(|| missing.clone())?.popped_ms };
+        tracing::info!(group, topic, queue_id, offset, ?end, "an operator ends a lease");
+        let (queue, service) = (PopQueue { group, topic, queue_id }, &self.broker().pop_service);
+        let has_ended = match end {
+            LeaseEnd::Acknowledge => service.acknowledge(&queue, &[receipt]).await,
+            LeaseEnd::Release => service
+                .change_invisible_time(queue, receipt, Duration::ZERO, false)
+                .await
+                .map(|time| time.is_some()),
+        };
+        has_ended.map_err(problem_of)?.then_some(()).ok_or(missing)
+    }
+
+    pub(super) async fn set_request_mode(&self, set: &SetRequestMode) -> Result<(), Problem> {
+        self.existing_topic(&set.topic)?;
+        let stored = self.server.set_request_mode(&set.group, &set.topic, set.mode == RequestMode::Pop).await;
+        stored.map_err(problem_of_refusal)
+    }
+}

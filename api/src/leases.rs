@@ -1,0 +1,83 @@
+//! Pop consumption: the messages that a consumer group has got and not acknowledged.
+
+use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Choose whether a consumer group pulls or pops a topic; this applies to consumers that let the broker assign their queues
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct SetRequestMode {
+    pub group: String,
+    pub topic: String,
+    pub mode: RequestMode,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum RequestMode {
+    #[default]
+    Pull,
+    Pop,
+}
+
+/// List the messages that a consumer group has popped and not acknowledged, the oldest first
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListInFlight {
+    pub group: String,
+    /// The largest number of items
+    #[arg(long)]
+    pub limit: Option<u32>,
+    /// Continue after this position, which the previous page has named
+    #[arg(long)]
+    pub after: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct InFlightMessage {
+    /// The popped topic, or the group's retry topic for it.
+    pub topic: String,
+    pub broker: String,
+    pub queue: u32,
+    pub offset: u64,
+    pub physical_offset: u64,
+    pub id: String,
+    pub stored_ms: i64,
+    /// The number of deliveries, including the present one.
+    pub attempts: u32,
+    /// The id of the consumer that has the message; null if it is not connected.
+    pub owner: Option<String>,
+    pub popped_ms: i64,
+    /// The time at which the message is delivered again.
+    pub visible_ms: i64,
+}
+
+/// End the lease of a message in flight without asking its consumer
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EndLease {
+    pub group: String,
+    /// The topic that the list of messages in flight names
+    pub topic: String,
+    pub broker: String,
+    pub queue: u32,
+    pub offset: u64,
+    pub end: LeaseEnd,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LeaseEnd {
+    /// The message is delivered again at once, and the present delivery does not count as an attempt.
+    #[default]
+    Release,
+    /// The message counts as consumed.
+    Acknowledge,
+}
+
+impl InFlightMessage {
+    pub fn position(&self) -> String {
+        format!("{}/{}/{}", self.broker, self.queue, self.offset)
+    }
+}

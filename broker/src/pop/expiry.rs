@@ -1,0 +1,272 @@
+//! The leader's task that ends leases: by their time, or because their owner has left the group.
+//!
+//! *Invariant 12* of ARCHITECTURE.md: the copy of a message and the end of its lease are one entry. That entry is built and
+//! appended between two rounds, so no acknowledgement can come between the check of a lease and its end.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
+
+use raftmq_raft::Change;
+use raftmq_world::Mutation;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{Instant, sleep};
+
+use super::expiry_scan::{Ended, MessageCopy, Scan};
+use super::parts::RoundParts;
+use crate::config_manager::ConfigManager;
+use crate::limits::{LEASE_END_BYTES_MAX, SUBMIT_BATCH_BYTES};
+use crate::replica::TermEntry;
+use crate::send::SendEncoder;
+use crate::state::{PopCommand, Pops, short_id};
+use crate::term_entry::{TermEntryOutcome, append_in_term};
+
+/// While there are leases, scans are between these times apart.
+const SCAN_PAUSE_MIN: Duration = Duration::from_millis(50);
+const SCAN_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// One entry ends at most this many leases, whose commands then fit into a change.
+const ENDED_PER_ENTRY_MAX: usize = 256;
+/// A client's leases end after it has been absent for this long. A client that merely reconnects keeps them.
+const OWNER_ABSENCE_MAX: Duration = Duration::from_secs(5);
+/// A new leader waits this much longer for a client that it has not seen, which is the interval of heartbeats.
+const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(30);
+
+/// The state that the rounds and the expiry of one term share.
+pub(super) struct ExpirySchedule {
+    /// Held from the planning of an entry until its outcome is known.
+    pub(super) turn: Mutex<()>,
+    /// No lease ends before this time.
+    next_ms: AtomicI64,
+    has_moved: Notify,
+    /// After an entry with an unknown outcome, the tables cannot be trusted for the rest of the term.
+    is_outcome_unknown: AtomicBool,
+}
+
+impl ExpirySchedule {
+    pub(super) fn new() -> Self {
+        Self {
+            turn: Mutex::new(()),
+            next_ms: AtomicI64::new(0),
+            has_moved: Notify::new(),
+            is_outcome_unknown: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn scan_by(&self, time_ms: i64) {
+        if self.next_ms.fetch_min(time_ms, Ordering::Relaxed) > time_ms {
+            self.has_moved.notify_one();
+        }
+    }
+
+    pub(super) fn set_outcome_unknown(&self) {
+        self.is_outcome_unknown.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_outcome_unknown(&self) -> bool {
+        self.is_outcome_unknown.load(Ordering::Relaxed)
+    }
+}
+
+/// The parts of the broker that only the expiry needs.
+#[derive(Clone, Copy)]
+pub(crate) struct ExpiryParts<'a> {
+    pub(crate) encoder: &'a Arc<SendEncoder>,
+    pub(crate) config_manager: &'a ConfigManager,
+    /// Returns the client ids of a group's members.
+    pub(crate) members_of: &'a (dyn Fn(&str) -> Vec<String> + Sync),
+    /// The largest payload of a log entry.
+    pub(crate) entry_bytes: usize,
+}
+
+pub(super) struct Expiry<'a> {
+    rounds: &'a RoundParts,
+    parts: ExpiryParts<'a>,
+    schedule: &'a ExpirySchedule,
+    term: u64,
+    began: Instant,
+    /// The time at which each owner's leases end, unless it is seen again.
+    release_at: BTreeMap<(String, u32), Instant>,
+    /// The last reason why leases could not be ended, which is logged once.
+    failure: String,
+}
+
+impl<'a> Expiry<'a> {
+    pub(super) fn new(
+        rounds: &'a RoundParts,
+        parts: ExpiryParts<'a>,
+        schedule: &'a ExpirySchedule,
+        term: u64,
+    ) -> Self {
+        Self {
+            rounds,
+            parts,
+            schedule,
+            term,
+            began: Instant::now(),
+            release_at: BTreeMap::new(),
+            failure: String::new(),
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn run(mut self) {
+        loop {
+            self.wait_for_scan().await;
+            let (replica, now) = (self.rounds.sources.replica.clone(), self.rounds.clock.now());
+            if !now.is_group_time || replica.leader_term() != Ok(self.term) {
+                continue;
+            }
+            // Rounds report the leases that the scan does not see.
+            self.schedule.next_ms.store(i64::MAX, Ordering::Relaxed);
+            if replica.state().pops.count() == 0 {
+                continue;
+            }
+            let scan = self
+                .rounds
+                .threads
+                .run(move || Scan::of(&replica, now.time.now_ms()))
+                .await
+                .unwrap_or_default();
+            self.schedule.scan_by(scan.next_ms.unwrap_or(i64::MAX));
+            self.rounds.inbox.wake(|| scan.unblocked.into_iter().map(Arc::from).collect());
+            self.release_absent_owners(scan.owners).await;
+            let mut ended = VecDeque::from(scan.ended);
+            while !ended.is_empty() && self.end_next_leases(&mut ended).await {}
+        }
+    }
+
+    async fn wait_for_scan(&self) {
+        let latest = Instant::now() + SCAN_PAUSE_MAX;
+        sleep(SCAN_PAUSE_MIN).await;
+        loop {
+            let left_ms = self
+                .schedule
+                .next_ms
+                .load(Ordering::Relaxed)
+                .saturating_sub(self.rounds.clock.now().time.now_ms());
+            let left = Duration::from_millis(left_ms.max(0).unsigned_abs())
+                .min(latest.saturating_duration_since(Instant::now()));
+            tokio::select! {
+                biased;
+                () = sleep(left), if self.rounds.sources.replica.state().pops.count() > 0 => return,
+                () = self.schedule.has_moved.notified() => {}
+            }
+            if self.rounds.sources.replica.state().pops.count() == 0 {
+                self.schedule.next_ms.store(i64::MAX, Ordering::Relaxed);
+            }
+        }
+    }
+
+    async fn release_absent_owners(&mut self, owners: BTreeMap<String, BTreeSet<u32>>) {
+        let (mut earlier, now) = (std::mem::take(&mut self.release_at), Instant::now());
+        for (group, owners) in owners {
+            let members: BTreeSet<_> =
+                (self.parts.members_of)(&group).iter().map(|id| short_id(id)).collect();
+            for owner in owners {
+                let key = (group.clone(), owner);
+                let release_at = match earlier.remove(&key) {
+                    _ if members.contains(&owner) => now + OWNER_ABSENCE_MAX,
+                    Some(release_at) => release_at,
+                    None => now.max(self.began + FIRST_HEARTBEAT_WAIT) + OWNER_ABSENCE_MAX,
+                };
+                if release_at <= now {
+                    let group = group.clone();
+                    // The next scan repeats a release that fails.
+                    let _ = self
+                        .rounds
+                        .inbox
+                        .settle(move |now_ms| PopCommand::Release { group, owner, now_ms })
+                        .await;
+                }
+                self.release_at.insert(key, release_at);
+            }
+        }
+    }
+
+    /// Ends the first leases of `ended` with one entry, and takes them out. Returns false if the others have to wait for the next scan.
+    async fn end_next_leases(&mut self, ended: &mut VecDeque<Ended>) -> bool {
+        let (replica, encoder) = (self.rounds.sources.replica.clone(), self.parts.encoder.clone());
+        let mut bytes_left = SUBMIT_BATCH_BYTES.min(self.parts.entry_bytes);
+        let next: Vec<_> = ended.iter().take(ENDED_PER_ENTRY_MAX).cloned().collect();
+        let copying = self.rounds.threads.run(move || {
+            let mut copies = Vec::new();
+            for ended in next {
+                let copy = ended.copy(&replica, &encoder);
+                let bytes =
+                    LEASE_END_BYTES_MAX + copy.iter().flatten().map(|copy| copy.record.len()).sum::<usize>();
+                if bytes > bytes_left && !copies.is_empty() {
+                    break;
+                }
+                bytes_left = bytes_left.saturating_sub(bytes);
+                copies.push(copy);
+            }
+            copies
+        });
+        let Some(copies) = copying.await else { return false };
+        let mut ready = Vec::new();
+        for (copy, ended) in copies.into_iter().zip(std::iter::from_fn(|| ended.pop_front())) {
+            // A message that cannot be copied now stays in flight, and does not hold up the others.
+            let copy = match copy {
+                Ok(Some(copy)) => self
+                    .parts
+                    .config_manager
+                    .create_topic_for_copies(&copy.topic)
+                    .await
+                    .map(|()| Some(copy))
+                    .map_err(|error| error.to_string()),
+                other => other.map_err(|error| error.to_string()),
+            };
+            match copy {
+                Ok(copy) => ready.push((ended, copy)),
+                Err(reason) => self.log_failure(reason),
+            }
+        }
+        self.append(ready).await
+    }
+
+    fn log_failure(&mut self, reason: String) {
+        if self.failure != reason {
+            tracing::warn!("popped messages cannot be delivered again yet: {reason}");
+            self.failure = reason;
+        }
+    }
+
+    /// Appends the copies of the messages whose leases are unchanged since the scan. Returns false if that fails.
+    async fn append(&mut self, ready: Vec<(Ended, Option<MessageCopy>)>) -> bool {
+        let (replica, _alone) = (&self.rounds.sources.replica, self.schedule.turn.lock().await);
+        let (mut entry, mut commands, mut topics) = (TermEntry::default(), Vec::new(), BTreeSet::new());
+        for (Ended { queue, offset, terms, .. }, copy) in ready {
+            let present = replica.state().pops.get(&queue.group, &queue.topic, queue.queue_id);
+            let is_unchanged = if terms.is_some() {
+                present.and_then(|leases| leases.get(offset)) == terms
+            } else {
+                present.is_none()
+            };
+            if is_unchanged || Mutation::ExpireAcknowledged.is_on() {
+                entry.count += u32::from(copy.is_some());
+                entry.records.extend_from_slice(copy.as_ref().map_or(&[], |copy| &copy.record));
+                topics.insert(queue.topic.clone());
+                commands.push(PopCommand::Expire { queue, offset });
+            }
+        }
+        let outcome = match Change::from_commands::<Pops>(commands) {
+            _ if self.schedule.is_outcome_unknown() => return false,
+            Ok(None) => return true,
+            Ok(change) => append_in_term(replica, self.term, TermEntry { change, ..entry }).await,
+            Err(error) => TermEntryOutcome::Refused(error.to_string()),
+        };
+        match outcome {
+            TermEntryOutcome::Done => {
+                // An orderly queue goes on with its next message, and there may be more to end.
+                self.rounds.inbox.wake(|| topics.into_iter().map(Arc::from).collect());
+                self.schedule.scan_by(0);
+                return true;
+            }
+            TermEntryOutcome::NotAppended => {}
+            TermEntryOutcome::Refused(reason) => self.log_failure(reason),
+            TermEntryOutcome::Unknown => self.schedule.set_outcome_unknown(),
+        }
+        false
+    }
+}

@@ -1,0 +1,96 @@
+//! Passes requests and events to the rounds of the present term. Those that are left at the end of a term are dropped.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raftmq_store::Arrival;
+use tokio::sync::{mpsc, oneshot};
+
+use super::waiting::{Subscription, Waiter};
+use crate::error::{Error, LimitReached, NotServing};
+use crate::state::PopCommand;
+
+/// Builds a command from the group's time in ms since the epoch.
+pub(super) type TimedCommand = Box<dyn FnOnce(i64) -> PopCommand + Send + Sync>;
+
+/// A command that needs no planning, with the receiver of its outcome and its time.
+pub(super) type Settlement = (TimedCommand, oneshot::Sender<Result<Option<i64>, Error>>);
+
+pub(super) enum Input {
+    Receive(Waiter),
+    Settle(Settlement),
+    /// These topics may have messages for waiting receives.
+    Arrived(Vec<Arc<str>>),
+    /// A thread has loaded the next messages of a queue of the subscription: of its retry topic if the flag is set.
+    Loaded(Subscription, Option<(bool, u32)>),
+    /// Asks for the number of waiting receives.
+    Count(Subscription, Option<u32>, oneshot::Sender<usize>),
+}
+
+#[derive(Default)]
+pub(super) struct Inbox(Mutex<InboxState>);
+
+#[derive(Default)]
+struct InboxState {
+    sender: Option<mpsc::UnboundedSender<Input>>,
+    open_receives: usize,
+}
+
+/// Counts a receive as open until it is dropped.
+pub(super) struct OpenReceive<'a>(&'a Inbox);
+
+impl Drop for OpenReceive<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().open_receives -= 1;
+    }
+}
+
+impl Inbox {
+    /// Returns the receiver for a new term. Open requests are limited by their connections, and so is the channel.
+    pub(super) fn open(&self) -> mpsc::UnboundedReceiver<Input> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.0.lock().sender = Some(sender);
+        receiver
+    }
+
+    pub(super) fn send(&self, input: Input) -> Result<(), NotServing> {
+        self.0.lock().sender.as_ref().and_then(|sender| sender.send(input).ok()).ok_or(NotServing::NotReady)
+    }
+
+    /// Has a command proposed with the next round. Returns its time if it had its whole effect.
+    pub(super) async fn settle(
+        &self,
+        command: impl FnOnce(i64) -> PopCommand + Send + Sync + 'static,
+    ) -> Result<Option<i64>, Error> {
+        let (reply, outcome) = oneshot::channel();
+        self.send(Input::Settle((Box::new(command), reply)))?;
+        outcome.await.unwrap_or(Err(NotServing::NoLeader.into()))
+    }
+
+    pub(super) fn begin_receive(&self, max: usize) -> Result<OpenReceive<'_>, LimitReached> {
+        let mut state = self.0.lock();
+        if state.open_receives >= max {
+            return Err(LimitReached::WaitingReceives(max));
+        }
+        state.open_receives += 1;
+        Ok(OpenReceive(self))
+    }
+
+    /// Makes the receives that wait for these topics look again. A receive that opens later sees the change by itself.
+    pub(super) fn wake(&self, topics: impl FnOnce() -> Vec<Arc<str>>) {
+        let state = self.0.lock();
+        if let Some(sender) = state.sender.as_ref().filter(|_| state.open_receives > 0) {
+            // No receive waits after the end of the term.
+            let _ = sender.send(Input::Arrived(topics()));
+        }
+    }
+
+    pub(super) fn messages_arrived(&self, arrivals: &[Arrival]) {
+        self.wake(|| {
+            let mut topics: Vec<_> = arrivals.iter().map(|arrival| arrival.topic.clone()).collect();
+            topics.sort_unstable();
+            topics.dedup();
+            topics
+        });
+    }
+}

@@ -1,0 +1,29 @@
+//! Pop consumption: the leader leases single messages to any consumer of a group, and delivers those again that are not
+//! acknowledged in time. `docs/internals/pop.md` explains the design.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `request` | a receive and its result |
+//! | `inbox` | passes requests to the rounds of the present term |
+//! | `parts` | the parts of the broker that both tasks use |
+//! | `rounds` | the leader's task that proposes all gathered requests as one change |
+//! | `waiting` | receives that have found no message yet |
+//! | `plan` | finds the messages for receives, and the commands that lease them |
+//! | `expiry` | the leader's task that ends leases |
+//! | `expiry_scan` | finds the leases that have ended, and copies their messages |
+//! | `service` | the operations |
+//! | [`assignment`] | the queues of a consumer that lets the broker assign them |
+
+pub mod assignment;
+mod expiry;
+mod expiry_scan;
+mod inbox;
+mod parts;
+mod plan;
+mod request;
+mod rounds;
+mod service;
+mod waiting;
+
+pub use request::{Popped, PoppedBatch, Receive, StartAt};
+pub use service::PopService;

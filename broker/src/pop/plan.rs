@@ -1,0 +1,420 @@
+//! Finds the messages for the receives of one subscription, and the commands that lease them.
+//!
+//! A plan is made from the applied tables, as no other round is in flight. The cursors that it has moved reserve their messages
+//! for the rest of the round.
+
+use std::sync::Arc;
+
+use raftmq_message::RecordIter;
+use raftmq_message::properties::names;
+use raftmq_message::topic::pop_retry_topic;
+use raftmq_store::LogSlice;
+use raftmq_world::Mutation;
+use raftmq_world::hash::{HashMap, HashSet};
+
+use super::request::{Popped, PoppedBatch, Receive, StartAt};
+use crate::dynamic_config::DynamicConfigStore;
+use crate::error::{Error, LimitReached};
+use crate::filter::Filter;
+use crate::filter_cache::FilterCache;
+use crate::limits::{IN_FLIGHT_MESSAGES_MAX, IN_FLIGHT_PER_QUEUE_MAX, PULL_BYTES_MAX, PULL_COST_MAX};
+use crate::offsets::{PendingOffsets, initial_offset};
+use crate::pull::{PullStatus, QueueSearch, ScanResult, UnreadableReason, find, readable_topic};
+use crate::queues::QueueLookup;
+use crate::replica::Replica;
+use crate::state::{LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, Topic, short_id};
+
+/// One receive in this many reads the retry topic first, as in RocketMQ. The others read it last.
+const RETRY_FIRST_ONE_IN: u64 = 5;
+/// The searches of one round stop at this cost, so that other tasks get their turn.
+const ROUND_COST_MAX: usize = 2 * PULL_COST_MAX;
+/// The cost of looking at one queue, in the units of [`PULL_COST_MAX`].
+const QUEUE_COST: usize = 64;
+/// A command has at most this many bytes besides its names, and at most `NUMBER_BYTES` for each number in its list.
+const COMMAND_BYTES: usize = 96;
+const NUMBER_BYTES: usize = 9;
+
+/// The parts of the broker that a plan reads.
+pub(super) struct PlanSources {
+    pub(super) replica: Arc<Replica>,
+    pub(super) dynamic_config: Arc<DynamicConfigStore>,
+    pub(super) queues: Arc<QueueLookup>,
+    pub(super) offsets: Arc<PendingOffsets>,
+    pub(super) filters: FilterCache,
+}
+
+impl PlanSources {
+    /// Returns the filter for a group's retry topic. Its name is ambiguous, so another group may use it too.
+    pub(super) fn retry_filter(&self, group: &str) -> Result<Filter, Error> {
+        Ok(self.filters.parse(&format!("{} = '{group}'", names::ORIGIN_GROUP), Some("SQL92"))?)
+    }
+}
+
+/// The commands of one round.
+pub(super) struct RoundPlan {
+    pub(super) commands: Vec<PopCommand>,
+    pub(super) now_ms: i64,
+    /// The orderly queues whose leases this round changes. They yield nothing more in it.
+    pub(super) changed: HashSet<PopQueue>,
+    bytes_left: usize,
+    cost: usize,
+}
+
+impl RoundPlan {
+    pub(super) fn new(now_ms: i64, bytes_max: usize) -> Self {
+        Self { commands: Vec::new(), now_ms, changed: HashSet::default(), bytes_left: bytes_max, cost: 0 }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes_left == 0 || self.cost >= ROUND_COST_MAX
+    }
+
+    /// Adds a command and returns its index.
+    pub(super) fn push(&mut self, command: PopCommand) -> usize {
+        let names = |queue: &PopQueue| queue.group.len() + queue.topic.len();
+        let (names, numbers) = match &command {
+            PopCommand::Start { group, topic, offsets } => (group.len() + topic.len(), 2 * offsets.len()),
+            PopCommand::Deliver { queue, offsets, .. } | PopCommand::Redeliver { queue, offsets, .. } => {
+                (names(queue), offsets.len())
+            }
+            PopCommand::Acknowledge { queue, receipts } => (names(queue), 2 * receipts.len()),
+            PopCommand::Postpone { queue, .. } | PopCommand::Expire { queue, .. } => (names(queue), 0),
+            PopCommand::Release { group, .. } => (group.len(), 0),
+        };
+        self.bytes_left = self.bytes_left.saturating_sub(COMMAND_BYTES + names + NUMBER_BYTES * numbers);
+        self.commands.push(command);
+        self.commands.len() - 1
+    }
+}
+
+/// A search that has to read from the disk.
+pub(super) struct ColdSearch {
+    pub(super) source: Source,
+    pub(super) topic: String,
+    pub(super) offset: u64,
+    pub(super) filter: Filter,
+}
+
+/// A queue of a subscription: true for the retry topic, and the queue's id.
+pub(super) type Source = (bool, u32);
+
+/// The messages that a receive gets if the round is committed, and the index of the command for each batch.
+pub(super) type Planned = (Popped, Vec<usize>);
+
+pub(super) struct SubscriptionPlan<'a> {
+    sources: &'a PlanSources,
+    pub(super) round: &'a mut RoundPlan,
+    group: &'a str,
+    topic: &'a str,
+    retry_topic: String,
+    cursors: HashMap<Source, u64>,
+    /// The queue that may be read although it does not seem to be in memory, because a thread has just read it.
+    loaded: Option<Source>,
+    pub(super) cold: Option<ColdSearch>,
+    /// True if a queue may yield messages soon, without a new one arriving.
+    pub(super) looks_again: bool,
+    /// True if a search has stopped before the end of its queue without a message.
+    pub(super) has_more: bool,
+}
+
+/// One receive while its messages are collected.
+struct Collection<'a> {
+    receive: &'a Receive,
+    terms: LeaseTerms,
+    retries_max: i32,
+    messages_left: usize,
+    bytes_left: usize,
+    planned: Planned,
+}
+
+impl<'a> SubscriptionPlan<'a> {
+    pub(super) fn new(
+        sources: &'a PlanSources,
+        round: &'a mut RoundPlan,
+        (topic, group): &'a (String, String),
+        loaded: Option<Source>,
+    ) -> Self {
+        let (retry_topic, cursors) = (pop_retry_topic(group, topic), HashMap::default());
+        Self {
+            sources,
+            round,
+            group,
+            topic,
+            retry_topic,
+            cursors,
+            loaded,
+            cold: None,
+            looks_again: false,
+            has_more: false,
+        }
+    }
+
+    /// Returns the messages for a receive; `None` if there are none. The random number `turn` chooses the first queue.
+    pub(super) fn plan(&mut self, receive: &Receive, turn: u64) -> Result<Option<Planned>, Error> {
+        let (sources, state) = (self.sources, self.sources.replica.state());
+        let group = state.groups.get(self.group).ok_or_else(|| Error::NoGroup(self.group.to_owned()))?;
+        let topic = readable_topic(state, &sources.dynamic_config, &group, self.topic)?;
+        let queues = topic.read_queues;
+        if let Some(queue_id) = receive.queue_id.filter(|queue_id| *queue_id >= queues) {
+            return Err(Error::NoReadQueue {
+                topic: topic.name.clone(),
+                queue_id: queue_id.cast_signed(),
+                queues,
+            });
+        }
+        if state.pops.count() >= IN_FLIGHT_MESSAGES_MAX {
+            return Err(LimitReached::InFlightMessages(IN_FLIGHT_MESSAGES_MAX).into());
+        }
+        let first = (turn % u64::from(queues.max(1))) as u32;
+        let own = receive.queue_id.map_or(first..first + queues, |queue_id| queue_id..queue_id + 1);
+        let own = own.map(|queue_id| (&topic, (false, queue_id % queues)));
+        let retries = state.topics.get(&self.retry_topic);
+        let is_retry_first = (turn >> 16).is_multiple_of(RETRY_FIRST_ONE_IN);
+        let retry = |is_now: bool| retries.as_ref().filter(|_| is_now).map(|topic| (topic, (true, 0)));
+        let mut collection = self.begin(receive, group.retry_max_times);
+        for (topic, source) in retry(is_retry_first).into_iter().chain(own).chain(retry(!is_retry_first)) {
+            if receive.is_probe() && self.has_message(&collection, source)? {
+                return Ok(Some(collection.planned));
+            } else if !receive.is_probe() {
+                self.collect(&mut collection, topic, source)?;
+                if collection.messages_left == 0 || collection.bytes_left == 0 {
+                    break;
+                }
+            }
+        }
+        Ok(Some(collection.planned).filter(|(popped, _)| !popped.batches.is_empty()))
+    }
+
+    fn begin<'r>(&self, receive: &'r Receive, retries_max: i32) -> Collection<'r> {
+        let now_ms = self.round.now_ms;
+        let terms = LeaseTerms {
+            popped_ms: now_ms,
+            since_ms: now_ms,
+            invisible_ms: receive.invisible.as_millis().try_into().unwrap_or(u32::MAX),
+            deliveries: 1,
+            owner: receive.client_id.as_deref().map(short_id),
+            ends_with_owner: receive.ends_with_client && receive.client_id.is_some(),
+            attempt_id: receive
+                .attempt_id
+                .as_deref()
+                .filter(|id| receive.is_orderly && !id.is_empty())
+                .map(short_id),
+        };
+        let planned = (Popped { popped_ms: now_ms, ..Popped::default() }, Vec::new());
+        Collection {
+            receive,
+            terms,
+            retries_max,
+            messages_left: receive.max_messages,
+            bytes_left: PULL_BYTES_MAX,
+            planned,
+        }
+    }
+
+    fn topic_of(&self, (is_retry, _): Source) -> &str {
+        if is_retry { &self.retry_topic } else { self.topic }
+    }
+
+    fn queue_of(&self, source: Source) -> PopQueue {
+        PopQueue { group: self.group.to_owned(), topic: self.topic_of(source).to_owned(), queue_id: source.1 }
+    }
+
+    fn filter_of(&self, receive: &Receive, (is_retry, _): Source) -> Result<Filter, Error> {
+        if is_retry { self.sources.retry_filter(self.group) } else { Ok(receive.filter.clone()) }
+    }
+
+    /// Returns a queue's leases, and its first offset that was never popped if the group has begun the queue.
+    fn look_at(&mut self, source: Source) -> (Option<Arc<QueueLeases>>, Option<u64>) {
+        self.round.cost += QUEUE_COST;
+        let (state, topic) = (self.sources.replica.state(), self.topic_of(source));
+        let leases = state.pops.get(self.group, topic, source.1);
+        let cursor = self.cursors.get(&source).copied().or(leases.as_ref().map(|leases| leases.next));
+        (leases, cursor.or_else(|| state.offsets.get(self.group, topic, source.1)))
+    }
+
+    /// Returns true if a receive would probably get a message from this queue.
+    fn has_message(&mut self, collection: &Collection<'_>, source: Source) -> Result<bool, Error> {
+        let (leases, cursor) = self.look_at(source);
+        if let Some(leases) = leases.filter(|_| collection.receive.is_orderly) {
+            return Ok(self.may_redeliver(collection, &leases));
+        }
+        let from =
+            cursor.unwrap_or(0).max(self.sources.queues.offset_bounds(self.topic_of(source), source.1).0);
+        let found = self.search(source, from, (1, 1), &self.filter_of(collection.receive, source)?);
+        Ok(found.is_some_and(|(found, _)| found.messages > 0 || found.next_offset < found.max_offset))
+    }
+
+    fn collect(
+        &mut self,
+        collection: &mut Collection<'_>,
+        topic: &Topic,
+        source: Source,
+    ) -> Result<(), Error> {
+        let (receive, (leases, cursor)) = (collection.receive, self.look_at(source));
+        let from = match cursor {
+            Some(cursor) => cursor,
+            None => self.start(topic, source, receive.start)?,
+        };
+        if receive.is_orderly && !Mutation::PopPastUnacknowledged.is_on() {
+            if self.round.changed.contains(&self.queue_of(source)) {
+                return Ok(());
+            } else if let Some(leases) = leases {
+                self.redeliver(collection, source, &leases);
+                return Ok(());
+            }
+        }
+        let (min, max) = self.sources.queues.offset_bounds(&topic.name, source.1);
+        if from >= max {
+            return Ok(());
+        }
+        if self.round.cost >= ROUND_COST_MAX + PULL_COST_MAX {
+            self.has_more = true;
+            return Ok(());
+        }
+        if leases.is_some_and(|leases| leases.count() >= IN_FLIGHT_PER_QUEUE_MAX) {
+            self.looks_again = true;
+            return Ok(());
+        }
+        let limits = (collection.messages_left, collection.bytes_left);
+        let Some((found, records)) =
+            self.search(source, from.max(min), limits, &self.filter_of(receive, source)?)
+        else {
+            return Ok(());
+        };
+        let parsed = records.iter().flat_map(|run| RecordIter::new(run).flatten());
+        let offsets: Vec<_> = parsed.map(|record| record.queue_offset().cast_unsigned()).collect();
+        let (queue, to) = (self.queue_of(source), found.next_offset.cast_unsigned());
+        let messages: Vec<_> = offsets.iter().map(|offset| (*offset, 0)).collect();
+        if receive.is_orderly {
+            self.round.changed.insert(queue.clone());
+        }
+        let (terms, is_orderly) = (collection.terms, receive.is_orderly);
+        let command = self.round.push(PopCommand::Deliver { queue, from, to, offsets, terms, is_orderly });
+        self.cursors.insert(source, to);
+        self.has_more |= messages.is_empty() && to < max;
+        collection.planned.0.rest += max.saturating_sub(to);
+        collection.add(command, PoppedBatch { is_retry: source.0, queue_id: source.1, messages, records });
+        Ok(())
+    }
+
+    /// Begins all queues of a topic in which the group has no offset, and returns the offset in `source`. Beginning only that
+    /// queue would let the group skip what the others get until their first receive.
+    fn start(&mut self, topic: &Topic, (is_retry, own_id): Source, start: StartAt) -> Result<u64, Error> {
+        let PlanSources { replica, queues, offsets, .. } = self.sources;
+        let is_new =
+            |queue_id: &u32| replica.state().offsets.get(self.group, &topic.name, *queue_id).is_none();
+        let new: Vec<_> = (0..topic.read_queues.max(own_id + 1)).filter(is_new).collect();
+        // A queue that was added to a topic has only messages that the group has not seen.
+        let is_topic_new = !is_retry && new.len() == topic.read_queues as usize;
+        let first_offset = |queue_id: u32| {
+            let (min, max) = queues.offset_bounds(&topic.name, queue_id);
+            let offset = match start {
+                StartAt::Last { memory_bytes } if is_topic_new => {
+                    let queue = queues.new_group_queue(&topic.name, queue_id.cast_signed());
+                    initial_offset(queue, memory_bytes).unwrap_or(max.saturating_sub(1).max(min))
+                }
+                _ => min,
+            };
+            OffsetCommit { group: self.group.to_owned(), topic: topic.name.clone(), queue_id, offset }
+        };
+        let commits: Vec<_> = new.into_iter().map(first_offset).collect();
+        offsets.check_offset_limit(&commits)?;
+        let offsets: Vec<_> = commits.iter().map(|commit| (commit.queue_id, commit.offset)).collect();
+        self.cursors.extend(offsets.iter().map(|(queue_id, offset)| ((is_retry, *queue_id), *offset)));
+        self.round.push(PopCommand::Start {
+            group: self.group.to_owned(),
+            topic: topic.name.clone(),
+            offsets,
+        });
+        Ok(self.cursors.get(&(is_retry, own_id)).copied().unwrap_or_default())
+    }
+
+    fn may_redeliver(&self, collection: &Collection<'_>, leases: &QueueLeases) -> bool {
+        let Some(head) = leases.first().and_then(|first| leases.get(first)).filter(|_| leases.is_orderly)
+        else {
+            return false;
+        };
+        let have_ended = || leases.leases().all(|lease| lease.terms.has_ended(self.round.now_ms));
+        collection.repeats(&head)
+            || (i64::from(head.deliveries) <= i64::from(collection.retries_max.max(0)) && have_ended())
+    }
+
+    /// Collects the messages in flight of an orderly queue, if their time is over or the receive repeats the one that got them.
+    fn redeliver(&mut self, collection: &mut Collection<'_>, source: Source, leases: &QueueLeases) {
+        if !self.may_redeliver(collection, leases) {
+            return;
+        }
+        let mut batch =
+            PoppedBatch { is_retry: source.0, queue_id: source.1, messages: Vec::new(), records: Vec::new() };
+        let is_repeated = leases.messages_from(0).next().is_some_and(|(_, head)| collection.repeats(&head));
+        for (offset, terms) in leases.messages_from(0).take(collection.messages_left) {
+            let found =
+                self.search(source, offset, (1, 1), &Filter::All).filter(|(found, _)| found.messages == 1);
+            let Some((_, records)) = found.filter(|_| batch.bytes() < collection.bytes_left) else { break };
+            batch.messages.push((offset, terms.deliveries.saturating_sub(is_repeated.into())));
+            batch.records.extend(records);
+        }
+        if !batch.messages.is_empty() {
+            let (queue, offsets) =
+                (self.queue_of(source), batch.messages.iter().map(|(offset, _)| *offset).collect());
+            self.round.changed.insert(queue.clone());
+            let terms = LeaseTerms { deliveries: (!is_repeated).into(), ..collection.terms };
+            collection.add(self.round.push(PopCommand::Redeliver { queue, offsets, terms }), batch);
+        }
+    }
+
+    /// Returns the matching records from an offset on; `None` if no message could be looked at.
+    fn search(
+        &mut self,
+        source: Source,
+        offset: u64,
+        (max_messages, max_bytes): (usize, usize),
+        filter: &Filter,
+    ) -> Option<(ScanResult, Vec<LogSlice>)> {
+        let (store, is_loaded) =
+            (self.sources.replica.store(), self.loaded.take_if(|loaded| *loaded == source).is_some());
+        let topic = self.topic_of(source);
+        let search = QueueSearch {
+            topic,
+            queue_id: source.1,
+            offset: offset.cast_signed(),
+            max_messages,
+            max_bytes,
+            filter,
+        };
+        let found = match find(store, &search, is_loaded) {
+            Ok(found) => found,
+            Err(reason) => {
+                if matches!(reason, UnreadableReason::NotInMemory) && self.cold.is_none() {
+                    self.cold =
+                        Some(ColdSearch { source, topic: topic.to_owned(), offset, filter: filter.clone() });
+                }
+                self.looks_again = true;
+                return None;
+            }
+        };
+        self.round.cost += found.work;
+        let records = store
+            .records(&found.runs)
+            .filter(|_| matches!(found.status, PullStatus::Found | PullStatus::NoMatchedMessage));
+        // Messages that expire during the search are passed by the next one.
+        self.looks_again |= records.is_none() && found.next_offset < found.max_offset;
+        Some((found, records?))
+    }
+}
+
+impl Collection<'_> {
+    /// Returns true if this receive repeats the one that got a message.
+    fn repeats(&self, lease: &LeaseTerms) -> bool {
+        lease.attempt_id.is_some() && lease.attempt_id == self.terms.attempt_id
+    }
+
+    fn add(&mut self, command: usize, batch: PoppedBatch) {
+        if !batch.messages.is_empty() {
+            self.messages_left -= batch.messages.len();
+            self.bytes_left = self.bytes_left.saturating_sub(batch.bytes());
+            self.planned.0.batches.push(batch);
+            self.planned.1.push(command);
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! The leader's task for receives and acknowledgements. A *round* proposes all that have gathered as one change, and answers them
+//! when it is applied. The next round begins after that, so rounds grow with the load and need no timer.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use raftmq_message::topic::popped_topic;
+use raftmq_raft::{Change, ProposeError, Role};
+use raftmq_world::Mutation;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::expiry::ExpirySchedule;
+use super::inbox::{Input, Settlement};
+use super::parts::RoundParts;
+use super::plan::{ColdSearch, Planned, RoundPlan, SubscriptionPlan};
+use super::waiting::{Receivers, Subscription, Waiter, Waiting};
+use crate::error::{Error, LimitReached, NotServing};
+use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, PULL_BYTES_MAX, RECEIVES_PER_LINE_MAX};
+use crate::pull::{QueueSearch, find};
+use crate::state::{PopCommand, Pops};
+
+/// A round is tried again after this pause while the leader has no lease or does not know the group's time.
+const NOT_READY_PAUSE: Duration = Duration::from_millis(5);
+
+pub(super) struct Rounds<'a> {
+    parts: &'a RoundParts,
+    expiry: &'a ExpirySchedule,
+    term: u64,
+    waiting: Waiting,
+    settlements: VecDeque<Settlement>,
+    /// Counts the receives, each of which begins at another queue.
+    turn: u64,
+}
+
+/// The requests that wait for the outcome of a round.
+#[derive(Default)]
+struct Participants {
+    /// The receivers of the outcomes of the first commands.
+    settlements: Vec<oneshot::Sender<Result<Option<i64>, Error>>>,
+    receives: Vec<(Waiter, Planned)>,
+    /// The subscriptions that have other commands in the round.
+    subscriptions: Vec<Subscription>,
+}
+
+impl<'a> Rounds<'a> {
+    pub(super) fn new(parts: &'a RoundParts, expiry: &'a ExpirySchedule, term: u64) -> Self {
+        Self { parts, expiry, term, waiting: Waiting::default(), settlements: VecDeque::new(), turn: 0 }
+    }
+
+    /// Runs rounds until this member stops or no longer leads in its term. Requests that are left get no outcome.
+    pub(super) async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<Input>) {
+        let replica = &self.parts.sources.replica;
+        let (mut role, mut next_sweep, term) = (replica.watch_role(), Instant::now(), self.term);
+        let is_over = |role: &raftmq_raft::RoleState| role.role != Role::Leader || role.term != term;
+        while !is_over(&replica.role()) && !replica.is_stopping() && !self.expiry.is_outcome_unknown() {
+            if self.settlements.is_empty() && self.waiting.due_count() == 0 {
+                tokio::select! {
+                    biased;
+                    Some(input) = inputs.recv() => self.accept(input),
+                    _ = role.changed() => {}
+                    () = sleep_until(next_sweep), if !self.waiting.is_empty() => {}
+                }
+            }
+            // Requests that were read from sockets together get into one round.
+            tokio::task::yield_now().await;
+            let _alone = self.expiry.turn.lock().await;
+            while let Ok(input) = inputs.try_recv() {
+                self.accept(input);
+            }
+            if next_sweep <= Instant::now() {
+                self.waiting.sweep(Instant::now());
+                next_sweep = Instant::now() + HELD_PULL_CHECK_INTERVAL;
+            }
+            let now = self.parts.clock.now();
+            if now.is_group_time && replica.leader_term() == Ok(term) && !self.expiry.is_outcome_unknown() {
+                self.run_round(now.time.now_ms()).await;
+            } else {
+                sleep(NOT_READY_PAUSE).await;
+            }
+        }
+    }
+
+    fn accept(&mut self, input: Input) {
+        match input {
+            Input::Receive(waiter) => self.waiting.add(waiter),
+            Input::Settle(settlement) => self.settlements.push_back(settlement),
+            Input::Arrived(topics) => topics.iter().for_each(|topic| self.waiting.mark_topic_due(topic)),
+            Input::Loaded(subscription, loaded) => {
+                if let Some(receivers) = self.waiting.get_mut(&subscription) {
+                    (receivers.is_loading, receivers.loaded, receivers.looks_again) = (false, loaded, true);
+                }
+                if loaded.is_some() {
+                    self.waiting.mark_due(&subscription);
+                }
+            }
+            Input::Count(subscription, queue_id, reply) => {
+                let _ = reply.send(self.waiting.count(&subscription, queue_id));
+            }
+        }
+    }
+
+    async fn run_round(&mut self, now_ms: i64) {
+        let (mut round, mut participants) =
+            (RoundPlan::new(now_ms, self.parts.bytes_max), Participants::default());
+        self.plan_settlements(&mut round, &mut participants);
+        let mut unfinished = Vec::new();
+        for _ in 0..self.waiting.due_count() {
+            if round.is_full() {
+                break;
+            }
+            unfinished.extend(self.plan_next_subscription(&mut round, &mut participants));
+        }
+        let earliest_ms = round.commands.iter().filter_map(visible_ms).min();
+        let outcomes = self.propose(std::mem::take(&mut round.commands)).await;
+        if let Some(earliest_ms) = earliest_ms {
+            self.expiry.scan_by(earliest_ms);
+        }
+        match outcomes {
+            Ok(outcomes) => {
+                let unblocked = round
+                    .changed
+                    .into_iter()
+                    .map(|queue| (popped_topic(&queue.group, &queue.topic).to_owned(), queue.group));
+                unblocked.chain(unfinished).for_each(|subscription| self.waiting.mark_due(&subscription));
+                self.answer(participants, &outcomes, now_ms);
+            }
+            Err(error) => {
+                participants.subscriptions.extend(unfinished);
+                self.refuse(participants, &error);
+            }
+        }
+    }
+
+    fn plan_settlements(&mut self, round: &mut RoundPlan, participants: &mut Participants) {
+        let pops = &self.parts.sources.replica.state().pops;
+        while let Some((command, reply)) = self.settlements.pop_front_if(|_| !round.is_full()) {
+            let command = command(round.now_ms);
+            if let PopCommand::Acknowledge { queue, .. } | PopCommand::Postpone { queue, .. } = &command {
+                match pops.get(&queue.group, &queue.topic, queue.queue_id) {
+                    Some(leases) if leases.is_orderly => drop(round.changed.insert(queue.clone())),
+                    Some(_) => {}
+                    None => {
+                        drop(
+                            reply.send(Ok(Mutation::ConfirmLateAcknowledgement
+                                .is_on()
+                                .then_some(round.now_ms))),
+                        );
+                        continue;
+                    }
+                }
+            }
+            round.push(command);
+            participants.settlements.push(reply);
+        }
+    }
+
+    /// Plans the receives of the next subscription that is due. Returns it if it has to be planned again in the next round.
+    fn plan_next_subscription(
+        &mut self,
+        round: &mut RoundPlan,
+        participants: &mut Participants,
+    ) -> Option<Subscription> {
+        let (subscription, receivers) = self.waiting.take_due()?;
+        let commands_before = round.commands.len();
+        let mut plan =
+            SubscriptionPlan::new(&self.parts.sources, round, &subscription, receivers.loaded.take());
+        // Returns the receive if it has to go on waiting.
+        let mut serve = |plan: &mut SubscriptionPlan<'_>, waiter: Waiter| {
+            self.turn += 1;
+            let turn = self.turn.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+            match (!waiter.is_abandoned()).then(|| plan.plan(&waiter.receive, turn)) {
+                Some(Ok(None)) => return Some(waiter),
+                Some(Ok(Some((popped, _)))) if waiter.receive.is_probe() => waiter.answer(Ok(Some(popped))),
+                Some(Ok(Some(planned))) => participants.receives.push((waiter, planned)),
+                Some(Err(error)) => waiter.answer(Err(error)),
+                None => waiter.answer(Ok(None)),
+            }
+            None
+        };
+        for line in receivers.lines.values_mut() {
+            while let Some(first) = line.pop_front_if(|_| !plan.round.is_full()) {
+                if let Some(unserved) = serve(&mut plan, first) {
+                    line.push_front(unserved);
+                    break;
+                }
+            }
+        }
+        while let Some(new) = receivers.new.pop_front_if(|_| !plan.round.is_full()) {
+            if let Some(unserved) = serve(&mut plan, new) {
+                keep_waiting(receivers, unserved, plan.cold.is_some() || plan.has_more);
+            }
+        }
+        let SubscriptionPlan { cold, looks_again, has_more, .. } = plan;
+        receivers.looks_again |= looks_again;
+        if let Some(search) = cold.filter(|_| !receivers.is_loading) {
+            receivers.is_loading = self.parts.start_loading(subscription.clone(), search);
+        }
+        if round.commands.len() > commands_before {
+            participants.subscriptions.push(subscription.clone());
+        }
+        (has_more || round.is_full()).then_some(subscription)
+    }
+
+    /// Returns the outcome of each command. There is no timeout: the next round must not be planned before the outcome is known.
+    async fn propose(&self, commands: Vec<PopCommand>) -> Result<Vec<bool>, Error> {
+        let replica = &self.parts.sources.replica;
+        let Some(change) = Change::from_commands::<Pops>(commands)? else { return Ok(Vec::new()) };
+        match Box::pin(replica.group().propose_in_term(self.term, change)).await {
+            Ok(outcomes) => Ok(outcomes.all::<Pops>().collect()),
+            Err(ProposeError::OutcomeUnknown | ProposeError::Stopped(_)) => {
+                self.expiry.set_outcome_unknown();
+                // Every request of a round can be repeated at the next leader.
+                Err(NotServing::NoLeader.into())
+            }
+            Err(error) => Err(replica.store_error(&error)),
+        }
+    }
+
+    fn answer(&mut self, participants: Participants, outcomes: &[bool], now_ms: i64) {
+        for (reply, has_effect) in participants.settlements.into_iter().zip(outcomes) {
+            drop(
+                reply.send(Ok(
+                    (*has_effect || Mutation::ConfirmLateAcknowledgement.is_on()).then_some(now_ms)
+                )),
+            );
+        }
+        for (waiter, (mut popped, commands)) in participants.receives {
+            let mut have_effect = commands.iter().map(|command| outcomes.get(*command) == Some(&true));
+            popped.batches.retain(|_| have_effect.next() == Some(true));
+            if popped.batches.is_empty() { self.waiting.add(waiter) } else { waiter.answer(Ok(Some(popped))) }
+        }
+    }
+
+    fn refuse(&mut self, participants: Participants, error: &Error) {
+        participants.settlements.into_iter().for_each(|reply| drop(reply.send(Err(error.clone()))));
+        participants.receives.into_iter().for_each(|(waiter, _)| waiter.answer(Err(error.clone())));
+        for subscription in participants.subscriptions {
+            if let Some(receivers) = self.waiting.get_mut(&subscription) {
+                receivers.looks_again = true;
+            }
+        }
+    }
+}
+
+/// Puts a new receive that has found no message into its line, if it may wait. It waits for a message that `is_near` in any case.
+fn keep_waiting(receivers: &mut Receivers, mut waiter: Waiter, is_near: bool) {
+    if is_near {
+        waiter.deadline = waiter.deadline.max(waiter.loading_deadline);
+    }
+    let line = receivers.lines.entry((waiter.receive.queue_id, waiter.receive.is_probe())).or_default();
+    if waiter.deadline <= Instant::now() {
+        waiter.answer(Ok(None));
+    } else if line.len() >= RECEIVES_PER_LINE_MAX {
+        waiter.answer(Err(LimitReached::WaitingReceives(RECEIVES_PER_LINE_MAX).into()));
+    } else {
+        line.push_back(waiter);
+    }
+}
+
+/// Returns the time at which the leases of a command end.
+fn visible_ms(command: &PopCommand) -> Option<i64> {
+    match command {
+        PopCommand::Deliver { terms, .. } | PopCommand::Redeliver { terms, .. } => Some(terms.visible_ms()),
+        PopCommand::Postpone { since_ms, invisible_ms, .. } => {
+            Some(since_ms.saturating_add((*invisible_ms).into()))
+        }
+        PopCommand::Release { now_ms, .. } => Some(*now_ms),
+        PopCommand::Start { .. } | PopCommand::Acknowledge { .. } | PopCommand::Expire { .. } => None,
+    }
+}
+
+impl RoundParts {
+    /// Has a thread repeat a search, which brings its messages into memory. Returns false if too many threads are busy.
+    fn start_loading(
+        &self,
+        subscription: Subscription,
+        ColdSearch { source, topic, offset, filter }: ColdSearch,
+    ) -> bool {
+        let Ok(permit) = self.loaders.clone().try_acquire_owned() else { return false };
+        let (replica, inbox) = (self.sources.replica.clone(), self.inbox.clone());
+        self.threads.block(Box::new(move || {
+            let (offset, max_messages, max_bytes) = (offset.cast_signed(), POP_MESSAGES_MAX, PULL_BYTES_MAX);
+            let search = QueueSearch {
+                topic: &topic,
+                queue_id: source.1,
+                offset,
+                max_messages,
+                max_bytes,
+                filter: &filter,
+            };
+            let loaded = find(replica.store(), &search, true).is_ok().then_some(source);
+            drop(permit);
+            // No receive waits after the end of the term.
+            let _ = inbox.send(Input::Loaded(subscription, loaded));
+        }));
+        true
+    }
+}

@@ -1,0 +1,278 @@
+//! The operations of pop consumption. Only the leader executes them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_message::topic::{RETRY_PREFIX, pop_retry_topic};
+use raftmq_raft::Role;
+use raftmq_store::{Arrival, LogSlice};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, timeout};
+
+use super::expiry::{Expiry, ExpiryParts, ExpirySchedule};
+use super::inbox::Input;
+use super::parts::RoundParts;
+use super::plan::PlanSources;
+use super::request::{Popped, Receive};
+use super::rounds::Rounds;
+use super::waiting::Waiter;
+use crate::config_manager::ConfigManager;
+use crate::dynamic_config::DynamicConfigStore;
+use crate::env::BrokerEnv;
+use crate::error::{Error, NotServing};
+use crate::filter::Filter;
+use crate::filter_cache::FilterCache;
+use crate::group_clock::GroupClock;
+use crate::limits::{
+    INVISIBLE_TIME_MAX, Limits, OFFSETS_COMMAND_BYTES, POP_MESSAGES_MAX, POP_WAIT_MAX, PULL_BYTES_MAX,
+    PULL_DISK_THREADS_MAX, RECEIPTS_PER_COMMAND_MAX,
+};
+use crate::offsets::PendingOffsets;
+use crate::pull::{QueueSearch, find, readable_topic};
+use crate::queues::QueueLookup;
+use crate::replica::{PROPOSE_TIMEOUT, Replica};
+use crate::send::SendEncoder;
+use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt};
+use crate::traffic::{Traffic, TrafficCounts, TrafficKind};
+
+/// Even a receive that does not wait for new messages waits this long for those on the disk.
+const LOADING_WAIT: Duration = Duration::from_secs(1);
+
+pub struct PopService {
+    parts: RoundParts,
+    traffic: Arc<Traffic>,
+    receives_max: usize,
+    entry_bytes: usize,
+}
+
+impl PopService {
+    /// `entry_bytes` is the largest payload of a log entry.
+    pub(crate) fn new(
+        (replica, dynamic_config): (Arc<Replica>, Arc<DynamicConfigStore>),
+        (queues, offsets, traffic): (Arc<QueueLookup>, Arc<PendingOffsets>, Arc<Traffic>),
+        (limits, entry_bytes): (&Limits, usize),
+        env: &BrokerEnv,
+    ) -> Self {
+        let parts = RoundParts {
+            clock: GroupClock::new(replica.group().clone()),
+            sources: PlanSources {
+                replica,
+                dynamic_config,
+                queues,
+                offsets,
+                filters: FilterCache::default(),
+            },
+            inbox: Arc::default(),
+            threads: env.threads.clone(),
+            loaders: Arc::new(Semaphore::new(PULL_DISK_THREADS_MAX)),
+            // The last request of a round may add tens of KiB.
+            bytes_max: OFFSETS_COMMAND_BYTES.min(entry_bytes / 4),
+        };
+        Self { parts, traffic, receives_max: limits.held_pulls, entry_bytes }
+    }
+
+    /// Leases messages, and waits for one if there is none. Returns `None` if the time is over. A probe gets no batches.
+    ///
+    /// # Errors
+    /// The receive is invalid or not permitted, or this member does not lead or has ceased to.
+    pub async fn receive(&self, receive: Receive) -> Result<Option<Popped>, Error> {
+        check_request(&receive.topic, receive.max_messages)?;
+        check_invisible_time(receive.invisible)?;
+        self.parts.sources.replica.require_feature_level(POP_FEATURE_LEVEL, "pop consumption").await?;
+        let _open = self.parts.inbox.begin_receive(self.receives_max)?;
+        let (group, topic, wait) =
+            (receive.group.clone(), receive.topic.clone(), receive.wait.min(POP_WAIT_MAX));
+        let ((reply, answer), now) = (oneshot::channel(), Instant::now());
+        self.parts.inbox.send(Input::Receive(Waiter {
+            receive,
+            deadline: now + wait,
+            loading_deadline: now + LOADING_WAIT,
+            reply,
+        }))?;
+        let Ok(answer) = timeout(wait + PROPOSE_TIMEOUT, answer).await else { return Ok(None) };
+        let popped = answer.unwrap_or(Err(NotServing::NoLeader.into()))?;
+        for batch in popped.iter().flat_map(|popped| &popped.batches) {
+            let got = TrafficCounts {
+                messages: batch.messages.len() as u64,
+                bytes: batch.bytes() as u64,
+                operations: 1,
+                took_ms: 0,
+            };
+            let retry_topic = batch.is_retry.then(|| pop_retry_topic(&group, &topic));
+            let read = retry_topic.as_deref().unwrap_or(&topic);
+            self.traffic.add((read, batch.queue_id), TrafficKind::Got(&group), got);
+            batch.records.iter().take(1).for_each(|first| self.traffic.record_delivery(read, first));
+        }
+        Ok(popped)
+    }
+
+    /// Acknowledges messages of one queue. Returns false if one of them is not in flight from that delivery; the others are
+    /// acknowledged even so.
+    pub async fn acknowledge(&self, queue: &PopQueue, receipts: &[Receipt]) -> Result<bool, Error> {
+        let mut were_in_flight = true;
+        for receipts in receipts.chunks(RECEIPTS_PER_COMMAND_MAX) {
+            let command = PopCommand::Acknowledge { queue: queue.clone(), receipts: receipts.to_vec() };
+            were_in_flight &= self.settle(|_| command).await?.is_some();
+        }
+        Ok(were_in_flight)
+    }
+
+    /// Makes a message visible again after `invisible`, and returns that time in ms since the epoch; `None` if the message is not
+    /// in flight from that delivery. The receipt stays valid. Unless `is_attempt` is set, the delivery does not count as an attempt.
+    pub async fn change_invisible_time(
+        &self,
+        queue: PopQueue,
+        receipt: Receipt,
+        invisible: Duration,
+        is_attempt: bool,
+    ) -> Result<Option<i64>, Error> {
+        let invisible_ms = check_invisible_time(invisible)?;
+        let changed = self
+            .settle(move |since_ms| PopCommand::Postpone {
+                queue,
+                receipt,
+                since_ms,
+                invisible_ms,
+                is_attempt,
+            })
+            .await?;
+        Ok(changed.map(|since_ms| since_ms.saturating_add(invisible_ms.into())))
+    }
+
+    async fn settle(
+        &self,
+        command: impl FnOnce(i64) -> PopCommand + Send + Sync + 'static,
+    ) -> Result<Option<i64>, Error> {
+        let unknown = |_| Error::OutcomeUnknown(format!("not committed in {PROPOSE_TIMEOUT:?}"));
+        timeout(PROPOSE_TIMEOUT, self.parts.inbox.settle(command)).await.map_err(unknown)?
+    }
+
+    /// Returns the number of a group's receives that wait for this queue, or for all queues.
+    pub async fn waiting_count(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: Option<u32>,
+    ) -> Result<usize, Error> {
+        let (reply, count) = oneshot::channel();
+        self.parts.inbox.send(Input::Count((topic.to_owned(), group.to_owned()), queue_id, reply))?;
+        timeout(PROPOSE_TIMEOUT, count).await.ok().and_then(Result::ok).ok_or(NotServing::NoLeader.into())
+    }
+
+    /// Returns the next messages that a group has not popped, without leasing them, and the number of further ones. May block on
+    /// the disk.
+    pub fn peek(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: Option<u32>,
+        max_messages: usize,
+    ) -> Result<(Vec<LogSlice>, u64), Error> {
+        let sources = &self.parts.sources;
+        let (state, store) = (sources.replica.state(), sources.replica.store());
+        check_request(topic, max_messages)?;
+        let settings = state.groups.get(group).ok_or_else(|| Error::NoGroup(group.to_owned()))?;
+        let queues = readable_topic(state, &sources.dynamic_config, &settings, topic)?.read_queues;
+        if let Some(queue_id) = queue_id.filter(|queue_id| *queue_id >= queues) {
+            return Err(Error::NoReadQueue {
+                topic: topic.to_owned(),
+                queue_id: queue_id.cast_signed(),
+                queues,
+            });
+        }
+        let (retry_topic, retry_filter) = (pop_retry_topic(group, topic), sources.retry_filter(group)?);
+        let own = queue_id
+            .map_or(0..queues, |queue_id| queue_id..queue_id + 1)
+            .map(|queue_id| (topic, queue_id, &Filter::All));
+        let (mut records, mut rest, mut max_messages, mut max_bytes) =
+            (Vec::new(), 0, max_messages, PULL_BYTES_MAX);
+        for (topic, queue_id, filter) in own.chain([(&*retry_topic, 0, &retry_filter)]) {
+            let (min, max) = sources.queues.offset_bounds(topic, queue_id);
+            let cursor = state
+                .pops
+                .get(group, topic, queue_id)
+                .map(|leases| leases.next)
+                .or(state.offsets.get(group, topic, queue_id));
+            let mut next = cursor.unwrap_or(0).max(min);
+            if max_messages > 0 && max_bytes > 0 {
+                let search = QueueSearch {
+                    topic,
+                    queue_id,
+                    offset: next.cast_signed(),
+                    max_messages,
+                    max_bytes,
+                    filter,
+                };
+                let found = find(store, &search, true)
+                    .map_err(|reason| NotServing::Corrupt(format!("{reason:?}")))?;
+                let found_records = store.records(&found.runs).unwrap_or_default();
+                max_bytes = max_bytes.saturating_sub(found_records.iter().map(|slice| slice.len()).sum());
+                max_messages -= found.messages as usize;
+                records.extend(found_records);
+                next = next.max(found.next_offset.cast_unsigned());
+            }
+            rest += max.saturating_sub(next);
+        }
+        Ok((records, rest))
+    }
+
+    /// Makes the receives that wait for a topic look again, after a reset.
+    pub(crate) fn wake(&self, topic: &str) {
+        self.parts.inbox.wake(|| vec![topic.into()]);
+    }
+
+    /// The store's dispatching thread calls this.
+    pub(crate) fn messages_arrived(&self, arrivals: &[Arrival]) {
+        self.parts.inbox.messages_arrived(arrivals);
+    }
+
+    /// Serves whenever this member leads, until the task is dropped. `members_of` returns the client ids of a group's members.
+    pub(crate) async fn run(
+        &self,
+        encoder: &Arc<SendEncoder>,
+        config_manager: &ConfigManager,
+        members_of: &(dyn Fn(&str) -> Vec<String> + Sync),
+    ) {
+        let expiry_parts = ExpiryParts { encoder, config_manager, members_of, entry_bytes: self.entry_bytes };
+        let (mut role, mut last_term) = (self.parts.sources.replica.watch_role(), 0);
+        while let Ok(term) = role
+            .wait_for(|role| role.role == Role::Leader && role.ready && role.term > last_term)
+            .await
+            .map(|role| role.term)
+        {
+            let schedule = ExpirySchedule::new();
+            tokio::select! {
+                biased;
+                () = Rounds::new(&self.parts, &schedule, term).run(self.parts.inbox.open()) => {}
+                () = Expiry::new(&self.parts, expiry_parts, &schedule, term).run() => {}
+            }
+            last_term = term;
+        }
+    }
+}
+
+fn check_request(topic: &str, max_messages: usize) -> Result<(), Error> {
+    if topic.starts_with(RETRY_PREFIX) {
+        return Err(Error::InvalidPop(format!(
+            "{topic} is a retry topic; a pop of the original topic returns its retries too"
+        )));
+    }
+    if max_messages > POP_MESSAGES_MAX {
+        return Err(Error::InvalidPop(format!(
+            "a pop returns at most {POP_MESSAGES_MAX} messages, not {max_messages}"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns an invisible time in ms.
+fn check_invisible_time(invisible: Duration) -> Result<u32, Error> {
+    let too_long = || {
+        Error::InvalidPop(format!(
+            "the invisible time is at most {} ms, not {}",
+            INVISIBLE_TIME_MAX.as_millis(),
+            invisible.as_millis()
+        ))
+    };
+    u32::try_from(invisible.as_millis()).ok().filter(|_| invisible <= INVISIBLE_TIME_MAX).ok_or_else(too_long)
+}

@@ -1,0 +1,200 @@
+//! The messages of one queue that a consumer group has popped and not acknowledged. Such a message is *in flight*.
+//!
+//! Offsets are grouped into blocks of 64. A [`Lease`] covers messages of one block with equal terms. Clones share the blocks, so a
+//! change after a checkpoint copies one block and the list of blocks, and no other lease.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+const BLOCK_OFFSETS: u64 = u64::BITS as u64;
+/// A lease that began this far in the future has ended, because the group's clock was wrong then.
+const CLOCK_ERROR_MAX_MS: i64 = 60_000;
+
+/// The conditions under which a consumer has a message. Times are the group's, in ms since the epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseTerms {
+    /// The time of the delivery. Consumers repeat it in acknowledgements, so it tells the deliveries of a message apart.
+    pub popped_ms: i64,
+    /// The start of the invisible time: the delivery, or the last change of that time.
+    pub since_ms: i64,
+    pub invisible_ms: u32,
+    /// The deliveries from this queue that count as attempts. Only orderly consumption has more than one.
+    pub deliveries: u32,
+    /// The [`short_id`] of the client that has the message.
+    pub owner: Option<u32>,
+    /// True if the lease also ends when its owner leaves the group.
+    pub ends_with_owner: bool,
+    /// The [`short_id`] of the `attemptId` of an orderly receive. A receive that repeats it gets the same messages.
+    pub attempt_id: Option<u32>,
+}
+
+/// Returns the number that stands for a client id or an attempt id in leases.
+pub fn short_id(id: &str) -> u32 {
+    crc32c::crc32c(id.as_bytes())
+}
+
+impl LeaseTerms {
+    /// Returns the time at which the message becomes visible again.
+    pub fn visible_ms(&self) -> i64 {
+        self.since_ms.saturating_add(self.invisible_ms.into())
+    }
+
+    pub(crate) fn has_ended(&self, now_ms: i64) -> bool {
+        self.visible_ms() <= now_ms || self.since_ms > now_ms.saturating_add(CLOCK_ERROR_MAX_MS)
+    }
+}
+
+/// Messages of one block with equal terms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    /// The first offset of the block.
+    first: u64,
+    /// Bit `n` is set if the lease covers the offset `first + n`.
+    bits: u64,
+    pub terms: LeaseTerms,
+}
+
+impl Lease {
+    pub fn offsets(&self) -> impl Iterator<Item = u64> + use<> {
+        let Self { first, bits, .. } = *self;
+        (0..BLOCK_OFFSETS).filter(move |bit| bits >> bit & 1 == 1).map(move |bit| first + bit)
+    }
+}
+
+/// Returns the first offset of a message's block, and the message's bit.
+fn block_and_bit(offset: u64) -> (u64, u64) {
+    (offset - offset % BLOCK_OFFSETS, 1 << (offset % BLOCK_OFFSETS))
+}
+
+/// A group's cursor and leases in one queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueueLeases {
+    /// The first offset that was never popped.
+    pub next: u64,
+    /// True if the last receive was orderly. Messages are then delivered again from this queue, and not from the retry topic.
+    pub is_orderly: bool,
+    /// The leases by the first offset of their block. No block and no lease is empty.
+    blocks: BTreeMap<u64, Arc<Vec<Lease>>>,
+    count: usize,
+}
+
+impl QueueLeases {
+    pub(super) fn new(next: u64, is_orderly: bool, leases: impl IntoIterator<Item = Lease>) -> Self {
+        let mut queue = Self { next, is_orderly, ..Self::default() };
+        for lease in leases {
+            queue.count += lease.bits.count_ones() as usize;
+            Arc::make_mut(queue.blocks.entry(lease.first).or_default()).push(lease);
+        }
+        queue
+    }
+
+    /// Returns the number of messages in flight.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    pub fn get(&self, offset: u64) -> Option<LeaseTerms> {
+        let (first, bit) = block_and_bit(offset);
+        self.blocks.get(&first)?.iter().find(|lease| lease.bits & bit != 0).map(|lease| lease.terms)
+    }
+
+    /// Returns the offset of the first message in flight.
+    pub fn first(&self) -> Option<u64> {
+        let (first, block) = self.blocks.first_key_value()?;
+        block.iter().map(|lease| first + u64::from(lease.bits.trailing_zeros())).min()
+    }
+
+    pub fn leases(&self) -> impl Iterator<Item = &Lease> {
+        self.blocks.values().flat_map(|block| block.iter())
+    }
+
+    /// Returns the messages in flight from an offset on, in order.
+    pub fn messages_from(&self, from: u64) -> impl Iterator<Item = (u64, LeaseTerms)> {
+        let in_order = |(_, block): (_, &Arc<Vec<Lease>>)| {
+            let of_lease = |lease: &Lease| lease.offsets().zip(std::iter::repeat(lease.terms));
+            let mut messages: Vec<_> = block.iter().flat_map(of_lease).collect();
+            messages.sort_unstable_by_key(|(offset, _)| *offset);
+            messages
+        };
+        self.blocks
+            .range(block_and_bit(from).0..)
+            .flat_map(in_order)
+            .filter(move |(offset, _)| *offset >= from)
+    }
+
+    /// Adds a message that is not in flight.
+    pub(super) fn insert(&mut self, offset: u64, terms: LeaseTerms) {
+        let (first, bits) = block_and_bit(offset);
+        let block = Arc::make_mut(self.blocks.entry(first).or_default());
+        match block.last_mut().filter(|last| last.terms == terms) {
+            Some(last) => last.bits |= bits,
+            None => block.push(Lease { first, bits, terms }),
+        }
+        self.count += 1;
+    }
+
+    pub(super) fn remove(&mut self, offset: u64) -> Option<LeaseTerms> {
+        let (first, bit) = block_and_bit(offset);
+        let shared = self.blocks.get_mut(&first)?;
+        let at = shared.iter().position(|lease| lease.bits & bit != 0)?;
+        let block = Arc::make_mut(shared);
+        block[at].bits &= !bit;
+        let terms = block[at].terms;
+        block.retain(|lease| lease.bits != 0);
+        if block.is_empty() {
+            self.blocks.remove(&first);
+        }
+        self.count -= 1;
+        Some(terms)
+    }
+
+    /// Replaces the terms for which `change` returns others.
+    pub(super) fn change_terms(&mut self, change: impl Fn(&LeaseTerms) -> Option<LeaseTerms>) {
+        for block in
+            self.blocks.values_mut().filter(|block| block.iter().any(|lease| change(&lease.terms).is_some()))
+        {
+            for lease in Arc::make_mut(block) {
+                lease.terms = change(&lease.terms).unwrap_or(lease.terms);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn leases_equal_a_map_and_leave_their_clones_alone(steps in prop::collection::vec((0..200_u64, 0..3_i64), 0..300)) {
+            let (mut queue, mut model) = (QueueLeases::default(), BTreeMap::new());
+            for (offset, popped_ms) in steps {
+                let (clone, before) = (queue.clone(), Vec::from_iter(model.clone()));
+                prop_assert_eq!(queue.remove(offset), model.remove(&offset));
+                if popped_ms > 0 {
+                    let terms = LeaseTerms { popped_ms, ..LeaseTerms::default() };
+                    queue.insert(offset, terms);
+                    model.insert(offset, terms);
+                }
+                prop_assert_eq!((queue.count(), queue.first()), (model.len(), model.keys().next().copied()));
+                prop_assert_eq!(queue.get(offset), model.get(&offset).copied());
+                prop_assert!(queue.messages_from(offset).eq(model.clone().split_off(&offset)));
+                prop_assert!(clone.messages_from(0).eq(before));
+            }
+            prop_assert_eq!(QueueLeases::new(0, false, queue.leases().copied()), queue);
+        }
+    }
+
+    #[test]
+    fn lease_from_a_clock_that_was_ahead_has_ended() {
+        let terms = LeaseTerms { since_ms: 3_600_000, invisible_ms: 1000, ..LeaseTerms::default() };
+        assert_eq!(
+            [0, 3_599_000, 3_600_999, 3_601_000].map(|now_ms| terms.has_ended(now_ms)),
+            [true, false, false, true]
+        );
+    }
+}

@@ -1,0 +1,83 @@
+//! The events of a pop workload. Every message has a number as its body, and is sent once. Times are monotonic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The number of retries after which a message becomes a dead letter.
+pub(super) const RETRIES_MAX: i32 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PopGroup {
+    Concurrent,
+    Orderly,
+}
+
+impl PopGroup {
+    pub const ALL: [Self; 2] = [Self::Concurrent, Self::Orderly];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Concurrent => "popping",
+            Self::Orderly => "popping-in-order",
+        }
+    }
+}
+
+/// A message's queue and offset.
+pub(super) type Position = (i32, i64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AckOutcome {
+    /// The acknowledgement may take effect at any later time.
+    Unknown,
+    Refused,
+    Confirmed(Duration),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Delivery {
+    pub(super) group: PopGroup,
+    pub(super) number: u64,
+    pub(super) reconsume_times: i32,
+    pub(super) asked_at: Duration,
+    pub(super) received_at: Duration,
+    /// The offset of the first message that the same answer had from this queue.
+    pub(super) batch_start: i64,
+    /// The time at which the acknowledgement was sent, and its outcome.
+    pub(super) ack: Option<(Duration, AckOutcome)>,
+}
+
+/// The broker's answer to a recall.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RecallAnswer {
+    Recalled,
+    Delivered,
+    Unknown,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct PopHistory {
+    /// The numbers of the messages whose sends were confirmed.
+    pub(super) stored: BTreeMap<Position, u64>,
+    pub(super) deliveries: Vec<Delivery>,
+    /// The committed offsets of the orderly group, with the times of the answers.
+    pub(super) committed: Vec<(Position, Duration)>,
+    pub(super) recalls: BTreeMap<u64, RecallAnswer>,
+    pub(super) next_number: u64,
+}
+
+impl PopHistory {
+    pub fn operation_count(&self) -> u64 {
+        (self.stored.len() + self.deliveries.len() + self.committed.len() + self.recalls.len()) as u64
+    }
+}
+
+/// The content of the topics after both groups have consumed everything.
+#[derive(Clone, Debug, Default)]
+pub struct FinalState {
+    pub(super) dead_letters: Vec<(PopGroup, u64)>,
+    /// The messages with a delivery time that were delivered.
+    pub(super) delivered: BTreeSet<u64>,
+    /// The first offset of each popped queue. Messages below it have expired.
+    pub(super) first_offsets: BTreeMap<i32, i64>,
+}

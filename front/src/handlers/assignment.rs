@@ -1,0 +1,145 @@
+//! Handles the requests of consumers that let the broker assign their queues, and sets whether they pull or pop.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use raftmq_broker::names::check_group_name;
+use raftmq_broker::pop::assignment::Strategy;
+use raftmq_broker::state::RequestMode;
+use raftmq_message::topic::{RETRY_PREFIX, validate_topic};
+use raftmq_remoting::body::{
+    Assignment, AssignmentQuery, Assignments, MessageModel, MessageQueue, MessageRequestMode,
+    MessageRequestModes, perm,
+};
+use raftmq_remoting::codes::response;
+use raftmq_remoting::{Command, fastjson};
+
+use crate::group::group_context::GroupContext;
+use crate::reply::{HandlerResult, Refusal, Reply, json};
+
+pub(crate) fn mode_name(is_pop: bool) -> String {
+    if is_pop { "POP" } else { "PULL" }.to_owned()
+}
+
+/// Handles request 400.
+pub(crate) async fn query_assignment(context: Arc<GroupContext>, command: Command) -> HandlerResult {
+    let query: AssignmentQuery = fastjson::parse(&command.body)
+        .map_err(|error| Refusal::error(format!("assignment query: {error}")))?;
+    validate_topic(&query.topic).map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
+    let mode = context.broker.config_manager.request_mode(&query.consumer_group, &query.topic);
+    let assigned = match readable_queues(&context, &query.topic).await {
+        Some(queues) if query.message_model == MessageModel::Broadcasting => Some(queues),
+        Some(queues) => share_of(&context, &query, &mode, queues)?,
+        None => None,
+    };
+    let assignment = |message_queue| Assignment { message_queue, mode: mode_name(mode.is_pop) };
+    json(&Assignments {
+        message_queue_assignments: assigned.map(|queues| queues.into_iter().map(assignment).collect()),
+    })
+}
+
+/// Returns the sorted queues of a topic on all brokers; `None` if there are none, or no name server answers.
+async fn readable_queues(context: &GroupContext, topic: &str) -> Option<Vec<MessageQueue>> {
+    let others = context.other_groups.queues(&context.config, &*context.process.world.network, topic).await?;
+    let readable = others.iter().filter(|queues| queues.perm & perm::READ != 0);
+    let mut counts: BTreeMap<_, _> =
+        readable.map(|queues| (&queues.broker_name, queues.read_queue_nums)).collect();
+    let own = context.state.topics.get(topic);
+    let permission =
+        own.as_ref().map_or(0, |topic| topic.perm) & context.broker.dynamic_config.current().permission;
+    counts.extend(
+        own.filter(|_| permission.cast_signed() & perm::READ != 0)
+            .map(|topic| (&context.config.broker_name, topic.read_queues.cast_signed())),
+    );
+    let of_broker = |(broker, count): (&String, i32)| {
+        let queue =
+            |queue_id| MessageQueue { broker_name: broker.clone(), queue_id, topic: topic.to_owned() };
+        (0..count.min(i16::MAX.into())).map(queue).collect::<Vec<_>>()
+    };
+    Some(counts.into_iter().flat_map(of_broker).collect::<Vec<_>>()).filter(|queues| !queues.is_empty())
+}
+
+/// Returns a consumer's part of `queues`; `None` if that depends on the group's members, and the consumer is none of them yet.
+fn share_of(
+    context: &GroupContext,
+    query: &AssignmentQuery,
+    mode: &RequestMode,
+    queues: Vec<MessageQueue>,
+) -> Result<Option<Vec<MessageQueue>>, Refusal> {
+    let whole_brokers = || {
+        let brokers: BTreeSet<_> =
+            queues.iter().map(|queue| MessageQueue { queue_id: -1, ..queue.clone() }).collect();
+        Vec::from_iter(brokers)
+    };
+    if mode.is_pop && mode.shared_with <= 0 {
+        return Ok(Some(whole_brokers()));
+    }
+    let unknown = || {
+        Refusal::invalid_parameter(
+            "the broker assigns queues by AVG or AVG_BY_CIRCLE: choose one of them, or let the client rebalance",
+        )
+    };
+    let strategy = Strategy::named(&query.strategy_name).ok_or_else(unknown)?;
+    let mut members = context.broker.clients.consumer_ids(&query.consumer_group);
+    members.sort_unstable();
+    let Some(position) = members.iter().position(|id| *id == query.client_id) else { return Ok(None) };
+    let share = match mode.is_pop {
+        true => strategy.pop_share(position, members.len(), queues.len(), mode.shared_with),
+        false => Some(strategy.share(position, members.len(), queues.len())),
+    };
+    Ok(Some(
+        share.map_or_else(whole_brokers, |share| share.into_iter().map(|at| queues[at].clone()).collect()),
+    ))
+}
+
+/// Handles request 401.
+pub(crate) async fn set_request_mode(context: &GroupContext, command: &Command) -> HandlerResult {
+    let mode =
+        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("request mode: {error}")))?;
+    put_request_mode(context, mode).await
+}
+
+/// Stores a group's mode for a topic, and tells its consumers.
+pub(crate) async fn put_request_mode(context: &GroupContext, mode: MessageRequestMode) -> HandlerResult {
+    let MessageRequestMode { mode, topic, consumer_group, pop_share_queue_num } = mode;
+    if topic.starts_with(RETRY_PREFIX) {
+        return Err(Refusal::new(
+            response::NO_PERMISSION,
+            format!("a retry topic has no request mode of its own: {topic}"),
+        ));
+    }
+    if !context.state.topics.has(&topic) {
+        return Err(Refusal::no_topic(&topic));
+    }
+    // The group need not exist, because its first request creates it. Only its name has to be valid.
+    if !context.state.groups.has(&consumer_group) {
+        check_group_name(&consumer_group)
+            .map_err(|error| Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, error.to_string()))?;
+    }
+    if !matches!(&*mode, "PULL" | "POP" | "") {
+        return Err(Refusal::invalid_parameter("the mode has to be PULL or POP"));
+    }
+    context
+        .broker
+        .config_manager
+        .set_request_mode(RequestMode::new(&consumer_group, &topic, mode == "POP", pop_share_queue_num))
+        .await?;
+    context.rebalance_notifier.add_groups([consumer_group]);
+    Reply::empty()
+}
+
+/// Handles request 402.
+pub(crate) fn request_modes(context: &GroupContext) -> HandlerResult {
+    let mut all = MessageRequestModes::default();
+    for mode in context.state.request_modes.all() {
+        let (group, topic) = mode.group_and_topic();
+        let body = MessageRequestMode {
+            consumer_group: group.to_owned(),
+            mode: mode_name(mode.is_pop),
+            pop_share_queue_num: mode.shared_with,
+            topic: topic.to_owned(),
+        };
+        all.message_request_mode_map.entry(topic.to_owned()).or_default().insert(group.to_owned(), body);
+    }
+    json(&all)
+}

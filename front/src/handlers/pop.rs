@@ -1,0 +1,278 @@
+//! Handles pops, their acknowledgements, and the requests that look at a popped topic without leasing a message.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_broker::pop::{Popped, PoppedBatch, Receive, StartAt};
+use raftmq_broker::state::{PopQueue, Receipt};
+use raftmq_broker::{Error, LimitReached};
+use raftmq_message::topic::{RETRY_PREFIX, pop_retry_topic};
+use raftmq_remoting::body::{BatchAck, BatchAckRequest};
+use raftmq_remoting::codes::response;
+use raftmq_remoting::header::{
+    AckHeader, NotificationResponse, ORDERLY_REVIVE_QUEUE, PeekHeader, PollingInfoResponse, PopHeader,
+    PopResponse,
+};
+use raftmq_remoting::{Command, fastjson};
+use raftmq_store::LogSlice;
+
+use crate::group::group_context::GroupContext;
+use crate::limits::BATCH_ACK_MESSAGES_MAX;
+use crate::network::channel::Channel;
+use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
+
+fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
+    u64::try_from(ms)
+        .map(Duration::from_millis)
+        .map_err(|_| Refusal::invalid_parameter(format!("{field} is {ms}, below 0")))
+}
+
+fn message_count(max_msg_nums: i32) -> Result<usize, Refusal> {
+    let count = usize::try_from(max_msg_nums).ok().filter(|count| *count > 0);
+    count.ok_or_else(|| Refusal::invalid_parameter(format!("maxMsgNums is {max_msg_nums}, must be above 0")))
+}
+
+/// Returns a receive that leases nothing. Like a pull, it creates its group.
+async fn probe_of(
+    context: &GroupContext,
+    channel: &Arc<Channel>,
+    header: PeekHeader,
+) -> Result<Receive, Refusal> {
+    let (state, group) = (&context.state, header.consumer_group);
+    if !state.groups.has(&group) || state.unused_groups.has(&group) {
+        Box::pin(context.create_group(&group)).await?;
+    }
+    let filter = context
+        .broker
+        .pull_service
+        .filters()
+        .parse(&header.expression.unwrap_or_default(), header.expression_type.as_deref());
+    let channel = channel.clone();
+    Ok(Receive {
+        group,
+        topic: header.topic,
+        queue_id: header.queue_id.try_into().ok(),
+        filter: filter.map_err(Error::from)?,
+        max_messages: 0,
+        invisible: Duration::ZERO,
+        wait: duration_of("pollTime", header.poll_time.max(0))?,
+        start: StartAt::First,
+        is_orderly: header.order,
+        attempt_id: header.attempt_id,
+        client_id: None,
+        ends_with_client: false,
+        is_abandoned: Box::new(move || channel.is_closed()),
+    })
+}
+
+/// Handles request 200050.
+pub(crate) async fn pop(
+    context: Arc<GroupContext>,
+    channel: Arc<Channel>,
+    command: Command,
+) -> HandlerResult {
+    let header = PopHeader::decode(&command)?;
+    let receive = Receive {
+        max_messages: message_count(header.max_msg_nums)?,
+        invisible: duration_of("invisibleTime", header.invisible_time)?,
+        start: if header.init_mode == 0 {
+            StartAt::First
+        } else {
+            StartAt::Last { memory_bytes: context.process.world.memory_bytes }
+        },
+        client_id: context
+            .broker
+            .clients
+            .member(&header.consumer_group, channel.id)
+            .map(|(client, _)| client.id.to_string()),
+        // A client that has merely lost its connection may still work on its messages, which must not overtake each other.
+        ends_with_client: !header.order,
+        ..probe_of(&context, &channel, PeekHeader::decode(&command)?).await?
+    };
+    let popped = match context.broker.pop_service.receive(receive).await {
+        Ok(Some(popped)) => popped,
+        Ok(None) | Err(Error::NotServing(_)) => {
+            context.stats.count_missed_get();
+            return Err(Refusal::no_popped_message());
+        }
+        Err(Error::LimitReached(limit @ LimitReached::WaitingReceives(_))) => {
+            return Err(Refusal::new(response::POLLING_FULL, limit.to_string()).because(RefusalReason::Busy));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    // The records are copied only when the connection can take them.
+    channel.wait_to_write().await;
+    let body = concatenated(popped.batches.iter().flat_map(|batch| &batch.records));
+    context
+        .stats
+        .count_get(popped.batches.iter().map(|batch| batch.messages.len() as u64).sum(), body.len() as u64);
+    Ok(Reply { ext: response_for(&header, &popped).to_ext(), body: body.into() })
+}
+
+fn concatenated<'a>(records: impl Iterator<Item = &'a LogSlice>) -> Vec<u8> {
+    records.map(|slice| &**slice).collect::<Vec<&[u8]>>().concat()
+}
+
+fn response_for(header: &PopHeader, popped: &Popped) -> PopResponse {
+    let list = |item: &dyn Fn(u8, &PoppedBatch) -> String| {
+        Some(
+            popped
+                .batches
+                .iter()
+                .map(|batch| item(batch.is_retry.into(), batch))
+                .collect::<Vec<_>>()
+                .join(";"),
+        )
+    };
+    let offsets = |retry, PoppedBatch { queue_id, messages, .. }: &PoppedBatch, count| {
+        let offsets: Vec<_> = messages.iter().take(count).map(|(offset, _)| offset.to_string()).collect();
+        format!("{retry} {queue_id} {}", offsets.join(","))
+    };
+    let attempts = |retry, PoppedBatch { queue_id, messages, .. }: &PoppedBatch| {
+        let lowest = messages.iter().map(|(_, attempts)| *attempts).min().unwrap_or(0);
+        let retried = messages.iter().filter(|(_, attempts)| *attempts > 0);
+        let items = retried.map(|(offset, attempts)| format!("{retry} qo{queue_id}%{offset} {attempts}"));
+        items.chain([format!("{retry} {queue_id} {lowest}")]).collect::<Vec<_>>().join(";")
+    };
+    PopResponse {
+        pop_time: popped.popped_ms,
+        invisible_time: header.invisible_time,
+        revive_queue_id: if header.order { ORDERLY_REVIVE_QUEUE } else { 0 },
+        rest: popped.rest.cast_signed(),
+        start_offsets: list(&|retry, batch| offsets(retry, batch, 1)),
+        message_offsets: list(&|retry, batch| offsets(retry, batch, usize::MAX)),
+        order_counts: header.order.then(|| list(&attempts)).flatten(),
+    }
+}
+
+fn existing_queue(
+    context: &GroupContext,
+    group: String,
+    topic: String,
+    queue_id: i32,
+) -> Result<PopQueue, Refusal> {
+    let queues_max = context.process.limits.group.queues_per_topic;
+    let queue_id = context.state.topics.existing_topic(&topic)?.possible_queue(queue_id, queues_max)?;
+    Ok(PopQueue { group, topic, queue_id })
+}
+
+fn receipt_of(context: &GroupContext, header: AckHeader) -> Result<(PopQueue, Receipt), Refusal> {
+    let popped_ms = header
+        .pop_time()
+        .ok_or_else(|| Refusal::invalid_parameter("extraInfo is not the receipt of a popped message"))?;
+    let queue = existing_queue(context, header.consumer_group, header.topic, header.queue_id)?;
+    Ok((queue, Receipt { offset: header.offset.try_into().map_err(|_| not_in_flight())?, popped_ms }))
+}
+
+fn not_in_flight() -> Refusal {
+    Refusal::new(
+        response::NO_MESSAGE,
+        "the receipt is not valid any more: the message was acknowledged before, or its invisible time was over",
+    )
+}
+
+/// Handles request 200051.
+pub(crate) async fn acknowledge(context: Arc<GroupContext>, command: Command) -> HandlerResult {
+    let (queue, receipt) = receipt_of(&context, AckHeader::decode(&command)?)?;
+    if context.broker.pop_service.acknowledge(&queue, &[receipt]).await? {
+        Reply::empty()
+    } else {
+        Err(not_in_flight())
+    }
+}
+
+/// Handles request 200151. It succeeds only if all messages were in flight, but acknowledges those that were in any case.
+pub(crate) async fn acknowledge_batch(context: Arc<GroupContext>, command: Command) -> HandlerResult {
+    let BatchAckRequest { acks } = fastjson::parse(&command.body)
+        .map_err(|error| Refusal::error(format!("acknowledgements: {error}")))?;
+    let (mut batches, mut count) = (Vec::new(), 0);
+    for ack in acks {
+        let offsets = ack.offsets().ok_or_else(|| {
+            Refusal::invalid_parameter("a batch needs an offset from 0 on, and bits in base64")
+        })?;
+        let BatchAck { consumer_group, topic, retry, queue_id, pop_time, .. } = ack;
+        let receipts: Vec<_> = offsets
+            .take(BATCH_ACK_MESSAGES_MAX + 1)
+            .map(|offset| Receipt { offset, popped_ms: pop_time })
+            .collect();
+        count += receipts.len().max(1);
+        if count > BATCH_ACK_MESSAGES_MAX {
+            return Err(Refusal::invalid_parameter(format!(
+                "one request acknowledges at most {BATCH_ACK_MESSAGES_MAX} messages"
+            )));
+        }
+        let is_origin = matches!(&*retry, "1" | "2") && !topic.starts_with(RETRY_PREFIX);
+        let topic = if is_origin { pop_retry_topic(&consumer_group, &topic) } else { topic };
+        batches.push((existing_queue(&context, consumer_group, topic, queue_id)?, receipts));
+    }
+    let service = &context.broker.pop_service;
+    let outcomes = futures_util::future::try_join_all(
+        batches.iter().map(|(queue, receipts)| service.acknowledge(queue, receipts)),
+    )
+    .await?;
+    if outcomes.is_empty() || outcomes.contains(&false) { Err(not_in_flight()) } else { Reply::empty() }
+}
+
+/// Handles request 200053. The answer has the first `popTime`, so the old receipt and the new one are both valid.
+pub(crate) async fn change_invisible_time(context: Arc<GroupContext>, command: Command) -> HandlerResult {
+    let header = AckHeader::decode(&command)?;
+    let invisible =
+        header.invisible_time.ok_or_else(|| Refusal::invalid_parameter("invisibleTime is missing"))?;
+    let (invisible, is_attempt) = (duration_of("invisibleTime", invisible)?, !header.suspend);
+    let revive_queue_id = header.extra_info.split(' ').nth(3).and_then(|id| id.parse().ok()).unwrap_or(0);
+    let (queue, receipt) = receipt_of(&context, header)?;
+    let visible_ms =
+        context.broker.pop_service.change_invisible_time(queue, receipt, invisible, is_attempt).await?;
+    let invisible_time = visible_ms.ok_or_else(not_in_flight)?.saturating_sub(receipt.popped_ms);
+    Reply::with_fields(
+        PopResponse {
+            pop_time: receipt.popped_ms,
+            invisible_time,
+            revive_queue_id,
+            ..PopResponse::default()
+        }
+        .to_ext(),
+    )
+}
+
+/// Handles request 200052.
+pub(crate) async fn peek(context: &Arc<GroupContext>, command: &Command) -> HandlerResult {
+    let PeekHeader { consumer_group, topic, queue_id, max_msg_nums, .. } = PeekHeader::decode(command)?;
+    let count = message_count(max_msg_nums)?;
+    let lookup = context.run_lookup(move |context| {
+        context.broker.pop_service.peek(&consumer_group, &topic, queue_id.try_into().ok(), count)
+    });
+    let (records, rest) = lookup.await??;
+    if records.is_empty() {
+        return Err(Refusal::new(response::PULL_NOT_FOUND, "NO_MESSAGE_IN_QUEUE"));
+    }
+    Ok(Reply {
+        ext: PopResponse { rest: rest.cast_signed(), ..PopResponse::default() }.to_ext(),
+        body: concatenated(records.iter()).into(),
+    })
+}
+
+/// Handles request 200054.
+pub(crate) async fn notify(
+    context: Arc<GroupContext>,
+    channel: Arc<Channel>,
+    command: Command,
+) -> HandlerResult {
+    let probe = probe_of(&context, &channel, PeekHeader::decode(&command)?).await?;
+    let (has_message, is_polling_full) = match context.broker.pop_service.receive(probe).await {
+        Ok(found) => (found.is_some(), false),
+        Err(Error::NotServing(_)) => (false, false),
+        Err(Error::LimitReached(LimitReached::WaitingReceives(_))) => (false, true),
+        Err(error) => return Err(error.into()),
+    };
+    Reply::with_fields(NotificationResponse { has_message, is_polling_full }.to_ext())
+}
+
+/// Handles request 200055.
+pub(crate) async fn polling_info(context: &GroupContext, command: &Command) -> HandlerResult {
+    let PeekHeader { consumer_group, topic, queue_id, .. } = PeekHeader::decode(command)?;
+    context.state.topics.existing_topic(&topic)?;
+    let waiting =
+        context.broker.pop_service.waiting_count(&consumer_group, &topic, queue_id.try_into().ok()).await?;
+    Reply::with_fields(PollingInfoResponse { waiting: waiting.try_into().unwrap_or(i32::MAX) }.to_ext())
+}

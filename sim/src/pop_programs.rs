@@ -1,0 +1,71 @@
+//! Runs the pop workload in a simulated cluster, and turns its violations into breaches.
+
+use std::time::Duration;
+
+use raftmq_checks::pop::{PopRule, PopWorkload, check};
+use raftmq_client::{ClientConfig, World};
+use raftmq_world::Random;
+
+use crate::cluster::Cluster;
+use crate::network::HostId;
+use crate::promise::{Breaches, Promise};
+use crate::users::PLAIN_TOPIC;
+
+const CONSUMERS: usize = 2;
+/// The time limit for each step that runs without faults: the preparation, the end of the producers, and the rest of the work.
+const STEP_TIMEOUT: Duration = Duration::from_secs(150);
+const REPORTED_VIOLATIONS_MAX: usize = 5;
+
+pub(crate) struct PopPrograms {
+    workload: PopWorkload,
+    producing: HostId,
+}
+
+impl PopPrograms {
+    /// Creates the topics and groups, and starts the programs. Returns `None` if the cluster does not serve.
+    pub(crate) fn start(
+        cluster: &mut Cluster,
+        seed: u64,
+        config: impl Fn(World) -> ClientConfig + Clone + 'static,
+    ) -> Option<Self> {
+        let workload = PopWorkload::new(cluster.clock(), Random::seeded(seed ^ 0x70_6f70), PLAIN_TOPIC);
+        cluster.run_to_completion(STEP_TIMEOUT, |world| workload.clone().prepare(config(world)))?;
+        let producing = cluster.start_program(|world| workload.clone().produce(config(world)));
+        for _ in 0..CONSUMERS {
+            let (workload, config) = (workload.clone(), config.clone());
+            cluster.start_restartable_program(move |world| workload.clone().consume(config(world)));
+        }
+        Some(Self { workload, producing })
+    }
+
+    pub(crate) fn stop_producers(&self) {
+        self.workload.stop();
+    }
+
+    /// Waits until everything is consumed, and checks the history. Returns the number of operations.
+    pub(crate) fn check(
+        &self,
+        cluster: &mut Cluster,
+        config: impl Fn(World) -> ClientConfig,
+        may_expire: bool,
+        breaches: &mut Breaches,
+    ) -> u64 {
+        cluster.run_until(STEP_TIMEOUT, |cluster| cluster.has_program_ended(self.producing));
+        let end =
+            cluster.run_to_completion(STEP_TIMEOUT, |world| self.workload.clone().final_state(config(world)));
+        let history = self.workload.history();
+        match end {
+            Some(Ok(end)) => {
+                for (rule, what) in check(&history, &end, may_expire).iter().take(REPORTED_VIOLATIONS_MAX) {
+                    let promise =
+                        if *rule == PopRule::Recalled { Promise::Recalled } else { Promise::Popped };
+                    breaches.add(promise, format_args!("{rule:?}: {what}"));
+                }
+            }
+            Some(Err(error)) => breaches.add(Promise::Service, format_args!("{error:#}")),
+            None => breaches
+                .add(Promise::Popped, format_args!("messages are still in flight after {STEP_TIMEOUT:?}")),
+        }
+        history.operation_count()
+    }
+}
