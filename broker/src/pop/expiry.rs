@@ -140,6 +140,11 @@ impl<'a> Expiry<'a> {
         let latest = Instant::now() + SCAN_PAUSE_MAX;
         sleep(SCAN_PAUSE_MIN).await;
         loop {
+            let has_leases = self.rounds.sources.replica.state().pops.count() > 0;
+            if !has_leases {
+                // Only an earlier time than this one wakes the task.
+                self.schedule.next_ms.store(i64::MAX, Ordering::Relaxed);
+            }
             let left_ms = self
                 .schedule
                 .next_ms
@@ -149,11 +154,8 @@ impl<'a> Expiry<'a> {
                 .min(latest.saturating_duration_since(Instant::now()));
             tokio::select! {
                 biased;
-                () = sleep(left), if self.rounds.sources.replica.state().pops.count() > 0 => return,
+                () = sleep(left), if has_leases => return,
                 () = self.schedule.has_moved.notified() => {}
-            }
-            if self.rounds.sources.replica.state().pops.count() == 0 {
-                self.schedule.next_ms.store(i64::MAX, Ordering::Relaxed);
             }
         }
     }

@@ -31,9 +31,12 @@ struct Fate<'a> {
 impl Fate<'_> {
     /// Returns true if the message may have left its queue before this time.
     fn may_be_settled(&self, time: Duration) -> bool {
-        let acks = self.deliveries.iter().filter_map(|delivery| delivery.ack);
-        self.dead_letters > 0
-            || acks.into_iter().any(|(at, outcome)| at <= time && outcome != AckOutcome::Refused)
+        let mut acks = self.deliveries.iter().filter_map(|delivery| delivery.ack);
+        let has_failed = |outcome| match outcome {
+            AckOutcome::Refused(at) => self.deliveries.iter().any(|delivery| delivery.asked_at > at),
+            AckOutcome::Unknown | AckOutcome::Confirmed(_) => false,
+        };
+        self.dead_letters > 0 || acks.any(|(at, outcome)| at <= time && !has_failed(outcome))
     }
 
     fn violation(&self, group: PopGroup) -> Option<(PopRule, String)> {

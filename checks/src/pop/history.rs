@@ -30,7 +30,8 @@ pub(super) type Position = (i32, i64);
 pub(super) enum AckOutcome {
     /// The acknowledgement may take effect at any later time.
     Unknown,
-    Refused,
+    /// The message was not in flight any more. If a member has repeated the request after a failover, the first try was the cause.
+    Refused(Duration),
     Confirmed(Duration),
 }
 

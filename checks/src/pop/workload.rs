@@ -275,7 +275,7 @@ impl PopWorkload {
         let answer = calls.call(Command::request(request::ACK_MESSAGE, header.to_ext())).await;
         let outcome = match answer.map(|answer| answer.code) {
             Ok(response::SUCCESS) => AckOutcome::Confirmed(self.clock.monotonic()),
-            Ok(response::NO_MESSAGE) => AckOutcome::Refused,
+            Ok(response::NO_MESSAGE) => AckOutcome::Refused(self.clock.monotonic()),
             _ => AckOutcome::Unknown,
         };
         self.history.lock().deliveries[index].ack = Some((sent_at, outcome));

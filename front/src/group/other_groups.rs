@@ -24,10 +24,13 @@ const FAILURE_EXPIRY: Duration = Duration::from_secs(2);
 /// Limits the number of topics with a cached answer.
 const TOPICS_MAX: usize = 1024;
 
+/// The queues of the other groups, or `None` if no name server has answered, and the time until which that is used.
+type Answer = (Option<Arc<[QueueData]>>, Instant);
+
 /// Caches, for each topic, the queues of the other groups and when that entry expires. The lock is held during a name
 /// server query, so that concurrent callers find its result instead of repeating the query.
 #[derive(Debug, Default)]
-pub(crate) struct OtherGroups(Mutex<HashMap<String, (Option<Arc<[QueueData]>>, Instant)>>);
+pub(crate) struct OtherGroups(Mutex<HashMap<String, Answer>>);
 
 impl OtherGroups {
     /// Returns true if a broker group other than this one accepts messages for `topic`, or if no name server answers.

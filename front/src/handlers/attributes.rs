@@ -214,7 +214,6 @@ mod tests {
             ("+message.type=FIFO", Ok(vec!["message.type=FIFO".to_owned()])),
             ("+message.type=FIFO,,", Ok(vec!["message.type=FIFO".to_owned()])),
             ("+message.type=FIFO=x", Ok(vec!["message.type=FIFO".to_owned()])),
-            ("+message.type=MIXED", Err(INVALID_PARAMETER)),
             ("+message.type=FOO", Err(SYSTEM_ERROR)),
             ("+message.type=fifo", Err(SYSTEM_ERROR)),
             ("+message.type=", Err(SYSTEM_ERROR)),
@@ -240,7 +239,7 @@ mod tests {
         ] {
             assert_eq!(new_topic_attributes(text), expected, "{text}");
         }
-        for kind in ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION"] {
+        for kind in ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"] {
             assert!(new_topic_attributes(&format!("+message.type={kind}")).is_ok(), "{kind}");
         }
         let defaults = "+queue.type=SimpleCQ,+cleanup.policy=DELETE,+reserve.time=-1";

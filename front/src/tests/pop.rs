@@ -193,6 +193,8 @@ async fn leases_of_a_member_that_has_left_end() {
         response::SUCCESS
     );
     assert_eq!(bodies(&member.pop(pop_of(1)).await), ["a"]);
+    // A new leader waits 30 s longer for a member that none of its scans has seen.
+    tokio::time::sleep(Duration::from_secs(2)).await;
     drop(member);
     let mut again = Vec::new();
     for _ in 0..8 {
@@ -251,8 +253,10 @@ async fn invalid_pops_are_refused_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn assignment_follows_the_request_mode() {
-    let (f, mut client) = start_with(&["a"]).await;
-    let mut member = f.client().await;
+    let f = TestCluster::start().await;
+    let leader = f.leader().await;
+    let (mut client, mut member) = (f.client(leader).await, f.client(leader).await);
+    client.store(&["a"]).await;
     member.call_for_code(heartbeat("m", consumer("G", &[("T", "*", 1)]))).await;
     let with_body = |code, body: Vec<u8>| Command::request(code, Ext::new()).with_body(body);
     let (consumer_group, topic) = ("G".to_owned(), "T".to_owned());
@@ -325,7 +329,7 @@ async fn recall_says_what_became_of_the_message() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topic_with_a_type_takes_only_such_messages() {
-    let f = Fixture::start_configured(|config| config.dynamic_config.check_message_types = true).await;
+    let f = Fixture::start_configured(|config| config.dynamic_config.checks_message_types = true).await;
     let mut client = f.client().await;
     let put_topic = |attributes: &str| {
         let fields = [("topic", "T"), ("readQueueNums", "1"), ("writeQueueNums", "1"), ("perm", "6")];

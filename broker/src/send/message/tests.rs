@@ -240,6 +240,7 @@ fn delayed_message_keeps_its_original_topic_and_queue() {
     assert_eq!(record.properties(), expected);
 
     let list = format!("{own}TIMER_DELAY_MS\u{1}250");
+    let stored = stored.map(|stored| EncodedSend { is_timer: true, ..stored });
     assert_eq!(f.send(&SendRequest { properties: &list, ..send_request("T") }, b"x"), stored);
     let record = f.last_record();
     assert_eq!((record.topic(), record.queue_id()), ("rmq_sys_wheel_timer", 0));
