@@ -4,14 +4,14 @@
 //! reset it. Once it has been unused for `unusedGroupReservedTime`, the group is deleted with its retry topic and dead
 //! letter topic, but only if that loses no information:
 //! * none of its committed offsets may be greater than the queue's min offset;
-//! * its retry topic and dead letter topic must be empty;
+//! * its retry topics and dead letter topic must be empty;
 //! * it must have the default settings, and `autoCreateSubscriptionGroup` must be on, so that the next consumer recreates the
 //!   same group.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_message::topic::{dlq_topic, is_system_group, retry_topic};
+use raftmq_message::topic::{dlq_topic, is_system_group, pop_retry_topic, retry_topic};
 use raftmq_raft::{Change, GroupTime};
 use raftmq_world::hash::HashSet;
 use raftmq_world::{Clock, Threads};
@@ -183,6 +183,7 @@ impl UnusedGroupSearch {
         let commits = self.replica.state().offsets.of_group(name);
         *group == SubscriptionGroup::new(name.as_str())
             && commits.iter().all(|commit| commit.offset <= first(commit))
+            && commits.iter().all(|commit| self.is_topic_empty(&pop_retry_topic(name, &commit.topic)))
             && self.is_topic_empty(&retry_topic(name))
             && self.is_topic_empty(&dlq_topic(name))
     }

@@ -19,6 +19,8 @@ pub struct TopicLag {
     pub topic: String,
     /// The number of messages after the group's committed offsets.
     pub messages: u64,
+    /// The number of these that are popped and not acknowledged.
+    pub in_flight: u64,
     /// The age of the oldest of these messages in ms, and 0 if there is none. `None` if it was not looked up or cannot be read.
     pub age_ms: Option<u64>,
 }
@@ -46,8 +48,19 @@ pub fn consumer_lags(replica: &Replica) -> Vec<TopicLag> {
             }
         }
         let age_ms = (messages == 0).then_some(0);
-        lags.push((TopicLag { group: group.to_owned(), topic: topic.to_owned(), messages, age_ms }, backlog));
+        lags.push((
+            TopicLag { group: group.to_owned(), topic: topic.to_owned(), messages, in_flight: 0, age_ms },
+            backlog,
+        ));
     });
+    // The table of leases locks that of the offsets, so it is read afterwards.
+    if state.pops.count() > 0 {
+        for (lag, _) in lags.iter_mut().filter(|(lag, _)| lag.messages > 0) {
+            let queues = 0..state.topics.get(&lag.topic).map_or(0, |topic| topic.read_queues);
+            let leases = queues.filter_map(|queue_id| state.pops.get(&lag.group, &lag.topic, queue_id));
+            lag.in_flight = leases.map(|leases| leases.count() as u64).sum();
+        }
+    }
     lags.sort_by_key(|(lag, _)| Reverse(lag.messages));
     let mut aged_queues = 0;
     for (lag, backlog) in &mut lags {

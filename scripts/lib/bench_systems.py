@@ -73,6 +73,13 @@ def new_folder() -> Iterator[str]:
     os.sync()
 
 
+def evict_files(folder: str) -> None:
+    os.sync()
+    for path in filter(Path.is_file, Path(folder).rglob("*")):
+        with path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def remoting(binary: str, flags: list[str], pids: list[int], leader: int) -> System:
     return System([binary, "bench"], [*flags, "--json"], pids, lambda _: leader)
 

@@ -34,7 +34,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "NAME")]
     broker: Option<String>,
     /// The most bytes a second; 0 is no limit
-    #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = |text: &str| size(text).map_err(|expected| format!("expected {expected}")))]
+    #[arg(long, value_name = "SIZE", default_value = "20MiB", value_parser = |text: &str| size(text).map_err(|expected| format!("expected {expected}")))]
     rate: u64,
 }
 

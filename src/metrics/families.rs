@@ -66,6 +66,8 @@ pub(super) static FAMILIES: &[Family] = &[
         |m, out| write_lags(m, out, |lag| Some(lag.messages))),
     member(("rocketmq_consumer_lag_latency_milliseconds", Gauge, CONSUMER_LABELS), "Age of the oldest of these messages. Leader only",
         |m, out| write_lags(m, out, |lag| lag.age_ms)),
+    member(("rocketmq_consumer_inflight_messages", Gauge, CONSUMER_LABELS), "Popped messages that are not acknowledged, if there are any. Leader only",
+        |m, out| write_lags(m, out, |lag| Some(lag.in_flight).filter(|count| *count > 0))),
     member(("rocketmq_send_to_dlq_messages", Counter, &["consumer_group", "is_system"]), "Dead letters that were stored while this member led",
         write_dead_letters),
     member(("rocketmq_half_messages", Gauge, &["producer_group"]), "Transactions that are not decided. Leader only",

@@ -363,6 +363,14 @@ fn messages_in_flight_are_listed_released_and_acknowledged() {
     let _shared = share_machine();
     let mut shop = Shop::start();
     shop.pop_orders();
+    let metrics = NODE_IDS
+        .map(|id| http(shop.group.node(id).addr(PortKind::Admin), "GET /metrics", "", "").body)
+        .concat();
+    assert!(
+        metrics
+            .lines()
+            .any(|line| line.starts_with("rocketmq_consumer_inflight_messages{") && line.ends_with(" 3"))
+    );
     let first = shop.get("/groups/workers/in-flight?limit=2");
     let rest =
         shop.get(&format!("/groups/workers/in-flight?after={}", encoded(first["after"].as_str().unwrap())));

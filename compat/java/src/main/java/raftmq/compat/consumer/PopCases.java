@@ -158,7 +158,8 @@ final class PopCases {
         consume(f, group, topic, "*", inbox, message -> false);
         f.send(message(topic, "", "k"));
         String deadLetters = "%DLQ%" + group;
-        Fixture.await(ARRIVAL_MS_MAX, "a dead letter", () -> f.suite().admin().maxOffset(f.queue(deadLetters, 0)) == 1);
+        Fixture.await(ARRIVAL_MS_MAX, "a dead letter", () -> f.suite().admin().fetchAllTopicList().getTopicList().contains(deadLetters)
+                && f.suite().admin().maxOffset(f.queue(deadLetters, 0)) == 1);
         inbox.requireExactly(List.of("k"));
         return "one delivery, one dead letter";
     }
