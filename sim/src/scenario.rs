@@ -101,7 +101,11 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     if popping.is_none() {
         breaches.add(Promise::Service, "the popped topics were not created");
     }
-    let groups = CONSUMER_GROUPS.map(|(group, mode)| (group, mode, Deliveries::new(cluster.clock())));
+    // A program that serves only one promise does not run if that is left out.
+    let is_checked = |promise| !options.ignored.contains(&promise);
+    let groups = CONSUMER_GROUPS.into_iter().filter(|_| is_checked(Promise::Consumed));
+    let groups: Vec<_> =
+        groups.map(|(group, mode)| (group, mode, Deliveries::new(cluster.clock()))).collect();
     for (group, mode, log) in &groups {
         for number in 0..CONSUMERS_PER_GROUP {
             let (group, mode, log) = (*group, *mode, log.clone());
@@ -109,17 +113,17 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
         }
     }
     let begun = BegunTransactions::default();
-    for _ in 0..TRANSACTION_PRODUCERS {
+    for _ in (0..TRANSACTION_PRODUCERS).filter(|_| is_checked(Promise::Transactions)) {
         let (shared, random, begun) = (shared.clone(), random.clone(), begun.clone());
         cluster.start_restartable_program(move |world| {
             produce_transactions(world, random.clone(), begun.clone(), shared.clone())
         });
     }
-    for _ in 0..READER_COUNT {
+    for _ in (0..READER_COUNT).filter(|_| is_checked(Promise::FreshReads)) {
         let (shared, random) = (shared.clone(), random.clone());
         cluster.start_program(move |world| query_queue_ends(world, random, shared));
     }
-    {
+    if is_checked(Promise::Offsets) {
         let (shared, random) = (shared.clone(), random.clone());
         cluster.start_program(move |world| check_committed_offsets(world, random, shared));
     }
@@ -146,7 +150,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
         let (shared, random, clock) = (shared.clone(), random.clone(), cluster.clock());
         topic_programs
             .push(cluster.start_program(move |world| change_retention(world, random, shared, clock)));
-    } else if !may_expire {
+    } else if !may_expire && is_checked(Promise::Deleted) {
         topic_programs.extend(RECREATED_TOPICS.map(|topic| {
             let shared = shared.clone();
             cluster.start_program(move |world| async move { recreate_topic(world, topic, shared).await })
@@ -222,7 +226,9 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     }
     let acknowledged = begun.acknowledged_keys();
     operations += 2 * acknowledged.len() as u64;
-    check_transactions(&mut cluster, &acknowledged, may_expire, &mut breaches);
+    if is_checked(Promise::Transactions) {
+        check_transactions(&mut cluster, &acknowledged, may_expire, &mut breaches);
+    }
     for (group, mode, log) in &groups {
         // Counting the unconsumed messages is expensive, so it is done every 250 ms instead of in every simulation tick.
         let end = cluster.now() + CONSUMPTION_TIMEOUT;
@@ -241,7 +247,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     operations +=
         popping.map_or(0, |popping| popping.check(&mut cluster, client_config, may_expire, &mut breaches));
     let disks_were_whole = !nemesis.has_lost_durable_data();
-    if !options.ignored.contains(&Promise::SlowDisks) {
+    if is_checked(Promise::SlowDisks) {
         check_slow_disks(&mut cluster, &mut breaches);
     } else if !disks_were_whole {
         // Restart all nodes, because a node might not notice its corrupt files until it starts again.

@@ -394,6 +394,15 @@ mod tests {
     }
 
     #[test]
+    fn snapshot_without_leases_ends_the_earlier_ones() {
+        let (behind, ahead) = (state(), state());
+        (10..13).for_each(|offset| assert!(ahead.pops.apply(acknowledge(offset, 7)).unwrap()));
+        behind.tables().restore(&ahead.tables().capture_images()().unwrap()).unwrap();
+        assert_eq!(behind.pops.count(), 0);
+        assert!(behind.pops.apply(deliver(13, 14)).unwrap());
+    }
+
+    #[test]
     fn deleted_offsets_do_not_come_back() {
         let deletions: [fn(&State); 2] = [
             |state| state.offsets.apply(OffsetCommand::ForgetGroup("g".into())).unwrap(),

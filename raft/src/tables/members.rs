@@ -47,6 +47,12 @@ pub(crate) struct MembersImage {
     level: FeatureLevel,
 }
 
+impl Default for MembersImage {
+    fn default() -> Self {
+        Self { members: Vec::new(), level: FIRST_LEVEL }
+    }
+}
+
 /// The member table as this member has applied it. It contains all members that have reported their addresses.
 #[derive(Debug)]
 pub(crate) struct Members {

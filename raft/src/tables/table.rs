@@ -59,7 +59,8 @@ pub trait Table: Send + Sync + 'static {
     /// The result of an applied command.
     type Outcome: Debug + Send + Sync + 'static;
     /// The table's content in a checkpoint. Equal tables have equal images.
-    type Image: Serialize + DeserializeOwned;
+    /// The default is the image of an empty table.
+    type Image: Serialize + DeserializeOwned + Default;
 
     /// Returns the feature level that the group must have reached before this command may be proposed.
     ///
@@ -316,6 +317,7 @@ trait AnyTable: Send + Sync {
     fn describe(&self, command: &[u8]) -> Result<String, ChangeError>;
     fn capture_table(&self) -> CapturedTable;
     fn restore(&self, image: &TableImage) -> Result<(), StoreError>;
+    fn clear(&self) -> Result<(), StoreError>;
 }
 
 impl<T: Table> AnyTable for T {
@@ -363,6 +365,10 @@ impl<T: Table> AnyTable for T {
         let content = crate::record_file::decode_record(&image.content)
             .map_err(|e| StoreError::Illegal(format!("an undecodable image of table {}: {e}", T::NAME)))?;
         Table::restore(self, content)
+    }
+
+    fn clear(&self) -> Result<(), StoreError> {
+        Table::restore(self, T::Image::default())
     }
 }
 
@@ -453,8 +459,8 @@ impl Tables {
         move || frozen.into_iter().map(|image| image()).collect()
     }
 
-    /// Replaces the content of the tables by that of their images. A table without an image stays as it is, because it was
-    /// introduced after the images were written.
+    /// Replaces the content of the tables by that of their images. A table without an image is emptied, because it was empty or
+    /// did not exist when the images were written.
     ///
     /// # Errors
     /// No table has the number of an image, or an image is invalid.
@@ -468,7 +474,11 @@ impl Tables {
             })?;
             table.restore(image)?;
         }
-        Ok(())
+        let is_missing = |id: u8| images.iter().all(|image| image.table != id);
+        self.tables
+            .iter()
+            .filter(|(id, table)| table.has_image() && is_missing(**id))
+            .try_for_each(|(_, table)| table.clear())
     }
 }
 
