@@ -106,6 +106,10 @@ async fn kill_after_checkpoint(members: &[Member], dir: &Path) -> Vec<String> {
     let groups = start_all(members, dir).await;
     let first = wait_for_leader(&groups).await;
     send_messages(&first, 0, &bodies("before", 1)).await;
+    // A member that has applied nothing writes a checkpoint without the group's members.
+    for group in &groups {
+        wait_until("the first message", || read_all(group, 0).len() == 1).await;
+    }
     stop_all(&groups).await;
     let groups = start_all(members, dir).await;
     let first = wait_for_leader(&groups).await;
