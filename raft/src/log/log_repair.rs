@@ -199,7 +199,8 @@ impl LogRepair {
                 }
             }
         }
-        let is_lost = lacking > 0 && (lacking == addresses.len() || is_overtaken);
+        // The former log of a node with an empty directory is gone, so waiting for it cannot bring the entry back.
+        let is_lost = lacking > 0 && (lacking + emptied == addresses.len() || is_overtaken);
         let is_majority = |count| count > addresses.len().div_ceil(2);
         // A node with an empty directory lacks the frame too, and may need this member's vote to get a leader that adds it. It
         // counts only if this member can keep the rest of its log, of which that node has no copy.

@@ -326,6 +326,56 @@ async fn fill_five_segments(members: &[Member], dir: &Path) -> Vec<String> {
     expected
 }
 
+/// The first start empties the ConsumeQueues, as there is no checkpoint. The second one finds their files, and a later log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expired_corruption_is_skipped_without_a_checkpoint() {
+    let (dir, members) = (tempfile::tempdir().unwrap(), members());
+    let dir = dir.path();
+    let expected = fill_five_segments(&members, dir).await;
+    corrupt_message(dir, 3, &expected[2]);
+    remove_path(&node_dir(dir, 3).join("dispatched"));
+    let (others, third) = start_with_expired_corruption(&members, dir, 2 << 20).await;
+    wait_until("the rest", || read_all(&third, 0).last() == expected.last()).await;
+    stop_all(&others).await;
+    third.shutdown().await;
+}
+
+/// The third member would never have the entry, and has no vote without a leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn corrupt_uncommitted_entry_is_dropped_while_another_member_is_empty() {
+    let (dir, members) = (tempfile::tempdir().unwrap(), members());
+    let dir = dir.path();
+    let groups = start_all(&members, dir).await;
+    let first = wait_for_leader(&groups).await;
+    send_messages(&first, 0, &bodies("committed", 1)).await;
+    for group in &groups {
+        wait_until("the first message", || read_all(group, 0).len() == 1).await;
+    }
+    let (own, others) = (first.status().node_id, other_members(&groups, &first));
+    let [behind, emptied] = [0, 1].map(|at| others[at].status().node_id);
+    others[0].shutdown().await;
+    // The leader's watermarks of this moment know nothing of the next commit, and a start syncs the entry behind them.
+    let marks = node_dir(dir, own).join("marks");
+    let marks_before = std::fs::read(&marks).unwrap();
+    send_messages(&first, 0, &bodies("uncommitted", 1)).await;
+    save_dir(dir, own);
+    first.shutdown().await;
+    others[1].shutdown().await;
+    restore_dir(dir, own);
+    std::fs::write(&marks, marks_before).unwrap();
+    start(own, &members, dir).await.shutdown().await;
+    corrupt_message(dir, own, "uncommitted");
+    remove_dir(dir, emptied);
+
+    let (behind, emptied) = (start(behind, &members, dir).await, start(emptied, &members, dir).await);
+    let started = timeout(TIMEOUT, try_start(group_config(own, &members, dir), 1, World::system())).await.unwrap();
+    assert!(started.is_err_and(|error| error.to_string().contains("no member has that entry")));
+    let groups = [behind, start(own, &members, dir).await, emptied];
+    send_messages(&*wait_for_leader(&groups).await, 0, &bodies("after", 1)).await;
+    wait_until("both messages", || read_all(&groups[1], 0).len() == 2).await;
+    stop_all(&groups).await;
+}
+
 /// Node 3 needs a corrupt frame that has expired on node 1, and node 2 has lost its disk. Without node 3 there is no majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_corruption_is_skipped_while_another_member_is_empty() {

@@ -415,11 +415,16 @@ pub(crate) fn recover_views(
     let recorded = Checkpoint::read(disk, &path, &empty)?;
     let recorded = recorded.filter(|c| (log.start()..=log.end()).contains(&c.position()));
     let checkpoint = recorded.as_ref().unwrap_or(&empty);
-    let Some(reason) = checkpoint.recover(views)? else { return Ok(checkpoint.end) };
-    tracing::warn!("the views are rebuilt from the log: {reason}");
-    // The empty checkpoint is written before any view is deleted. Otherwise a crash could leave partly deleted views with the old
-    // checkpoint.
-    empty.write(disk, &path)?;
+    // Without a checkpoint, the queues continue at the offsets of the log's first snapshot. Their files may have no units, and
+    // yet belong to an earlier start of the log.
+    let begins_at_snapshot = *checkpoint == empty && log.start() > 0;
+    if !begins_at_snapshot {
+        let Some(reason) = checkpoint.recover(views)? else { return Ok(checkpoint.end) };
+        tracing::warn!("the views are rebuilt from the log: {reason}");
+        // The empty checkpoint is written before any view is deleted. Otherwise a crash could leave partly deleted views with the
+        // old checkpoint.
+        empty.write(disk, &path)?;
+    }
     for folder in views.iter().map(|view| view.dir()) {
         disk.remove_all(folder).map_err(StoreError::io("remove", folder))?;
     }
