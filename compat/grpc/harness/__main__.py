@@ -1,0 +1,62 @@
+"""Runs what scripts/grpc-compat asks for, once that script has built the drivers."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import signal
+import sys
+from collections.abc import Callable, Collection
+
+from . import failover, results, suite
+from .drivers import TITLES
+
+
+def list_of(known: Collection[str]) -> Callable[[str], list[str]]:
+    def parse(text: str) -> list[str]:
+        names = text.split(",")
+        for name in names:
+            if name not in known:
+                raise argparse.ArgumentTypeError(f"unknown name '{name}'; there are: {', '.join(known)}")
+        return names
+
+    return parse
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="scripts/grpc-compat", add_help=False, allow_abbrev=False)
+    parser.add_argument("command", choices=["cases", "failover", "docs"])
+    parser.add_argument("--clients", type=list_of(TITLES), default=list(TITLES))
+    parser.add_argument("--against", type=list_of(suite.SYSTEMS), default=list(suite.SYSTEMS))
+    parser.add_argument("--only", default="")
+    parser.add_argument("--faults", type=list_of(failover.FAULTS), default=["rolling", "kill", "hang"])
+    parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--port-offset", type=int, default=17000)
+    return parser.parse_args()
+
+
+async def run(arguments: argparse.Namespace) -> bool:
+    task = asyncio.current_task()
+    assert task
+    # The cancellation stops all servers and drivers on its way out.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    if arguments.command == "failover":
+        nothing_lost = await failover.run_faults(arguments.faults, arguments.clients, arguments.rounds, arguments.port_offset)
+        print(failover.tables())
+        return nothing_lost
+    passed = {name: await suite.run_cases(name, arguments.clients, arguments.only, arguments.port_offset) for name in arguments.against}
+    return passed.get("raftmq", all(passed.values()))
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    if arguments.command != "docs":
+        sys.exit(0 if asyncio.run(run(arguments)) else 1)
+    if results.load("cases-raftmq"):
+        results.put_table("docs/grpc-results.md", "table", suite.table())
+    if results.load("failover"):
+        results.put_table("docs/failover.md", "gRPC tables", failover.tables())
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,41 @@
+"""Keeps results between runs, and copies tables into the documentation."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from .drivers import BUILD, REPOSITORY
+
+
+def load(name: str) -> dict[str, Any]:
+    path = BUILD / f"results/{name}.json"
+    return dict(json.loads(path.read_text())) if path.exists() else {}
+
+
+def save(name: str, results: dict[str, Any]) -> None:
+    """Replaces these entries of a file, and keeps the others."""
+    (BUILD / "results").mkdir(parents=True, exist_ok=True)
+    (BUILD / f"results/{name}.json").write_text(json.dumps(load(name) | results, indent=1))
+
+
+def empty_logs(name: str) -> Path:
+    logs = BUILD / "logs" / name
+    shutil.rmtree(logs, ignore_errors=True)
+    logs.mkdir(parents=True)
+    return logs
+
+
+def row(cells: Iterable[str]) -> str:
+    return f"| {' | '.join(cells)} |"
+
+
+def put_table(page: str, marker: str, table: str) -> None:
+    """Replaces the text between the lines `<!-- MARKER -->` and `<!-- end of MARKER -->` of a page."""
+    path = REPOSITORY / page
+    begin, end = f"<!-- {marker} -->\n", f"<!-- end of {marker} -->\n"
+    before, rest = path.read_text().split(begin)
+    path.write_text(f"{before}{begin}{table}\n{end}{rest.split(end)[1]}")
