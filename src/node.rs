@@ -68,6 +68,7 @@ impl Node {
             }
             config.resolve(&world).await;
         }
+        let world = security.for_client_ports(&world);
         let bound = admin::bind(args.admin, world.clone())?;
         let (connections, connections_per_address) =
             (args.security.max_connections, args.security.max_connections_per_address);

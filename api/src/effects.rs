@@ -59,6 +59,10 @@ impl Request {
                         .may_broadcast
                         .map(|on| format!("it may {}broadcast", if on { "" } else { "not " })),
                     change.max_retries.map(|retries| format!("at most {retries} retries")),
+                    change.orderly.map(|on| format!(
+                        "gRPC consumers get its messages in {}order",
+                        if on { "" } else { "any " }
+                    )),
                 ])
             ),
             Self::DeleteGroup(old) => format!(

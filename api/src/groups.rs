@@ -41,6 +41,10 @@ pub struct CreateGroup {
     /// The number of retries after which a message becomes a dead letter, unless the consumer sets another. Default: 16
     #[arg(long)]
     pub max_retries: Option<u32>,
+    /// gRPC consumers get the messages of each queue in order. Default: false
+    #[arg(long, value_name = "true|false")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub orderly: Option<bool>,
     /// Only on this broker. Default: on all
     #[arg(long)]
     pub broker: Option<String>,
@@ -60,6 +64,10 @@ pub struct ChangeGroup {
     /// The number of retries after which a message becomes a dead letter, unless the consumer sets another
     #[arg(long)]
     pub max_retries: Option<u32>,
+    /// gRPC consumers get the messages of each queue in order
+    #[arg(long, value_name = "true|false")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub orderly: Option<bool>,
     /// Only on this broker. Default: on all that have the group
     #[arg(long)]
     pub broker: Option<String>,
@@ -138,6 +146,9 @@ pub struct Group {
     pub findings: Vec<Finding>,
     pub max_retries: i32,
     pub may_broadcast: bool,
+    /// True if gRPC consumers get the messages of each queue in order.
+    #[serde(default)]
+    pub orderly: bool,
     /// The messages a second that the group's topics get, as the average of the last minute.
     pub stored_per_second: f64,
     /// The messages that are popped and not acknowledged.

@@ -156,6 +156,7 @@ rows! {
         "Popped topics": joined(&group.popped_topics),
         "In flight": Count(group.in_flight),
         "Max retries": Cell::text(group.max_retries),
+        "Orderly": Cell::text(if group.orderly { "yes" } else { "no" }),
         "Brokers": joined(&group.summary.brokers),
     }
     Subscription, subscription {

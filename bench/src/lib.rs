@@ -6,6 +6,7 @@
 //! | `drain` | reading of a backlog |
 //! | `latency` | time from a send until a waiting long poll (a held pull) returns the message |
 //! | `pop` | pops and their acknowledgements |
+//! | `grpc` | sends and receives of RocketMQ 5's protocol |
 //! | `transactions` | closed loop of transactions |
 //! | `queries` | queries by message key |
 //! | `requests` | closed loop of request-reply messaging between two clients |
@@ -36,6 +37,7 @@ mod connection;
 mod drain;
 mod fanout;
 mod frames;
+mod grpc;
 mod latency;
 mod null_server;
 mod pop;
@@ -75,6 +77,8 @@ enum BenchMode {
     Latency(latency::LatencyArgs),
     /// Pop messages and acknowledge them
     Pop(pop::PopArgs),
+    /// Send, receive or wait with RocketMQ 5's gRPC protocol
+    Grpc(grpc::GrpcArgs),
     /// Send messages in transactions and commit each as soon as it is stored
     Transactions(transactions::TransactionArgs),
     /// Send messages with keys and query them by key
@@ -94,6 +98,7 @@ pub fn run(args: &BenchArgs, world: &World) -> anyhow::Result<()> {
         Some(BenchMode::Drain(args)) => print(&drain::measure(args, world)?, args.json),
         Some(BenchMode::Latency(args)) => print(&latency::measure(args, world)?, args.json),
         Some(BenchMode::Pop(args)) => print(&pop::measure(args, world)?, args.json),
+        Some(BenchMode::Grpc(args)) => print(&grpc::measure(args, world)?, args.json),
         Some(BenchMode::Transactions(args)) => print(&transactions::measure(args, world)?, args.json),
         Some(BenchMode::Queries(args)) => print(&queries::measure(args, world)?, args.json),
         Some(BenchMode::Requests(args)) => print(&requests::measure(args, world)?, args.json),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raftmq_raft::{Group, Role, RoleState};
 use raftmq_store::{Arrival, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX};
+use raftmq_world::Threads;
 use tokio::sync::watch;
 
 use crate::clients::{ClientRegistry, Connection};
@@ -15,6 +16,7 @@ use crate::consume_progress::ConsumeProgress;
 use crate::delay::{DelayDelivery, DelayLevels, TIMER_DROP_INTERVAL};
 use crate::dynamic_config::{DynamicConfig, DynamicConfigStore};
 use crate::env::BrokerEnv;
+use crate::error::{Error, NotServing};
 use crate::group_cleaner::GroupCleaner;
 use crate::group_clock::GroupClock;
 use crate::limits::{Limits, SUBMIT_BATCH_BYTES};
@@ -31,7 +33,7 @@ use crate::send::{SendEncoder, SendSettings};
 use crate::state::{State, Views};
 use crate::table_usage::TableUsageMonitor;
 use crate::traffic::Traffic;
-use crate::transactions::{HalfMessageLimit, Transactions};
+use crate::transactions::{EndTransaction, HalfMessageLimit, Transactions};
 
 /// A leader that could not create the system topics tries again after this pause.
 const SYSTEM_TOPICS_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -81,6 +83,7 @@ pub struct Broker<C: Connection> {
     pub clients: Arc<ClientRegistry<C>>,
     group_cleaner: GroupCleaner<C>,
     table_usage: TableUsageMonitor,
+    threads: Arc<dyn Threads>,
     role: watch::Receiver<RoleState>,
 }
 
@@ -175,6 +178,7 @@ impl<C: Connection> Broker<C> {
                 env,
             ),
             table_usage: TableUsageMonitor::new(replica.clone(), dynamic_config.clone(), env.clock.clone()),
+            threads: env.threads.clone(),
             role: replica.watch_role(),
             views,
             replica,
@@ -187,6 +191,28 @@ impl<C: Connection> Broker<C> {
             dynamic_config,
             consume_progress,
             clients,
+        }
+    }
+
+    /// Commits or rolls back the transaction with this unique key. One that is decided already stays as it is. Returns false if the
+    /// topic has no such half message. The lookup needs no memory of the send, so every leader can do it.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the decision is not stored.
+    pub async fn end_transaction_by_key(
+        &self,
+        topic: &str,
+        unique_key: &str,
+        is_commit: bool,
+    ) -> Result<bool, Error> {
+        self.replica.leader_term()?;
+        let is_complete = self.replica.wait_until_visible().await;
+        let (search, topic, key) = (self.message_search.clone(), topic.to_owned(), unique_key.to_owned());
+        let found = self.threads.run(move || EndTransaction::find(&search, (&topic, key), is_commit)).await;
+        match found.ok_or_else(|| Error::Store("the search for the half message has failed".to_owned()))?? {
+            Some(end) => self.transactions.end_transaction(end)?.await.map(|()| true),
+            None if is_complete => Ok(false),
+            None => Err(NotServing::NotReady.into()),
         }
     }
 

@@ -16,7 +16,7 @@ use raftmq_broker::state::{State, Views};
 use raftmq_message::kv::KvChange;
 use raftmq_raft::Group;
 use raftmq_remoting::body::{MessageRequestMode, TopicConfig};
-use raftmq_world::Acceptor;
+use raftmq_world::{Acceptor, Stream};
 use tokio::task::JoinHandle;
 
 use crate::group::config::BrokerConfig;
@@ -30,11 +30,12 @@ use crate::handlers::topic_and_group_config::{delete_named_group, delete_named_t
 use crate::handlers::transactions::TransactionReport;
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
+use crate::network::grpc_connection::ConnectionState;
 use crate::network::in_flight::wait_until;
 use crate::reply::Refusal;
 use crate::{
-    dispatch::connection, dispatch::member_sync, group::stats, handlers::kv_config, handlers::transactions,
-    leadership_transfer, limits, name_servers::registration,
+    dispatch::connection, dispatch::member_sync, group::stats, grpc, handlers::kv_config,
+    handlers::transactions, leadership_transfer, limits, name_servers::registration,
 };
 
 /// A running broker for one Raft group. Clones are handles to the same broker.
@@ -114,7 +115,10 @@ pub fn start(
         context.rebalance_notifier.run_notifications(&context.state.groups, &context.broker.clients).await;
     }));
     tasks.background.push(spawn(&context, |context| {
-        run_periodically(context, limits::EXPIRY_SCAN_INTERVAL, GroupContext::expire_clients)
+        run_periodically(context, limits::EXPIRY_SCAN_INTERVAL, |context| {
+            context.expire_clients();
+            grpc::clients::expire(context);
+        })
     }));
     tasks.background.push(spawn(&context, leadership_transfer::follow_preferred_leader));
     tasks.background.push(spawn(&context, transactions::run_transaction_checks));
@@ -143,6 +147,25 @@ pub fn start(
 async fn accept_clients(context: Arc<GroupContext>, acceptor: Acceptor) {
     loop {
         connection::serve_client(&context, acceptor.next().await);
+    }
+}
+
+/// Serves a gRPC connection on a port that all brokers of a node share, until it ends. `brokers` returns the running ones.
+pub async fn serve_grpc(
+    brokers: impl Fn() -> Vec<BrokerServer> + Send + Sync + 'static,
+    stream: Stream,
+    peer: SocketAddr,
+) {
+    let groups = move || {
+        brokers()
+            .into_iter()
+            .map(|broker| broker.context)
+            .filter(|context| !context.replica.is_stopping())
+            .collect::<Vec<_>>()
+    };
+    let Some(home) = groups().into_iter().next() else { return };
+    if let Some(_permit) = home.process.connection_limit.try_admit(peer) {
+        grpc::connection::serve(home, Some(Box::new(groups)), stream, peer).await;
     }
 }
 
@@ -395,8 +418,14 @@ impl BrokerServer {
             abort_and_wait(task).await;
         }
         self.context.broker.pull_service.refuse_unserved_pulls();
-        if !wait_until(limits::DRAIN_TIMEOUT, || self.context.connections.count_with_open_work() == 0).await {
-            let connections = self.context.connections.count_with_open_work();
+        let grpc_clients = &self.context.grpc_clients;
+        grpc_clients
+            .connections()
+            .iter()
+            .for_each(|connection| connection.advance_to(ConnectionState::Ending));
+        let count_busy = || self.context.connections.count_with_open_work() + grpc_clients.connection_count();
+        if !wait_until(limits::DRAIN_TIMEOUT, || count_busy() == 0).await {
+            let connections = count_busy();
             tracing::warn!(
                 connections,
                 "stopping before all requests are answered, as the drain timeout is over"
@@ -408,6 +437,12 @@ impl BrokerServer {
             abort_and_wait(task).await;
         }
         self.context.connections.close_all();
+        grpc_clients
+            .connections()
+            .iter()
+            .for_each(|connection| connection.advance_to(ConnectionState::Closed));
+        // A second call has no effect.
+        let _ = self.context.has_closed_connections.set(());
         tracing::info!(address = %self.address, "no longer serving clients");
     }
 }

@@ -6,7 +6,8 @@
 //! | `broker_server` | starting and stopping the server of one Raft group |
 //! | `dispatch` | connections, routing of requests to handlers, and forwarding to the leader |
 //! | `group` | state of a served group, and resources that all groups share |
-//! | `handlers` | handlers of all requests |
+//! | `grpc` | the same for RocketMQ 5's gRPC clients: connections, table of methods, handlers |
+//! | `handlers` | handlers of all remoting requests |
 //! | `leadership_transfer` | planned leadership transfer, without failing requests |
 //! | `limits` | limits, intervals and timeouts |
 //! | `metrics` | the figures that a scrape reports |
@@ -31,6 +32,7 @@
 mod broker_server;
 mod dispatch;
 mod group;
+mod grpc;
 mod handlers;
 mod leadership_transfer;
 mod limits;
@@ -41,7 +43,7 @@ mod reply;
 #[cfg(test)]
 mod tests;
 
-pub use broker_server::{BrokerServer, start, vip_address};
+pub use broker_server::{BrokerServer, serve_grpc, start, vip_address};
 pub use group::config::BrokerConfig;
 pub use group::process_context::{AdminHandler, ProcessContext};
 pub use group::stats::BrokerStats;

@@ -228,3 +228,29 @@ pub(crate) const LATE_REPLY_THRESHOLD: Duration = Duration::from_secs(1);
 pub(crate) const DUPLICATE_REPLIES_MAX: usize = 100_000;
 /// One request acknowledges at most this many popped messages.
 pub(crate) const BATCH_ACK_MESSAGES_MAX: usize = 16 * 1024;
+
+/// Limits the open gRPC calls of one connection. A consumer in order has one for each queue.
+pub(crate) const GRPC_CALLS_PER_CONNECTION_MAX: u32 = 16 * 1024;
+/// Limits the open gRPC calls of all connections. It is above the limit for waiting receives, which gives a clearer error.
+pub(crate) const GRPC_CALLS_MAX: usize = 128 * 1024;
+/// Limits the open gRPC calls of a connection on which nobody has logged in.
+pub(crate) const GRPC_STRANGER_CALLS_MAX: usize = 64;
+pub(crate) const GRPC_HEADER_BYTES_MAX: u32 = 8 * 1024;
+/// Limits a gRPC request that is not a send.
+pub(crate) const GRPC_REQUEST_BYTES_MAX: usize = 1024 * 1024;
+/// A forwarded call is at most this much larger than its request. Both have to fit into a frame.
+pub(crate) const GRPC_ENVELOPE_BYTES: usize = 32 * 1024;
+/// A forwarded call is given up after this time, which is longer than any wait for messages.
+pub(crate) const GRPC_FORWARD_TIME_MAX: Duration = Duration::from_secs(POP_WAIT_MAX.as_secs() + 10);
+/// Push consumers are told to wait this long for a message, as by RocketMQ's proxy.
+pub(crate) const GRPC_POLL_TIME: Duration = Duration::from_secs(20);
+/// A wait for messages ends this long before its client's timeout.
+pub(crate) const GRPC_ANSWER_TIME: Duration = Duration::from_millis(1500);
+/// A wait for a leader ends this long before its client's timeout.
+pub(crate) const GRPC_REFUSAL_TIME: Duration = Duration::from_millis(100);
+/// A live push consumer keeps a message for at most this time, as with RocketMQ's proxy.
+pub(crate) const GRPC_PUSH_LEASE_TIME: Duration = Duration::from_secs(3 * 3600);
+/// A consumer's calls renew its registration at most this often.
+pub(crate) const GRPC_REGISTRATION_INTERVAL: Duration = Duration::from_secs(5);
+/// A push consumer's last receive is remembered for this many assignments.
+pub(crate) const GRPC_ASSIGNMENTS_MAX: usize = 16 * 1024;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use raftmq_broker::clients::Client;
 use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::lag::{TopicLag, consumer_lags};
 use raftmq_broker::retention::UnconsumedLoss;
@@ -12,6 +13,7 @@ use raftmq_world::HistogramCounts;
 
 use crate::group::group_context::GroupContext;
 use crate::group::stats::BrokerStats;
+use crate::network::client_connection::ClientConnection;
 
 /// The figures of one group's broker on this node. Those that describe the whole group are filled in only by its leader, so that
 /// a sum over all nodes counts them once.
@@ -73,6 +75,8 @@ pub struct ConnectionCount {
     pub language: &'static str,
     /// RocketMQ's number for the version of the client library.
     pub version: i32,
+    /// `remoting` or `grpc`.
+    pub protocol: &'static str,
     pub count: u64,
 }
 
@@ -123,33 +127,32 @@ impl BrokerMetrics {
         self.half_messages = broker.transactions.pending_by_group();
         self.delayed_messages = (1..=context.config.delay_levels.count()).map(waiting).collect();
         self.unscanned_timers = Some(stored(TIMER_TOPIC, 0).saturating_sub(delay.timer_progress().scanned));
-        let producers =
-            broker.clients.producers().into_iter().map(|(_, client, _)| (client.language, client.version));
+        let producers = broker.clients.producers().into_iter().map(|(_, client, _)| client);
         self.producers = count_clients(("", ""), producers).collect();
         for group in broker.clients.consumer_groups() {
             let Some(settings) = broker.clients.consume_settings(&group) else { continue };
             let mode = if settings.kind.rocketmq_name() == "CONSUME_ACTIVELY" { "pull" } else { "push" };
             let clients = broker.clients.consumer_clients(&group).into_iter();
-            self.consumers.extend(count_clients(
-                (&group, mode),
-                clients.map(|client| (client.language, client.version)),
-            ));
+            self.consumers.extend(count_clients((&group, mode), clients));
         }
     }
 }
 
-/// Counts the clients of one group by language and version.
+/// Counts the clients of one group by language, version and protocol.
 fn count_clients<'a>(
     (group, consume_mode): (&'a str, &'static str),
-    clients: impl Iterator<Item = (&'static str, i32)>,
+    clients: impl Iterator<Item = Client<ClientConnection>>,
 ) -> impl Iterator<Item = ConnectionCount> + 'a {
     let mut counts = BTreeMap::new();
-    clients.for_each(|client| *counts.entry(client).or_default() += 1);
-    counts.into_iter().map(move |((language, version), count)| ConnectionCount {
+    clients.for_each(|client| {
+        *counts.entry((client.language, client.version, client.connection.is_grpc())).or_default() += 1
+    });
+    counts.into_iter().map(move |((language, version, is_grpc), count)| ConnectionCount {
         group: group.to_owned(),
         consume_mode,
         language,
         version,
+        protocol: if is_grpc { "grpc" } else { "remoting" },
         count,
     })
 }

@@ -57,6 +57,26 @@ impl RefusalReason {
         "other",
     ];
 
+    pub(crate) fn label(self) -> &'static str {
+        Self::LABELS[self as usize]
+    }
+
+    pub(crate) fn from_label(label: &str) -> Self {
+        use RefusalReason::*;
+        let named = [
+            DiskFull,
+            Busy,
+            Unavailable,
+            OutcomeUnknown,
+            Corrupt,
+            NoTopic,
+            NoPermission,
+            Invalid,
+            Unsupported,
+        ];
+        named.into_iter().find(|reason| reason.label() == label).unwrap_or(Other)
+    }
+
     fn of_code(code: i32) -> Self {
         match code {
             response::SERVICE_NOT_AVAILABLE => Self::Unavailable,

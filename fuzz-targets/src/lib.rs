@@ -3,6 +3,7 @@
 //! | module | input |
 //! |---|---|
 //! | `remoting` | frames, headers and JSON bodies of the remoting protocol, and their handling by a name server and a client |
+//! | `grpc` | requests and headers of gRPC calls, and their messages as records |
 //! | `message` | records, batches, properties, message ids and filter expressions |
 //! | `operations` | the parameters of operators' queries and actions |
 //! | `raft` | messages between members, commands and checkpoints of the replicated state |
@@ -14,6 +15,7 @@
 //! `fuzz/corpus/`, which include every input that has revealed a bug.
 
 mod disk;
+mod grpc;
 mod input;
 mod message;
 mod operations;
@@ -35,6 +37,8 @@ pub const TARGETS: &[(&str, FuzzTarget)] = &[
     ("pull_answer", remoting::fuzz_pull_reply),
     ("route", raftmq_client::fuzzing::route),
     ("compressed_body", remoting::fuzz_compressed_body),
+    ("grpc_request", grpc::fuzz_request),
+    ("grpc_headers", grpc::fuzz_headers),
     ("record", message::fuzz_record),
     ("batch", message::fuzz_batch),
     ("properties", message::fuzz_properties),

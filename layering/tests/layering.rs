@@ -24,9 +24,10 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         tests_may_use: &["testkit"],
     },
     CrateRule { name: "remoting", may_use: &["world"], tests_may_use: &["message"] },
+    CrateRule { name: "grpc", may_use: &["message", "world"], tests_may_use: &[] },
     CrateRule {
         name: "front",
-        may_use: &["access", "broker", "remoting", "raft", "store", "message", "world"],
+        may_use: &["access", "broker", "grpc", "remoting", "raft", "store", "message", "world"],
         tests_may_use: &["testkit"],
     },
     CrateRule {
@@ -45,13 +46,17 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         tests_may_use: &[],
     },
     CrateRule { name: "migrate", may_use: &["remoting", "message", "world"], tests_may_use: &[] },
-    CrateRule { name: "bench", may_use: &["client", "remoting", "message", "world"], tests_may_use: &[] },
+    CrateRule {
+        name: "bench",
+        may_use: &["client", "grpc", "remoting", "message", "world"],
+        tests_may_use: &[],
+    },
     CrateRule { name: "checks", may_use: &["client", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "testkit", may_use: &["raft", "remoting", "store", "world"], tests_may_use: &[] },
     CrateRule {
         name: "src",
         may_use: &[
-            "access", "admin", "api", "web", "tls", "bench", "broker", "client", "front", "message",
+            "access", "admin", "api", "web", "tls", "bench", "broker", "client", "front", "grpc", "message",
             "migrate", "namesrv", "raft", "store", "world",
         ],
         tests_may_use: &[],
@@ -59,14 +64,14 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     CrateRule { name: "sim", may_use: &["src", "checks", "client", "tls", "world"], tests_may_use: &[] },
     CrateRule {
         name: "cluster-tests",
-        may_use: &["checks", "client", "remoting", "message"],
+        may_use: &["checks", "client", "grpc", "remoting", "message"],
         tests_may_use: &[],
     },
     CrateRule {
         name: "fuzz-targets",
         may_use: &[
-            "access", "api", "broker", "client", "filter", "message", "namesrv", "raft", "remoting", "store",
-            "world",
+            "access", "api", "broker", "client", "filter", "grpc", "message", "namesrv", "raft", "remoting",
+            "store", "world",
         ],
         tests_may_use: &[],
     },

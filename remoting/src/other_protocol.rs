@@ -1,4 +1,4 @@
-//! Detects and rejects clients that do not use the remoting protocol: RocketMQ's gRPC clients, which start with HTTP/2, and
+//! Detects and rejects clients that do not use the remoting protocol: gRPC clients at a name server, which start with HTTP/2, and
 //! clients that start with TLS on a port without it.
 //!
 //! The client gets an error in its own protocol, so that it fails immediately and can show the reason. The server logs a warning
@@ -34,8 +34,7 @@ const TLS_ALERT: &[u8] = &[21, 3, 3, 0, 2, 2, 40];
 /// gRPC's status code `UNIMPLEMENTED`.
 const GRPC_UNIMPLEMENTED: &str = "12";
 /// The message that a gRPC client shows.
-const GRPC_REMEDY: &str =
-    "RaftMQ does not support gRPC: use a client of the remoting protocol, such as rocketmq-client";
+const GRPC_REMEDY: &str = "this is a name server, which does not support gRPC: give the client the HTTP ports of the nodes, by default 8081";
 /// The longest string whose length HPACK (HTTP/2's header encoding) stores in a single byte.
 const HPACK_TEXT_MAX: usize = 126;
 const _: () = assert!(GRPC_REMEDY.len() <= HPACK_TEXT_MAX);
@@ -134,15 +133,14 @@ impl OtherProtocolLog {
             tracing::warn!(
                 event = "client-refused",
                 client = %peer,
-                "a gRPC client has connected, and gRPC is not supported: use a client of the remoting protocol, such as \
-                 rocketmq-client (Java, 4.x or 5.x) instead of rocketmq-client-java"
+                "a gRPC client has connected to a name server: give it the HTTP ports of the nodes, by default 8081"
             );
         } else {
             tracing::warn!(
                 event = "client-refused",
                 client = %peer,
-                "a client begins with TLS, which is off here: set tls_cert_file, or switch TLS off in the client. gRPC \
-                 clients, such as rocketmq-client-java, begin so too: use one of the remoting protocol, such as rocketmq-client"
+                "a client begins with TLS, which is off here: set tls_cert_file, or switch TLS off in the client. A \
+                 gRPC client needs the HTTP ports of the nodes, by default 8081, and not those of name servers"
             );
         }
     }

@@ -1,5 +1,5 @@
 //! Limits the number and the lifetime of HTTP connections, so that idle ones cannot block others for long, and performs their TLS
-//! handshakes.
+//! handshakes. A connection that begins with HTTP/2 is a gRPC client's, and is passed on.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,10 +26,14 @@ const CONNECTIONS_MAX: usize = 64;
 /// Answers take milliseconds, and a client that needs more time can connect again.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
 
+/// Takes over the connection of a gRPC client.
+pub(super) type GrpcHandler = Arc<dyn Fn(Stream, SocketAddr) + Send + Sync>;
+
 /// A listener that limits the number of open connections.
 pub(super) struct LimitedListener {
     acceptor: Acceptor,
     network: Arc<dyn Network>,
+    grpc: Option<GrpcHandler>,
 }
 
 impl LimitedListener {
@@ -38,11 +42,12 @@ impl LimitedListener {
         listener: WorldListener,
         network: Arc<dyn Network>,
         is_limited_by_address: bool,
+        grpc: Option<GrpcHandler>,
     ) -> Self {
         let per_address = if is_limited_by_address { CONNECTIONS_MAX / 2 } else { 0 };
         let limit = ConnectionLimit::new("an admin", CONNECTIONS_MAX, LimitPolicy::Wait)
             .with_address_limit(per_address);
-        Self { acceptor: Acceptor::new(listener, limit), network }
+        Self { acceptor: Acceptor::new(listener, limit), network, grpc }
     }
 }
 
@@ -53,9 +58,14 @@ impl Listener for LimitedListener {
     async fn accept(&mut self) -> (TimeLimitedStream, SocketAddr) {
         let Accepted { stream, peer, permit } = self.acceptor.next().await;
         let (network, is_encrypted) = (self.network.clone(), Arc::<AtomicBool>::default());
-        let found_encrypted = is_encrypted.clone();
+        let (found_encrypted, grpc) = (is_encrypted.clone(), self.grpc.clone());
         let stream = MaybeDone::Future(Box::pin(async move {
             let stream = network.secure_accepted(stream, peer).await.ok()?;
+            let (stream, is_grpc) = stream.starts_with(raftmq_grpc::PREFACE_START).await.ok()?;
+            if let Some(grpc) = grpc.filter(|_| is_grpc) {
+                grpc(stream, peer);
+                return None;
+            }
             found_encrypted.store(stream.is_encrypted(), Ordering::Relaxed);
             Some(stream)
         }) as BoxFuture<'static, _>);

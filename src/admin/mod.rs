@@ -86,7 +86,7 @@ use tokio::task::JoinHandle;
 
 use crate::config::BrokerArgs;
 use crate::member::{Member, RunningMember};
-use listener::{LimitedListener, Peer};
+use listener::{GrpcHandler, LimitedListener, Peer};
 use login::Gate;
 use response::{NotServed, bad_request, change_response, error_response, ok_response, refuse_web_page};
 use view::{BrokerView, ClusterView, DelayView, GroupView, LevelView, MemberView, Page, TopicView};
@@ -251,6 +251,8 @@ struct Protection {
     web: Router,
     exposure: Option<String>,
     is_limited_by_address: bool,
+    /// Serves gRPC clients, which are checked like those on the client port.
+    grpc: Option<GrpcHandler>,
 }
 
 /// Describes what the node leaves open to strangers, for `/health`.
@@ -311,6 +313,7 @@ impl BoundListener {
             gate,
             exposure: args.exposure(),
             is_limited_by_address: args.security.max_connections_per_address > 0,
+            grpc: Some(grpc_handler(members.into())),
         };
         self.serve_sources(shared, operations.merge(log), protection)
     }
@@ -342,8 +345,12 @@ impl BoundListener {
             None => router,
         };
         let router = router.merge(protection.web).layer(from_fn(raftmq_web::redirect_browsers));
-        let listener =
-            LimitedListener::new(self.listener, self.world.network, protection.is_limited_by_address);
+        let listener = LimitedListener::new(
+            self.listener,
+            self.world.network,
+            protection.is_limited_by_address,
+            protection.grpc,
+        );
         let task = tokio::spawn(async move {
             // `serve` does not return, because it continues after failed accepts.
             if let Err(error) =
@@ -354,6 +361,15 @@ impl BoundListener {
         });
         AdminServer { task }
     }
+}
+
+fn grpc_handler(members: Arc<[Arc<Member>]>) -> GrpcHandler {
+    Arc::new(move |stream, peer| {
+        let members = members.clone();
+        let brokers =
+            move || members.iter().filter_map(|member| Some(member.running().ok()?.server)).collect();
+        raftmq_world::spawn(raftmq_front::serve_grpc(brokers, stream, peer));
+    })
 }
 
 /// Returns the HTTP routes of one group, except the health checks.

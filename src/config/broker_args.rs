@@ -54,6 +54,7 @@ pub struct BrokerArgs {
     /// All settings with their values and origins, as operators see them.
     pub(crate) described: Vec<raftmq_api::Setting>,
     pub(crate) histogram_topics: Vec<String>,
+    pub(crate) client_metrics_collector: Option<String>,
     /// The defaults of the group's settings, changed by flags and environment variables. They apply where the group has no value
     /// of its own.
     pub(crate) dynamic_config: DynamicConfig,
@@ -138,6 +139,7 @@ impl BrokerArgs {
             log_filter: String::new(),
             log_format: LogFormat::Text,
             histogram_topics: Vec::new(),
+            client_metrics_collector: None,
             dynamic_config: DynamicConfig::default(),
             file_group_values: Vec::new(),
         }

@@ -201,7 +201,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         .means("Accept connections to `raft` without authentication. Only for networks without other users"),
     node!("tls", "disabled|permissive|enforcing", security.tls, |text| Some(parse_tls_mode(text)?)).rocketmq("tls.server.mode")
         .means("The connections that use TLS, on all ports: none, those of peers that can, or all. Without it, permissive if \
-                there is a certificate"),
+                there is a certificate; if there is none, the client and HTTP ports accept TLS with a self-signed one"),
     Setting::new("tls_cert_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_cert_file = Some(path))).rocketmq("tls.server.certPath")
         .means("This node's certificate in PEM format, followed by any intermediate ones. It is read again when it changes"),
     Setting::new("tls_key_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_key_file = Some(path))).rocketmq("tls.server.keyPath")
@@ -267,6 +267,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
         .means("The form of log lines"),
     node!("histogram_topics", "LIST", histogram_topics, |text| values::topics(text)?).list(",")
         .means("Topics that get histograms of their own in the metrics, separated by commas"),
+    node!("client_metrics_collector", "HOST:PORT", client_metrics_collector, |text| Some(values::host_and_port(text)?))
+        .means("An OpenTelemetry collector (OTLP over gRPC) to which gRPC clients are told to push their own metrics"),
 
     node!("cluster", "NAME", cluster, |text| values::name(text)?).fixed().default("DefaultCluster").rocketmq("brokerClusterName")
         .means("The cluster's name"),

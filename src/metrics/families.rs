@@ -76,13 +76,13 @@ pub(super) static FAMILIES: &[Family] = &[
         |m, out| m.broker.unscanned_timers.map_or(Ok(()), |count| out.number(&[], count))),
     member(("rocketmq_producer_connections", Gauge, &["language", "version", "protocol_type"]), "Producers of all members. Leader only",
         |m, out| m.broker.producers.iter().try_for_each(|c| {
-            out.number(&[&c.language.to_lowercase(), &c.version.to_string(), "remoting"], c.count)
+            out.number(&[&c.language.to_lowercase(), &c.version.to_string(), c.protocol], c.count)
         })),
     member(("rocketmq_consumer_connections", Gauge, &["consumer_group", "language", "version", "consume_mode", "protocol_type", "is_system"]),
         "Consumers of all members. Leader only",
         |m, out| m.broker.consumers.iter().try_for_each(|c| {
             let (language, version) = (c.language.to_lowercase(), c.version.to_string());
-            out.number(&[&c.group, &language, &version, c.consume_mode, "remoting", flag(is_system_group(&c.group))], c.count)
+            out.number(&[&c.group, &language, &version, c.consume_mode, c.protocol, flag(is_system_group(&c.group))], c.count)
         })),
     member(("rocketmq_topic_number", Gauge, &[]), "Topics",
         |m, out| out.number(&[], m.broker.topic_count as u64)),

@@ -79,6 +79,17 @@ impl Security {
         World { network: Arc::new(network), ..world.clone() }
     }
 
+    /// Returns `world` for the client and HTTP ports. Most gRPC clients insist on TLS but verify nothing, so a node without settings
+    /// for TLS presents a self-signed certificate there.
+    pub(crate) fn for_client_ports(&self, world: &World) -> World {
+        if self.certificates.is_some() || self.args.tls.is_some() {
+            return world.clone();
+        }
+        let network =
+            SecureNetwork::new(world.network.clone()).with_self_signed_certificate(world.clock.clone());
+        World { network: Arc::new(network), ..world.clone() }
+    }
+
     /// Returns the access control, if requests have to be checked.
     pub(crate) fn enforced_access(&self) -> Option<Arc<AccessControl>> {
         self.access.clone().filter(|access| access.is_enforced)

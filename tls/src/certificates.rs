@@ -329,14 +329,7 @@ impl ConfigBuilder {
             now,
             algorithms,
         )?;
-        let server = |verifier| {
-            let mut config = ServerConfig::builder_with_details(self.provider.clone(), self.time.clone())
-                .with_safe_default_protocol_versions()?
-                .with_client_cert_verifier(verifier)
-                .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.clone())));
-            (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-            Ok::<_, Error>(Arc::new(config))
-        };
+        let server = |verifier| server_config(identity, verifier, self.time.clone());
         let (for_clients, for_members) =
             (server(self.client_verifier(client_auth)?)?, server(verifier.clone())?);
         Ok(Incoming { for_clients, for_members, chain, verifier })
@@ -351,6 +344,31 @@ impl ConfigBuilder {
         };
         built.map_err(|error| Error::General(error.to_string()))
     }
+}
+
+fn server_config(
+    identity: &Arc<CertifiedKey>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    time: Arc<WorldTime>,
+) -> Result<Arc<ServerConfig>, Error> {
+    let mut config = ServerConfig::builder_with_details(Arc::new(crypto_provider()), time)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.clone())));
+    (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+    // gRPC clients offer only HTTP/2. Browsers offer both, and get the first, in which the admin API is served.
+    config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// Returns the configuration of a server with a new certificate that nobody has signed.
+#[cfg(any(test, feature = "issuing"))]
+pub(crate) fn self_signed_config(clock: Arc<dyn Clock>) -> Result<Arc<ServerConfig>, TlsError> {
+    let (certificate, key) = crate::issuing::self_signed(clock.now_ms())?;
+    let config = CertifiedKey::from_der(vec![certificate], key, &crypto_provider()).and_then(|identity| {
+        server_config(&Arc::new(identity), WebPkiClientVerifier::no_client_auth(), Arc::new(WorldTime(clock)))
+    });
+    config.map_err(|error| TlsError(format!("the self-signed certificate cannot be used: {error}")))
 }
 
 /// Verifies servers in the standard way, but accepts the process's own certificate under any host name. A node connects to itself

@@ -6,8 +6,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, date_time_ymd,
 };
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::explain::TlsError;
 
@@ -99,6 +99,18 @@ impl Authority {
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?.pem();
         Ok(PemPair { certificate, key: key.serialize_pem() })
     }
+}
+
+/// Creates a key, and a certificate for `localhost` that is signed with that key.
+pub(crate) fn self_signed(
+    now_ms: i64,
+) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), TlsError> {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+    let params = CertificateParams::new(["localhost".to_owned()]).map_err(failed)?;
+    let certificate = with_validity(params, "RaftMQ self-signed", now_ms, AUTHORITY_DAYS)
+        .self_signed(&key)
+        .map_err(failed)?;
+    Ok((certificate.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())))
 }
 
 /// Distinguishes the serial numbers of certificates that are issued in the same millisecond.

@@ -2,17 +2,17 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use raftmq_world::{Credentials, Listener, Network, Occupant, Stream};
 use rustls::pki_types::ServerName;
-use rustls::{ClientConnection, ServerConnection};
+use rustls::{ClientConnection, ServerConfig, ServerConnection};
 use tokio::time::timeout;
 
 use crate::certificates::{Certificates, PeerKind};
-use crate::explain::{is_about_certificate, session_error};
+use crate::explain::{TlsError, is_about_certificate, session_error};
 use crate::pending::PendingHandshakes;
 use crate::session::handshake;
 
@@ -35,6 +35,7 @@ pub enum TlsMode {
 pub struct SecureNetwork {
     below: Arc<dyn Network>,
     tls: Option<Tls>,
+    self_signed: Option<SelfSigned>,
     credentials: Option<Credentials>,
 }
 
@@ -43,6 +44,21 @@ struct Tls {
     certificates: Arc<Certificates>,
     is_enforced: bool,
     peers: PeerKind,
+    handshakes: Handshakes,
+}
+
+type ServerConfigResult = Result<Arc<ServerConfig>, TlsError>;
+
+/// Accepts TLS on a server that has no certificate. The first client that needs one makes it create one.
+#[derive(Debug)]
+struct SelfSigned {
+    config: LazyLock<ServerConfigResult, Box<dyn FnOnce() -> ServerConfigResult + Send>>,
+    handshakes: Handshakes,
+}
+
+/// The handshakes of accepted connections.
+#[derive(Debug, Default)]
+struct Handshakes {
     pending: PendingHandshakes,
     /// Lets the handshakes with clients take turns.
     turns: tokio::sync::Mutex<()>,
@@ -51,15 +67,23 @@ struct Tls {
 impl SecureNetwork {
     /// Returns a network that behaves like `below`.
     pub fn new(below: Arc<dyn Network>) -> Self {
-        Self { below, tls: None, credentials: None }
+        Self { below, tls: None, self_signed: None, credentials: None }
     }
 
     #[must_use]
     pub fn with_tls(self, certificates: Arc<Certificates>, mode: TlsMode, peers: PeerKind) -> Self {
         let is_enforced = mode == TlsMode::Enforcing;
-        let tls =
-            Tls { certificates, is_enforced, peers, pending: Default::default(), turns: Default::default() };
+        let tls = Tls { certificates, is_enforced, peers, handshakes: Handshakes::default() };
         Self { tls: (mode != TlsMode::Disabled).then_some(tls), ..self }
+    }
+
+    /// Accepts TLS with a self-signed certificate, for clients that insist on TLS but verify nothing. It protects against
+    /// eavesdroppers only. Outgoing connections stay plain.
+    #[cfg(any(test, feature = "issuing"))]
+    #[must_use]
+    pub fn with_self_signed_certificate(self, clock: Arc<dyn raftmq_world::Clock>) -> Self {
+        let config = LazyLock::new(Box::new(|| crate::certificates::self_signed_config(clock)) as Box<_>);
+        Self { self_signed: Some(SelfSigned { config, handshakes: Handshakes::default() }), ..self }
     }
 
     #[must_use]
@@ -103,8 +127,45 @@ impl Tls {
             None => return Err(io::ErrorKind::UnexpectedEof.into()),
         }
         let config = self.certificates.incoming(self.peers).ok_or(io::ErrorKind::Unsupported)?;
+        self.handshakes.accept(stream, (peer, self.peers), config).await
+    }
+}
+
+impl SelfSigned {
+    /// A plain connection may stay silent for as long as its server allows.
+    async fn accept(&self, mut stream: Stream, peer: SocketAddr) -> io::Result<Stream> {
+        if stream.is_inherited() || stream.peek_byte().await? != Some(TLS_FIRST_BYTE) {
+            return Ok(stream);
+        }
+        let config = self.config.clone().map_err(io::Error::other)?;
+        in_time(self.handshakes.accept(stream, (peer, PeerKind::Clients), config), peer).await
+    }
+}
+
+/// Limits the time of a handshake, and logs why one is refused.
+async fn in_time(
+    accepting: impl Future<Output = io::Result<Stream>>,
+    peer: SocketAddr,
+) -> io::Result<Stream> {
+    let accepted = timeout(HANDSHAKE_TIMEOUT, accepting).await.unwrap_or_else(|late| Err(late.into()));
+    accepted.map_err(|error| {
+        // Other failures are those of port scans and health checks, which connect and leave.
+        if error.kind() == io::ErrorKind::InvalidData {
+            tracing::warn!(event = "tls-refused", address = %peer.ip(), "a connection is refused: {error}");
+        }
+        io::Error::new(io::ErrorKind::ConnectionReset, error)
+    })
+}
+
+impl Handshakes {
+    async fn accept(
+        &self,
+        stream: Stream,
+        (peer, kind): (SocketAddr, PeerKind),
+        config: Arc<ServerConfig>,
+    ) -> io::Result<Stream> {
         let (pending, replaced) = self.pending.add(peer.ip());
-        let turns = (self.peers == PeerKind::Clients).then_some(&self.turns);
+        let turns = (kind == PeerKind::Clients).then_some(&self.turns);
         let accepting = async {
             pending.admitted().await;
             handshake(stream, ServerConnection::new(config).map_err(session_error)?.into(), turns).await
@@ -142,19 +203,11 @@ impl Network for SecureNetwork {
     }
 
     fn secure_accepted(&self, stream: Stream, peer: SocketAddr) -> BoxFuture<'_, io::Result<Stream>> {
-        let Some(tls) = &self.tls else { return self.below.secure_accepted(stream, peer) };
-        Box::pin(async move {
-            let accepted = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream, peer))
-                .await
-                .unwrap_or_else(|late| Err(late.into()));
-            accepted.map_err(|error| {
-                // Other failures are those of port scans and health checks, which connect and leave.
-                if error.kind() == io::ErrorKind::InvalidData {
-                    tracing::warn!(event = "tls-refused", address = %peer.ip(), "a connection is refused: {error}");
-                }
-                io::Error::new(io::ErrorKind::ConnectionReset, error)
-            })
-        })
+        match (&self.tls, &self.self_signed) {
+            (Some(tls), _) => Box::pin(in_time(tls.accept(stream, peer), peer)),
+            (None, Some(self_signed)) => Box::pin(self_signed.accept(stream, peer)),
+            (None, None) => self.below.secure_accepted(stream, peer),
+        }
     }
 
     fn credentials(&self) -> Option<&Credentials> {

@@ -80,6 +80,14 @@ impl ConnectionLimit {
         Self { per_address, ..self }
     }
 
+    /// Counts an open connection towards the limits. If one of them is reached, it logs that and returns `None`.
+    pub fn try_admit(&self, peer: SocketAddr) -> Option<ConnectionPermit> {
+        let of_total = self.permits.clone().try_acquire_owned().inspect_err(|_| {
+            tracing::warn!(event = "connection-limit", %peer, limit = self.limit, "too many connections, refusing {} one", self.owner);
+        });
+        self.admit_address(peer.ip(), of_total.ok()?)
+    }
+
     /// Counts a connection for its address. Returns `None` if the address has reached its limit.
     fn admit_address(&self, address: IpAddr, of_total: OwnedSemaphorePermit) -> Option<ConnectionPermit> {
         if self.per_address == 0 {
@@ -88,6 +96,8 @@ impl ConnectionLimit {
         let mut counts = self.address_counts.lock();
         let count = counts.entry(address).or_default();
         if *count >= self.per_address {
+            drop(counts);
+            tracing::warn!(event = "connection-limit", %address, limit = self.per_address, "too many connections from one address, refusing {} one", self.owner);
             return None;
         }
         *count += 1;
@@ -133,16 +143,12 @@ impl Acceptor {
                     continue;
                 }
             };
-            match permit.or_else(|| self.connection_limit.permits.clone().try_acquire_owned().ok()) {
-                Some(permit) => match self.connection_limit.admit_address(peer.ip(), permit) {
-                    Some(permit) => return Accepted { stream, peer, permit },
-                    None => {
-                        tracing::warn!(event = "connection-limit", address = %peer.ip(), limit = self.connection_limit.per_address, "too many connections from one address, refusing {} one", self.connection_limit.owner);
-                    }
-                },
-                None => {
-                    tracing::warn!(event = "connection-limit", %peer, limit = self.connection_limit.limit, "too many connections, refusing {} one", self.connection_limit.owner);
-                }
+            let permit = match permit {
+                Some(of_total) => self.connection_limit.admit_address(peer.ip(), of_total),
+                None => self.connection_limit.try_admit(peer),
+            };
+            if let Some(permit) = permit {
+                return Accepted { stream, peer, permit };
             }
         }
     }

@@ -20,6 +20,7 @@
 //! | `random` | random numbers, from the operating system or from a seed |
 //! | `mutation` | deliberate faults that the simulator must detect |
 //! | `hash` | hash maps whose iteration order depends on a seed |
+//! | `recent` | a map that keeps its most recent entries |
 //! | `work`, `os_threads` | background work in steps, and the threads that run it |
 //!
 //! `main` creates one [`World`] and passes it down. [`World::system`] uses the operating system; the simulator creates one per
@@ -46,6 +47,7 @@ mod os_threads;
 mod output;
 mod preserved_connections;
 mod random;
+mod recent;
 mod sockets;
 mod tcp_info;
 mod work;
@@ -73,6 +75,7 @@ pub use preserved_connections::{
     CrashPolicy, FdStore, PreservedConnection, close_unclaimed, preserve_connections,
 };
 pub use random::Random;
+pub use recent::RecentMap;
 pub use sockets::{KeepAlive, Socket};
 pub use tcp_info::TcpByteCounts;
 pub use work::{Job, Next, Step, Threads, Worker};

@@ -226,8 +226,29 @@ impl Stream {
             AnyStream::Other(socket) => socket.clone(),
         };
         let byte = (self.read(&mut byte).await? > 0).then_some(byte[0]);
-        self.0 = AnyStream::Other(Arc::new(PeekedSocket::new(socket, byte)));
+        self.0 = AnyStream::Other(Arc::new(PeekedSocket::new(socket, byte.into_iter().collect())));
         Ok(byte)
+    }
+
+    /// Returns the stream, and whether it begins with `prefix`. It waits until that is certain, and consumes nothing.
+    pub async fn starts_with(mut self, prefix: &[u8]) -> io::Result<(Self, bool)> {
+        let (mut ahead, mut len) = (vec![0; prefix.len()], 0);
+        // A plain connection keeps its direct system calls if its first bytes decide, which they nearly always do.
+        if let AnyStream::Tcp(stream) = &self.0 {
+            let peeked = stream.peek(&mut ahead).await?;
+            if peeked == 0 || peeked == prefix.len() || !prefix.starts_with(&ahead[..peeked]) {
+                return Ok((self, ahead[..peeked] == *prefix));
+            }
+        }
+        while len < prefix.len() && prefix.starts_with(&ahead[..len]) {
+            match self.read(&mut ahead[len..]).await? {
+                0 => break,
+                read => len += read,
+            }
+        }
+        ahead.truncate(len);
+        let has_prefix = ahead == prefix;
+        Ok((Self::other(Arc::new(PeekedSocket::new(self.into_socket(), ahead))), has_prefix))
     }
 
     pub fn is_encrypted(&self) -> bool {

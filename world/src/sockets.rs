@@ -122,30 +122,33 @@ impl Socket for TcpStream {
     }
 }
 
-/// A socket from which one byte was read ahead. The next read returns that byte.
+/// A socket from which some bytes were read ahead. The next reads return them.
 #[derive(Debug)]
 pub(crate) struct PeekedSocket {
     socket: Arc<dyn Socket>,
-    byte: Mutex<Option<u8>>,
+    ahead: Mutex<Vec<u8>>,
 }
 
 impl PeekedSocket {
-    pub(crate) fn new(socket: Arc<dyn Socket>, byte: Option<u8>) -> Self {
-        Self { socket, byte: Mutex::new(byte) }
+    pub(crate) fn new(socket: Arc<dyn Socket>, ahead: Vec<u8>) -> Self {
+        Self { socket, ahead: Mutex::new(ahead) }
     }
 }
 
 impl Socket for PeekedSocket {
     fn poll_read(&self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Some(byte) = self.byte.lock().take_if(|_| buf.remaining() > 0) else {
+        let mut ahead = self.ahead.lock();
+        if ahead.is_empty() {
+            drop(ahead);
             return self.socket.poll_read(cx, buf);
-        };
-        buf.put_slice(&[byte]);
+        }
+        let len = ahead.len().min(buf.remaining());
+        buf.put_slice(ahead.drain(..len).as_slice());
         Poll::Ready(Ok(()))
     }
 
     fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.byte.lock().is_some() { Poll::Ready(Ok(())) } else { self.socket.poll_readable(cx) }
+        if self.ahead.lock().is_empty() { self.socket.poll_readable(cx) } else { Poll::Ready(Ok(())) }
     }
 
     fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {

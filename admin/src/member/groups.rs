@@ -119,6 +119,7 @@ impl LocalMember {
             findings: Vec::new(),
             max_retries: group.retry_max_times,
             may_broadcast: group.consume_broadcast_enable,
+            orderly: group.consume_message_orderly,
             stored_per_second: topics
                 .iter()
                 .map(|topic| broker.traffic.messages_per_second(&topic.name, TrafficKind::Put))
@@ -149,7 +150,8 @@ impl LocalMember {
             return Err(ProblemKind::Exists.with(detail));
         }
         check_group_name(&new.group).map_err(|error| ProblemKind::Invalid.with(error))?;
-        let change = ChangeGroup { max_retries: new.max_retries, ..ChangeGroup::default() };
+        let change =
+            ChangeGroup { max_retries: new.max_retries, orderly: new.orderly, ..ChangeGroup::default() };
         self.put_group(SubscriptionGroup::new(&new.group), &change).await
     }
 
@@ -161,6 +163,7 @@ impl LocalMember {
         let group = SubscriptionGroup {
             consume_enable: change.enabled.unwrap_or(before.consume_enable),
             consume_broadcast_enable: change.may_broadcast.unwrap_or(before.consume_broadcast_enable),
+            consume_message_orderly: change.orderly.unwrap_or(before.consume_message_orderly),
             retry_max_times: change
                 .max_retries
                 .map_or(before.retry_max_times, |times| times.try_into().unwrap_or(i32::MAX)),

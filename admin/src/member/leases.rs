@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
+use raftmq_broker::pop::attempts_of;
 use raftmq_broker::state::{LeaseTerms, PopQueue, Receipt, short_id};
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
@@ -54,11 +55,6 @@ impl LocalMember {
     ) -> Option<InFlightMessage> {
         let slice = self.broker().replica.store().record_at(physical_offset)?;
         let record = RecordView::parse(&slice).ok()?;
-        let earlier = if record.topic().starts_with(RETRY_PREFIX) {
-            record.reconsume_times().unsigned_abs()
-        } else {
-            0
-        };
         Some(InFlightMessage {
             topic: record.topic().to_owned(),
             broker: self.name().to_owned(),
@@ -67,7 +63,8 @@ impl LocalMember {
             physical_offset,
             id: text::shortened(record.property(names::UNIQ_KEY).unwrap_or_default(), 256),
             stored_ms: record.store_timestamp_ms(),
-            attempts: earlier.saturating_add(terms.deliveries),
+            attempts: attempts_of(&record, record.topic().starts_with(RETRY_PREFIX), terms.deliveries)
+                .unsigned_abs(),
             owner: terms.owner.and_then(|owner| owners.get(&owner).cloned()),
             popped_ms: terms.popped_ms,
             visible_ms: terms.visible_ms(),

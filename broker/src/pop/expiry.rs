@@ -1,4 +1,4 @@
-//! The leader's task that ends leases: by their time, or because their owner has left the group.
+//! The leader's task that ends leases: by their time, because their owner has left the group, or because it gives a message up.
 //!
 //! *Invariant 12* of ARCHITECTURE.md: the copy of a message and the end of its lease are one entry. That entry is built and
 //! appended between two rounds, so no acknowledgement can come between the check of a lease and its end.
@@ -10,16 +10,18 @@ use std::time::Duration;
 
 use raftmq_raft::Change;
 use raftmq_world::Mutation;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::expiry_scan::{Ended, MessageCopy, Scan};
+use super::inbox::DeadLetterRequest;
 use super::parts::RoundParts;
 use crate::config_manager::ConfigManager;
+use crate::error::{Error, LimitReached};
 use crate::limits::{LEASE_END_BYTES_MAX, SUBMIT_BATCH_BYTES};
 use crate::replica::TermEntry;
 use crate::send::SendEncoder;
-use crate::state::{PopCommand, Pops, short_id};
+use crate::state::{PopCommand, PopQueue, Pops, Receipt, short_id};
 use crate::term_entry::{TermEntryOutcome, append_in_term};
 
 /// While there are leases, scans are between these times apart.
@@ -132,8 +134,48 @@ impl<'a> Expiry<'a> {
             self.rounds.inbox.wake(|| scan.unblocked.into_iter().map(Arc::from).collect());
             self.release_absent_owners(scan.owners).await;
             let mut ended = VecDeque::from(scan.ended);
-            while !ended.is_empty() && self.end_next_leases(&mut ended).await {}
+            while !ended.is_empty() && self.end_next_leases(&mut ended).await.is_some() {}
         }
+    }
+
+    /// Makes dead letters of the messages that consumers give up. Runs until it is dropped.
+    pub(super) async fn serve_dead_letters(
+        mut self,
+        mut requests: mpsc::UnboundedReceiver<DeadLetterRequest>,
+    ) {
+        while let Some((queue, receipt, reply)) = requests.recv().await {
+            // The consumer may have stopped waiting.
+            let _ = reply.send(self.make_dead_letter(queue, receipt).await);
+        }
+    }
+
+    /// Returns false if the message is not in flight from that delivery.
+    async fn make_dead_letter(&mut self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
+        let replica = self.rounds.sources.replica.clone();
+        let present_terms = || {
+            let leases = replica.state().pops.get(&queue.group, &queue.topic, queue.queue_id)?;
+            leases.get(receipt.offset).filter(|terms| terms.popped_ms == receipt.popped_ms)
+        };
+        // The lease may change while the message is copied.
+        while let terms @ Some(_) = present_terms() {
+            let ended = Ended { queue: queue.clone(), offset: receipt.offset, terms, is_last: true };
+            match self.end_next_leases(&mut VecDeque::from([ended])).await {
+                Some(1..) => return Ok(true),
+                Some(0) if present_terms() != terms => {}
+                _ if self.schedule.is_outcome_unknown() => {
+                    return Err(Error::OutcomeUnknown("the leader may have changed".to_owned()));
+                }
+                _ => {
+                    replica.leader_term()?;
+                    return Err(LimitReached::Log(format!(
+                        "the dead letter cannot be stored now. {}",
+                        self.failure
+                    ))
+                    .into());
+                }
+            }
+        }
+        Ok(false)
     }
 
     async fn wait_for_scan(&self) {
@@ -186,8 +228,9 @@ impl<'a> Expiry<'a> {
         }
     }
 
-    /// Ends the first leases of `ended` with one entry, and takes them out. Returns false if the others have to wait for the next scan.
-    async fn end_next_leases(&mut self, ended: &mut VecDeque<Ended>) -> bool {
+    /// Ends the first leases of `ended` with one entry, and takes them out. Returns how many it has ended, or `None` if the
+    /// others have to wait for the next scan.
+    async fn end_next_leases(&mut self, ended: &mut VecDeque<Ended>) -> Option<usize> {
         let (replica, encoder) = (self.rounds.sources.replica.clone(), self.parts.encoder.clone());
         let mut bytes_left = SUBMIT_BATCH_BYTES.min(self.parts.entry_bytes);
         let next: Vec<_> = ended.iter().take(ENDED_PER_ENTRY_MAX).cloned().collect();
@@ -205,7 +248,7 @@ impl<'a> Expiry<'a> {
             }
             copies
         });
-        let Some(copies) = copying.await else { return false };
+        let copies = copying.await?;
         let mut ready = Vec::new();
         for (copy, ended) in copies.into_iter().zip(std::iter::from_fn(|| ended.pop_front())) {
             // A message that cannot be copied now stays in flight, and does not hold up the others.
@@ -234,8 +277,8 @@ impl<'a> Expiry<'a> {
         }
     }
 
-    /// Appends the copies of the messages whose leases are unchanged since the scan. Returns false if that fails.
-    async fn append(&mut self, ready: Vec<(Ended, Option<MessageCopy>)>) -> bool {
+    /// Appends the copies of the messages whose leases are unchanged since the scan. Returns their number, or `None` if that fails.
+    async fn append(&mut self, ready: Vec<(Ended, Option<MessageCopy>)>) -> Option<usize> {
         let (replica, _alone) = (&self.rounds.sources.replica, self.schedule.turn.lock().await);
         let (mut entry, mut commands, mut topics) = (TermEntry::default(), Vec::new(), BTreeSet::new());
         for (Ended { queue, offset, terms, .. }, copy) in ready {
@@ -252,9 +295,10 @@ impl<'a> Expiry<'a> {
                 commands.push(PopCommand::Expire { queue, offset });
             }
         }
+        let count = commands.len();
         let outcome = match Change::from_commands::<Pops>(commands) {
-            _ if self.schedule.is_outcome_unknown() => return false,
-            Ok(None) => return true,
+            _ if self.schedule.is_outcome_unknown() => return None,
+            Ok(None) => return Some(0),
             Ok(change) => append_in_term(replica, self.term, TermEntry { change, ..entry }).await,
             Err(error) => TermEntryOutcome::Refused(error.to_string()),
         };
@@ -263,12 +307,12 @@ impl<'a> Expiry<'a> {
                 // An orderly queue goes on with its next message, and there may be more to end.
                 self.rounds.inbox.wake(|| topics.into_iter().map(Arc::from).collect());
                 self.schedule.scan_by(0);
-                return true;
+                return Some(count);
             }
             TermEntryOutcome::NotAppended => {}
             TermEntryOutcome::Refused(reason) => self.log_failure(reason),
             TermEntryOutcome::Unknown => self.schedule.set_outcome_unknown(),
         }
-        false
+        None
     }
 }

@@ -8,6 +8,7 @@ use raftmq_message::topic::{dlq_topic, pop_retry_topic, popped_topic};
 use raftmq_store::StoreError;
 use raftmq_world::Mutation;
 
+use super::request::attempts_of;
 use crate::queues::message_at;
 use crate::replica::Replica;
 use crate::send::{ExpiredLease, SendEncoder};
@@ -23,7 +24,8 @@ pub(super) struct Ended {
     pub(super) offset: u64,
     /// `None` if the queue is void, so that nothing is copied.
     pub(super) terms: Option<LeaseTerms>,
-    is_orderly: bool,
+    /// True if the message becomes a dead letter, however many attempts it has left.
+    pub(super) is_last: bool,
 }
 
 #[derive(Default)]
@@ -48,7 +50,7 @@ impl Scan {
         for (group, topic, queue_id, leases) in pops.queues().all() {
             let queue = PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
             if pops.is_void(group, topic, queue_id) {
-                scan.ended.push(Ended { queue, offset: 0, terms: None, is_orderly: false });
+                scan.ended.push(Ended { queue, offset: 0, terms: None, is_last: false });
             } else {
                 scan.add_queue(replica, queue, leases, now_ms);
             }
@@ -58,7 +60,8 @@ impl Scan {
 
     fn add_queue(&mut self, replica: &Replica, queue: PopQueue, leases: &QueueLeases, now_ms: i64) {
         let (mut owners, mut have_all_ended, is_orderly) = (BTreeSet::new(), true, leases.is_orderly);
-        let ended = |offset, terms| Ended { queue: queue.clone(), offset, terms: Some(terms), is_orderly };
+        let ended =
+            |offset, terms| Ended { queue: queue.clone(), offset, terms: Some(terms), is_last: is_orderly };
         for lease in leases.leases() {
             let terms = lease.terms;
             if !terms.has_ended(now_ms) {
@@ -115,11 +118,9 @@ impl Ended {
             );
             return Ok(None);
         };
-        // A message that was sent with a count of retries has used up no attempt of this group.
         let origin = popped_topic(group, topic);
-        let earlier = if origin == topic { 0 } else { record.reconsume_times() };
-        let attempts = earlier.saturating_add_unsigned(terms.deliveries);
-        let is_last = self.is_orderly
+        let attempts = attempts_of(&record, origin != topic, terms.deliveries);
+        let is_last = self.is_last
             || (i64::from(attempts) > retries_max(replica, group) && !Mutation::RetryForever.is_on());
         let lease = ExpiredLease { group, topic: origin, attempts, popped_ms: terms.popped_ms };
         let copy = |topic: String, record| MessageCopy { topic, record };

@@ -8,13 +8,16 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::waiting::{Subscription, Waiter};
 use crate::error::{Error, LimitReached, NotServing};
-use crate::state::PopCommand;
+use crate::state::{PopCommand, PopQueue, Receipt};
 
 /// Builds a command from the group's time in ms since the epoch.
 pub(super) type TimedCommand = Box<dyn FnOnce(i64) -> PopCommand + Send + Sync>;
 
 /// A command that needs no planning, with the receiver of its outcome and its time.
 pub(super) type Settlement = (TimedCommand, oneshot::Sender<Result<Option<i64>, Error>>);
+
+/// A message that its consumer gives up, with the receiver of the outcome.
+pub(super) type DeadLetterRequest = (PopQueue, Receipt, oneshot::Sender<Result<bool, Error>>);
 
 pub(super) enum Input {
     Receive(Waiter),
@@ -23,6 +26,8 @@ pub(super) enum Input {
     Arrived(Vec<Arc<str>>),
     /// A thread has loaded the next messages of a queue of the subscription: of its retry topic if the flag is set.
     Loaded(Subscription, Option<(bool, u32)>),
+    /// Ends the receives of a push consumer for a queue, or for all queues. The reply comes between two rounds.
+    Supersede(Subscription, Option<u32>, Option<String>, oneshot::Sender<()>),
     /// Asks for the number of waiting receives.
     Count(Subscription, Option<u32>, oneshot::Sender<usize>),
 }
@@ -33,6 +38,7 @@ pub(super) struct Inbox(Mutex<InboxState>);
 #[derive(Default)]
 struct InboxState {
     sender: Option<mpsc::UnboundedSender<Input>>,
+    dead_letters: Option<mpsc::UnboundedSender<DeadLetterRequest>>,
     open_receives: usize,
 }
 
@@ -51,6 +57,20 @@ impl Inbox {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.0.lock().sender = Some(sender);
         receiver
+    }
+
+    pub(super) fn open_dead_letters(&self) -> mpsc::UnboundedReceiver<DeadLetterRequest> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.0.lock().dead_letters = Some(sender);
+        receiver
+    }
+
+    pub(super) async fn make_dead_letter(&self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
+        let (reply, outcome) = oneshot::channel();
+        let sent =
+            self.0.lock().dead_letters.as_ref().and_then(|sender| sender.send((queue, receipt, reply)).ok());
+        sent.ok_or(NotServing::NotReady)?;
+        outcome.await.unwrap_or(Err(NotServing::NoLeader.into()))
     }
 
     pub(super) fn send(&self, input: Input) -> Result<(), NotServing> {

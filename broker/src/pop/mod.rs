@@ -11,10 +11,12 @@
 //! | `plan` | finds the messages for receives, and the commands that lease them |
 //! | `expiry` | the leader's task that ends leases |
 //! | `expiry_scan` | finds the leases that have ended, and copies their messages |
+//! | `confirmations` | finds the leases that may not have reached a push consumer |
 //! | `service` | the operations |
 //! | [`assignment`] | the queues of a consumer that lets the broker assign them |
 
 pub mod assignment;
+mod confirmations;
 mod expiry;
 mod expiry_scan;
 mod inbox;
@@ -25,5 +27,6 @@ mod rounds;
 mod service;
 mod waiting;
 
-pub use request::{Popped, PoppedBatch, Receive, StartAt};
+pub use confirmations::Unconfirmed;
+pub use request::{Popped, PoppedBatch, Receive, StartAt, attempts_of};
 pub use service::PopService;

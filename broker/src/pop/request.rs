@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raftmq_message::RecordView;
 use raftmq_store::LogSlice;
 
 use crate::filter::Filter;
@@ -70,4 +71,10 @@ impl PoppedBatch {
     pub fn bytes(&self) -> usize {
         self.records.iter().map(|slice| slice.len()).sum()
     }
+}
+
+/// Returns the attempts of a group at a message, of which `deliveries` were from its present queue. Only a copy in the group's
+/// retry topic counts earlier ones: a message that was sent with a count of retries has used up no attempt of this group.
+pub fn attempts_of(record: &RecordView<'_>, is_retry: bool, deliveries: u32) -> i32 {
+    if is_retry { record.reconsume_times() } else { 0 }.saturating_add_unsigned(deliveries)
 }

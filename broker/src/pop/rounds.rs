@@ -14,6 +14,7 @@ use super::expiry::ExpirySchedule;
 use super::inbox::{Input, Settlement};
 use super::parts::RoundParts;
 use super::plan::{ColdSearch, Planned, RoundPlan, SubscriptionPlan};
+use super::request::Receive;
 use super::waiting::{Receivers, Subscription, Waiter, Waiting};
 use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, PULL_BYTES_MAX, RECEIVES_PER_LINE_MAX};
@@ -93,6 +94,13 @@ impl<'a> Rounds<'a> {
                 if loaded.is_some() {
                     self.waiting.mark_due(&subscription);
                 }
+            }
+            Input::Supersede(subscription, queue_id, client_id, reply) => {
+                let is_old = |old: &Receive| {
+                    old.ends_with_client && old.queue_id == queue_id && old.client_id == client_id
+                };
+                self.waiting.end_if(&subscription, is_old);
+                let _ = reply.send(());
             }
             Input::Count(subscription, queue_id, reply) => {
                 let _ = reply.send(self.waiting.count(&subscription, queue_id));

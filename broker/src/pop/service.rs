@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use raftmq_message::topic::{RETRY_PREFIX, pop_retry_topic};
 use raftmq_raft::Role;
 use raftmq_store::{Arrival, LogSlice};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
+use super::confirmations::{Confirmations, UNCONFIRMED_LEASE_TIME, Unconfirmed};
 use super::expiry::{Expiry, ExpiryParts, ExpirySchedule};
 use super::inbox::Input;
 use super::parts::RoundParts;
@@ -40,6 +42,7 @@ const LOADING_WAIT: Duration = Duration::from_secs(1);
 
 pub struct PopService {
     parts: RoundParts,
+    confirmations: Confirmations,
     traffic: Arc<Traffic>,
     receives_max: usize,
     entry_bytes: usize,
@@ -68,7 +71,13 @@ impl PopService {
             // The last request of a round may add tens of KiB.
             bytes_max: OFFSETS_COMMAND_BYTES.min(entry_bytes / 4),
         };
-        Self { parts, traffic, receives_max: limits.held_pulls, entry_bytes }
+        Self {
+            parts,
+            confirmations: Confirmations::default(),
+            traffic,
+            receives_max: limits.held_pulls,
+            entry_bytes,
+        }
     }
 
     /// Leases messages, and waits for one if there is none. Returns `None` if the time is over. A probe gets no batches.
@@ -139,12 +148,40 @@ impl PopService {
         Ok(changed.map(|since_ms| since_ms.saturating_add(invisible_ms.into())))
     }
 
+    /// Makes a dead letter of a message and ends its lease, in one entry. Returns false if the message is not in flight from that
+    /// delivery.
+    pub async fn make_dead_letter(&self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
+        committed_in_time(self.parts.inbox.make_dead_letter(queue, receipt)).await
+    }
+
+    /// Limits the leases that may never have reached their client. Otherwise they would last as long as the client does.
+    pub async fn limit_unconfirmed(&self, receive: &Receive, unconfirmed: Unconfirmed) -> Result<(), Error> {
+        if unconfirmed != Unconfirmed::Nothing {
+            // An earlier receive may still wait, or be in the present round. It must lease nothing after the search below.
+            let (subscription, (reply, ended)) =
+                ((receive.topic.clone(), receive.group.clone()), oneshot::channel());
+            self.parts.inbox.send(Input::Supersede(
+                subscription,
+                receive.queue_id,
+                receive.client_id.clone(),
+                reply,
+            ))?;
+            committed_in_time(async { Ok(ended.await.map_err(|_| NotServing::NoLeader)?) }).await?;
+        }
+        let (pops, now_ms) = (&self.parts.sources.replica.state().pops, self.parts.clock.now().time.now_ms());
+        let doubted = self.confirmations.doubted_leases(pops, receive, unconfirmed, now_ms);
+        let limit =
+            |(queue, receipt)| self.change_invisible_time(queue, receipt, UNCONFIRMED_LEASE_TIME, false);
+        try_join_all(doubted.into_iter().map(limit)).await?;
+        self.confirmations.confirm(receive, now_ms);
+        Ok(())
+    }
+
     async fn settle(
         &self,
         command: impl FnOnce(i64) -> PopCommand + Send + Sync + 'static,
     ) -> Result<Option<i64>, Error> {
-        let unknown = |_| Error::OutcomeUnknown(format!("not committed in {PROPOSE_TIMEOUT:?}"));
-        timeout(PROPOSE_TIMEOUT, self.parts.inbox.settle(command)).await.map_err(unknown)?
+        committed_in_time(self.parts.inbox.settle(command)).await
     }
 
     /// Returns the number of a group's receives that wait for this queue, or for all queues.
@@ -240,15 +277,22 @@ impl PopService {
             .await
             .map(|role| role.term)
         {
-            let schedule = ExpirySchedule::new();
+            self.confirmations.clear();
+            let (schedule, dead_letters) = (ExpirySchedule::new(), self.parts.inbox.open_dead_letters());
             tokio::select! {
                 biased;
                 () = Rounds::new(&self.parts, &schedule, term).run(self.parts.inbox.open()) => {}
                 () = Expiry::new(&self.parts, expiry_parts, &schedule, term).run() => {}
+                () = Expiry::new(&self.parts, expiry_parts, &schedule, term).serve_dead_letters(dead_letters) => {}
             }
             last_term = term;
         }
     }
+}
+
+async fn committed_in_time<T>(outcome: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let unknown = |_| Error::OutcomeUnknown(format!("not committed in {PROPOSE_TIMEOUT:?}"));
+    timeout(PROPOSE_TIMEOUT, outcome).await.map_err(unknown)?
 }
 
 fn check_request(topic: &str, max_messages: usize) -> Result<(), Error> {

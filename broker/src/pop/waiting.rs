@@ -78,6 +78,12 @@ impl Waiting {
         lines.values().flatten().chain(new).filter(|waiter| waiter.receive.queue_id == queue_id).count()
     }
 
+    /// Answers the matching receives of a subscription without messages.
+    pub(super) fn end_if(&mut self, subscription: &Subscription, matches: impl Fn(&Receive) -> bool) {
+        let Some(Receivers { new, lines, .. }) = self.subscriptions.get_mut(subscription) else { return };
+        lines.values_mut().chain([new]).for_each(|line| end_waiters(line, |waiter| matches(&waiter.receive)));
+    }
+
     pub(super) fn get_mut(&mut self, subscription: &Subscription) -> Option<&mut Receivers> {
         self.subscriptions.get_mut(subscription)
     }
@@ -117,16 +123,20 @@ impl Waiting {
     pub(super) fn sweep(&mut self, now: Instant) {
         self.subscriptions.retain(|subscription, receivers| {
             let is_over = |waiter: &Waiter| waiter.deadline <= now || waiter.is_abandoned();
-            for line in receivers.lines.values_mut().filter(|line| line.iter().any(is_over)) {
-                let (over, kept): (VecDeque<_>, _) = std::mem::take(line).into_iter().partition(is_over);
-                over.into_iter().for_each(|waiter| waiter.answer(Ok(None)));
-                *line = kept;
-            }
+            receivers.lines.values_mut().for_each(|line| end_waiters(line, is_over));
             receivers.lines.retain(|_, line| !line.is_empty());
             if std::mem::take(&mut receivers.looks_again) && !std::mem::replace(&mut receivers.is_due, true) {
                 self.due.push_back(subscription.clone());
             }
             receivers.is_due || receivers.is_loading || !receivers.lines.is_empty()
         });
+    }
+}
+
+fn end_waiters(line: &mut VecDeque<Waiter>, is_over: impl Fn(&Waiter) -> bool) {
+    if line.iter().any(&is_over) {
+        let (over, kept): (VecDeque<_>, _) = std::mem::take(line).into_iter().partition(is_over);
+        over.into_iter().for_each(|waiter| waiter.answer(Ok(None)));
+        *line = kept;
     }
 }

@@ -1,7 +1,8 @@
 //! Recently used unique keys of producers, to detect retried sends.
 //!
 //! A key consists of an id of the producer's process, a time (ms since the start of the month) and a counter; see
-//! [`raftmq_message::id::UniqueKeys`]. A process numbers its messages consecutively, so it is enough to remember its latest keys.
+//! [`raftmq_message::id::UniqueKeys`]. The ids of gRPC clients have the same parts.
+//! A process numbers its messages consecutively, so it is enough to remember its latest keys.
 //! A key that is newer than the oldest remembered one, and is not itself remembered, has not been used before. For any other key,
 //! the log has to be searched.
 //!
@@ -237,11 +238,20 @@ fn parse_key(key: &str) -> Option<(&str, KeyStamp)> {
     /// Hexadecimal digits of the time and the counter.
     const TIME_AND_COUNTER_DIGITS: usize = 12;
     if ![ID_LEN_V4, ID_LEN_V6].contains(&key.len()) {
-        return None;
+        return parse_grpc_key(key);
     }
     let (process, tail) = key.split_at_checked(key.len() - TIME_AND_COUNTER_DIGITS)?;
     let tail = u64::from_str_radix(tail, 16).ok()?;
     Some((process, ((tail >> 16) as u32, tail as u16)))
+}
+
+/// Splits the message id of a gRPC client: `01`, 16 digits for its process, 8 for the time in seconds and 8 for the counter.
+fn parse_grpc_key(key: &str) -> Option<(&str, KeyStamp)> {
+    let (process, tail) = key.strip_prefix("01").filter(|rest| rest.len() == 32)?.split_at_checked(16)?;
+    let tail = u64::from_str_radix(tail, 16).ok()?;
+    let (seconds, counter) = ((tail >> 32) as u32, tail as u32);
+    // The counter's high bits stand for the ms, so that more keys in a second than the low bits can order keep their order.
+    Some((process, (seconds.wrapping_mul(1000).wrapping_add((counter >> 14) % 1000), counter as u16)))
 }
 
 impl ProducerKeys {
@@ -446,6 +456,15 @@ mod tests {
 
     fn unique_key(process: u32, time: u32, counter: u16) -> String {
         format!("{process:020X}{time:08X}{counter:04X}")
+    }
+
+    #[test]
+    fn ids_of_a_fast_grpc_client_are_new_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = ProducerKeys::new(DedupWindow::default(), Arc::new(raftmq_world::OsDisk), dir.path());
+        let id = |number: u32| format!("01{:016X}{:08X}{number:08X}", 7, 188_000_000 + number / 100_000);
+        assert!((0..300_000).all(|number| !keys.add(&id(number))));
+        assert!([0, 150_000, 299_999].iter().all(|number| keys.add(&id(*number))));
     }
 
     #[test]

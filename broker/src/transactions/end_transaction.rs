@@ -2,9 +2,16 @@
 
 use std::time::Duration;
 
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+use raftmq_message::topic::TRANS_HALF_TOPIC;
 use tokio::sync::oneshot;
 
 use crate::error::Error;
+use crate::message_search::{KeyQuery, MessageSearch};
+
+/// A search by unique key looks at this many half messages. Those of other topics can have the same key.
+const HALVES_WITH_ONE_KEY_MAX: usize = 16;
 
 /// A request to commit or roll back a half message.
 #[derive(Clone, Debug)]
@@ -17,6 +24,33 @@ pub struct EndTransaction {
     pub physical_offset: i64,
     /// True for a commit, false for a rollback.
     pub is_commit: bool,
+}
+
+impl EndTransaction {
+    /// Returns the request for the last half message with this topic and unique key. Blocks on the disk.
+    pub(crate) fn find(
+        search: &MessageSearch,
+        (topic, key): (&str, String),
+        is_commit: bool,
+    ) -> Result<Option<Self>, Error> {
+        let query = KeyQuery {
+            topic: TRANS_HALF_TOPIC.to_owned(),
+            key,
+            stored_ms: (0, i64::MAX),
+            max: HALVES_WITH_ONE_KEY_MAX,
+        };
+        let found = search.find(&query)?;
+        let half = found.iter().rev().filter_map(|record| RecordView::parse(record).ok()).find(|half| {
+            half.property(names::REAL_TOPIC) == Some(topic)
+                && half.property(names::UNIQ_KEY) == Some(&query.key)
+        });
+        Ok(half.map(|half| Self {
+            group: half.property(names::PGROUP).map(str::to_owned),
+            queue_offset: half.queue_offset(),
+            physical_offset: half.physical_offset(),
+            is_commit,
+        }))
+    }
 }
 
 /// A commit or rollback request that is waiting to be written to the log, with its reply channel.

@@ -11,6 +11,7 @@
 //! | `folder` | no tests: runs commands for other modules |
 //! | `full_disks` | members with full disks |
 //! | `golden` | data directories that an earlier build has written |
+//! | `grpc` | gRPC clients on each port, with access control and with several groups |
 //! | `kv_config` | the KV configuration of the name servers |
 //! | `membership` | nodes that join and leave |
 //! | `migration` | topics that move from one group to another, and back |
@@ -48,6 +49,7 @@ mod faults;
 mod folder;
 mod full_disks;
 mod golden;
+mod grpc;
 mod kv_config;
 mod membership;
 mod migration;

@@ -17,7 +17,7 @@ use crate::folder::{Folder, addresses, wait_until};
 use crate::{TIMEOUT, share_machine};
 
 /// A node of `raftmq dev --secure`.
-struct SecureNode {
+pub(crate) struct SecureNode {
     folder: Folder,
     ports: PortBlock,
     _guard: ProcessGroupGuard,
@@ -25,7 +25,7 @@ struct SecureNode {
 }
 
 impl SecureNode {
-    fn start(more_flags: &str) -> Self {
+    pub(crate) fn start(more_flags: &str) -> Self {
         Self::start_beside(more_flags, |_, _| None)
     }
 
@@ -51,13 +51,13 @@ impl SecureNode {
         node
     }
 
-    fn address(&self, kind: PortKind) -> String {
+    pub(crate) fn address(&self, kind: PortKind) -> String {
         self.ports.addr(kind).to_string()
     }
 
     /// Runs a command that uses the admin API, and returns its output.
     #[track_caller]
-    fn manage(&self, command: &str) -> String {
+    pub(crate) fn manage(&self, command: &str) -> String {
         self.folder
             .expect(&format!("{command} --addr {}", self.address(PortKind::Admin)), 0, "")
             .trim()
@@ -73,7 +73,7 @@ impl SecureNode {
         Connection::connect(&*self.world(token).network, address, TIMEOUT, 8).await.unwrap()
     }
 
-    fn world(&self, token: &str) -> World {
+    pub(crate) fn world(&self, token: &str) -> World {
         let ((name, secret), ca) = (token.split_once(':').unwrap(), self.folder.path("data/security/ca.pem"));
         let config = ClientConfig::new("").with_tls(&TlsFiles { ca, certificate: None, key: None }).unwrap();
         config.with_credentials(name, secret).world

@@ -11,19 +11,18 @@ use raftmq_remoting::body::{HeartbeatData, ProducerData};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::command::language;
 use raftmq_remoting::header::UnregisterClientHeader;
-use raftmq_remoting::{Command, Serialization, fastjson};
+use raftmq_remoting::{Command, Ext, Serialization, fastjson};
 use raftmq_world::Stream;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
 use crate::group::group_context::GroupContext;
+use crate::grpc::forwarding::{ForwardedCalls, GRPC_CALL, GRPC_CALL_CANCELLED};
 use crate::handlers::convert::consumer_data;
 use crate::limits::{
     CLIENT_CALL_TIMEOUT, MEMBER_CHECK_INTERVAL, MUX_RECONNECT_DELAY, REMOTE_CLIENTS_KEPT_TIME,
 };
-use crate::network::client_connection::{
-    CLIENT_ADDRESS_FIELD, CLIENT_CONNECTION_FIELD, ClientConnection, RemoteClient,
-};
+use crate::network::client_connection::{CLIENT_CONNECTION_FIELD, ClientConnection, RemoteClient};
 use crate::network::mux::{MuxEvent, MuxReader, MuxSession};
 use crate::network::mux_sessions::CLIENT_DISCONNECTED;
 use crate::reply::Refusal;
@@ -75,8 +74,14 @@ async fn run_mux(context: &Arc<GroupContext>, member: u64) -> io::Result<()> {
     // Publish the session before sending the existing client registrations. In the opposite order, a heartbeat that arrives
     // between the two steps would never reach the other member.
     context.mux_sessions.set_session(member, Some(mux.clone()));
-    for channel in context.connections.all().iter().filter(|channel| accepting_broker(channel.id) == 0) {
-        for registration in context.broker.clients.registrations(channel.id) {
+    let remoting = context
+        .connections
+        .all()
+        .into_iter()
+        .map(|channel| channel.id)
+        .filter(|id| accepting_broker(*id) == 0);
+    for id in remoting.chain(context.grpc_clients.all().into_iter().map(|client| client.id)) {
+        for registration in context.broker.clients.registrations(id) {
             send_registration(&mux, registration);
         }
     }
@@ -138,12 +143,8 @@ fn send_registration(mux: &MuxSession, registration: ClientRegistration<ClientCo
             );
         }
     };
-    let ext = [
-        (CLIENT_CONNECTION_FIELD, client.connection.id().to_string()),
-        (CLIENT_ADDRESS_FIELD, client.connection.address().to_string()),
-    ];
-    let ext = ext.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let mut command = Command::request(request::HEART_BEAT, ext).with_body(body).oneway();
+    let mut command = Command::request(request::HEART_BEAT, Ext::new()).with_body(body).oneway();
+    client.connection.name_in(&mut command.ext);
     (command.language, command.version) =
         (language::language_number(client.language.as_bytes()), client.version);
     mux.send_oneway(&command);
@@ -152,23 +153,27 @@ fn send_registration(mux: &MuxSession, registration: ClientRegistration<ClientCo
 /// Relays another member's request to a client of this member, and sends the client's answer back over `mux`.
 fn forward_to_client(context: &Arc<GroupContext>, mux: &Arc<MuxSession>, mut request: Command) {
     let opaque = request.opaque;
-    let channel = request
-        .ext
-        .get_i64(CLIENT_CONNECTION_FIELD)
-        .ok()
-        .flatten()
-        .and_then(|id| context.connections.get(id as u64));
+    let id = request.ext.get(CLIENT_CONNECTION_FIELD).and_then(|id| id.parse().ok());
+    let client = id.and_then(|id| {
+        let remoting = context.connections.get(id).map(ClientConnection::Local);
+        remoting.or_else(|| context.grpc_clients.get(id).map(ClientConnection::Grpc))
+    });
     request.ext.remove(CLIENT_CONNECTION_FIELD);
     if request.is_oneway() {
-        let channel = channel.filter(|channel| !channel.is_congested() && context.may_ask(channel, &request));
-        return channel.iter().for_each(|channel| channel.send_oneway(&mut request));
+        let may_ask = |client: &ClientConnection| {
+            client.local_channel().is_none_or(|channel| context.may_ask(channel, &request))
+        };
+        if let Some(client) = client.filter(may_ask) {
+            client.send_oneway(request);
+        }
+        return;
     }
     let (mux, request) = (mux.clone(), request.with_own_memory());
     raftmq_world::spawn(async move {
         let request_head = request.without_content();
-        let answer = match channel {
-            Some(channel) => {
-                channel.call(request, CLIENT_CALL_TIMEOUT).await.map_err(|error| error.to_string())
+        let answer = match client {
+            Some(client) => {
+                client.call(request, CLIENT_CALL_TIMEOUT).await.map_err(|error| error.to_string())
             }
             None => Err("the client's connection has ended".to_owned()),
         };
@@ -185,6 +190,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
     let number = context.process.next_connection_id();
     let (mux, reader) = context.process.open_mux(stream);
     let close_on_drop = CloseOnDrop(mux.clone());
+    let grpc_calls = ForwardedCalls::new(context.clone(), (number, mux.clone()));
     let served = handle_events(&mux, reader, |event| match event {
         MuxEvent::StreamOpened { stream, client, address } => {
             connection::serve_remote_client(&context, number, stream, client, address);
@@ -192,12 +198,14 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
         MuxEvent::Command(command) if command.code == request::REGISTER_BROKER => {
             name_server::forward_registration(&context, &mux, command)
         }
+        MuxEvent::Command(command) if command.code == GRPC_CALL => grpc_calls.start(command),
+        MuxEvent::Command(command) if command.code == GRPC_CALL_CANCELLED => grpc_calls.cancel(&command),
         MuxEvent::Command(command) => apply_client_update(&context, (number, &mux), &command),
     });
     if let Err(error) = served.await {
         tracing::debug!(member, %error, "the connection from another member has ended");
     }
-    drop(close_on_drop);
+    drop((close_on_drop, grpc_calls));
     // The other member's clients stay registered for a while, so that their consumer groups do not rebalance if it reconnects
     // soon.
     sleep(REMOTE_CLIENTS_KEPT_TIME).await;
@@ -211,23 +219,16 @@ fn apply_client_update(
     (number, mux): (u64, &Arc<MuxSession>),
     command: &Command,
 ) {
-    let client = command.ext.get_i64(CLIENT_CONNECTION_FIELD).ok().flatten();
-    let address = command.ext.get(CLIENT_ADDRESS_FIELD).and_then(|address| address.parse().ok());
-    let (Some(client), Some(address)) = (client, address) else {
+    let Some(connection) = RemoteClient::named_in(&command.ext, (number, mux)) else {
         return tracing::warn!(
             code = command.code,
             "another member's command names no client and is ignored"
         );
     };
-    let connection = RemoteClient::new(number, mux.clone(), client as u64, address);
-    let id = connection.id;
+    let connection = ClientConnection::Remote(connection);
+    let (id, address) = (connection.id(), connection.address());
     let result = match command.code {
-        request::HEART_BEAT => heartbeat::apply_heartbeat(
-            context,
-            ClientConnection::Remote(connection),
-            command,
-        )
-        .and_then(|outcome| {
+        request::HEART_BEAT => heartbeat::apply_heartbeat(context, connection, command).and_then(|outcome| {
             let (context, groups) = (context.clone(), outcome.groups);
             raftmq_world::spawn(async move { heartbeat::create_missing_groups(&context, groups).await });
             outcome.first_refusal

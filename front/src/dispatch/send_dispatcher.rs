@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use raftmq_broker::limits::MESSAGE_VISIBILITY_WAIT_MAX;
 use raftmq_broker::send::{EncodedSend, MissingTarget, RecordBuffer, SendTimes, StoredDuplicate, TopicCache};
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
@@ -12,7 +11,6 @@ use raftmq_remoting::header::{SendBackHeader, SendHeader};
 use raftmq_remoting::signature::ONE_WAY_FIELD;
 use raftmq_world::Mutation;
 use raftmq_world::hash::hash_of;
-use tokio::sync::MutexGuard;
 
 use crate::dispatch::requests::{Handler, RequestSpec};
 use crate::group::dedup::DuplicateCandidate;
@@ -176,8 +174,8 @@ impl SendDispatcher {
         let candidate = dedup.new_candidate(send_times, self.producer.group);
         self.finish(sends);
         // The lock makes other sends with the same unique key wait until this one is answered or submitted to the log.
-        let _key_lock = self.wait_for_earlier_attempts(first.property(names::UNIQ_KEY)).await?;
-        let (records, earlier) = self.find_duplicates(records).await?;
+        let _key_lock = self.context.wait_for_earlier_attempts(first.property(names::UNIQ_KEY)).await?;
+        let (records, earlier) = self.context.find_duplicates(records).await?;
         let connection = (&*self.channel, &self.context.connections);
         let retried =
             earlier.iter().position(|earlier| !dedup.is_intentional(earlier, connection, &candidate));
@@ -207,39 +205,6 @@ impl SendDispatcher {
         let process = &self.context.process;
         let since_ms = process.uptime_ms().saturating_sub(self.channel.last_activity_ms());
         self.context.message_time_ms().saturating_sub_unsigned(since_ms)
-    }
-
-    /// Locks the message's unique key, and waits until all earlier sends are visible to the search for duplicates.
-    async fn wait_for_earlier_attempts(&self, key: Option<&str>) -> Result<MutexGuard<'_, ()>, Refusal> {
-        let in_progress =
-            || Refusal::unavailable("an earlier attempt to send this message may still be in progress");
-        let key_lock = self.context.dedup.lock_key(key).await.ok_or_else(in_progress)?;
-        let are_earlier_sends_visible =
-            self.context.open_sends.wait_for_started(MESSAGE_VISIBILITY_WAIT_MAX).await
-                && self.context.replica.wait_until_visible().await;
-        if are_earlier_sends_visible { Ok(key_lock) } else { Err(in_progress()) }
-    }
-
-    /// Searches for stored messages that equal those in `records`. Returns them, newest first, together with `records`.
-    async fn find_duplicates(
-        &self,
-        records: RecordBuffer,
-    ) -> Result<(RecordBuffer, Vec<StoredDuplicate>), Refusal> {
-        let broker = self.context.broker.clone();
-        let search = self.context.process.world.threads.run(move || {
-            let earlier = broker.send_encoder.find_duplicates(&records.bytes);
-            (records, earlier)
-        });
-        let Some((records, earlier)) = search.await else {
-            return Err(Refusal::error("the search for an earlier attempt to send this message failed"));
-        };
-        let mut earlier = earlier?;
-        // Ignore half messages whose transactions have ended, so that the retry is stored anew. The producer is going to commit
-        // or roll back the half message that the answer refers to, so that message has to be pending.
-        earlier.retain(|earlier| {
-            earlier.half_message_offset.is_none_or(|at| self.context.broker.transactions.is_pending(at))
-        });
-        Ok((records, earlier))
     }
 
     /// Answers a retried send with the position of the message that an earlier attempt has stored.

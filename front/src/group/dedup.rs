@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use raftmq_broker::clients::accepting_broker;
 use raftmq_broker::limits::MESSAGE_VISIBILITY_WAIT_MAX;
 use raftmq_broker::send::{SendTimes, StoredDuplicate};
-use raftmq_world::hash::{HashMap, hash_of};
+use raftmq_world::RecentMap;
+use raftmq_world::hash::hash_of;
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
@@ -28,16 +29,9 @@ pub(crate) struct SendDedup {
     key_locks: [tokio::sync::Mutex<()>; 64],
     /// The sends of all messages stored before this physical offset have been answered.
     answered_until: AtomicU64,
-    duplicate_replies: Mutex<DuplicateReplies>,
+    /// Recent answers to retries, by the physical offset of the stored message that each answer referred to.
+    duplicate_replies: Mutex<RecentMap<u64, DuplicateReply, DUPLICATE_REPLIES_MAX>>,
     pub(crate) producer_groups: ProducerGroups,
-}
-
-/// Recent answers to retries, by the physical offset of the stored message that each answer referred to. To bound memory there
-/// are two generations: when `recent` is full, it replaces `older`.
-#[derive(Debug, Default)]
-struct DuplicateReplies {
-    recent: HashMap<u64, DuplicateReply>,
-    older: HashMap<u64, DuplicateReply>,
 }
 
 /// An answer to a retried send whose message was already stored.
@@ -101,11 +95,7 @@ impl SendDedup {
             send_times: candidate.send_times,
             replied_at_ms: now_ms,
         };
-        let mut replies = self.duplicate_replies.lock();
-        if replies.recent.len() >= DUPLICATE_REPLIES_MAX / 2 {
-            replies.older = std::mem::take(&mut replies.recent);
-        }
-        replies.recent.insert(physical_offset, answer);
+        self.duplicate_replies.lock().insert(physical_offset, answer);
     }
 
     /// Returns true if `candidate` is a deliberate repeat of the stored message `earlier`, and false if it is a retry.
@@ -126,7 +116,8 @@ impl SendDedup {
         let earlier_reply = self
             .duplicate_replies
             .lock()
-            .get(physical_offset)
+            .get(&physical_offset)
+            .copied()
             .filter(|answer| answer.connection == channel.id);
         if !channel.has_received_reply(
             earlier_reply.map_or(earlier.send_times, |answer| answer.send_times).received_ms,
@@ -174,12 +165,6 @@ impl SendDedup {
         before.ip().to_canonical() != now.ip().to_canonical()
             || self.producer_groups.is_from_other_group(physical_offset, before, candidate.group)
             || are_both_connected()
-    }
-}
-
-impl DuplicateReplies {
-    fn get(&self, physical_offset: u64) -> Option<DuplicateReply> {
-        self.recent.get(&physical_offset).or_else(|| self.older.get(&physical_offset)).copied()
     }
 }
 

@@ -10,8 +10,9 @@ use raftmq_broker::state::{State, SubscriptionGroup, Views};
 use raftmq_broker::{Broker, BrokerSettings, Error, NotServing, Replica};
 use raftmq_raft::Group;
 use raftmq_remoting::body::{DataVersion, MessageQueue};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SetOnce};
 
+use crate::group::body_digests::BodyDigests;
 use crate::group::config::BrokerConfig;
 use crate::group::dedup::SendDedup;
 use crate::group::other_groups::OtherGroups;
@@ -25,6 +26,7 @@ use crate::limits::{CONNECTION_IDLE_TIMEOUT, OVERLOAD_LATENCY_MIN, OVERLOAD_REPO
 use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
 use crate::network::connections::Connections;
+use crate::network::grpc_clients::GrpcClients;
 use crate::network::in_flight::InFlightOperations;
 use crate::network::mux_sessions::MuxSessions;
 use crate::reply::{HandlerResult, Refusal};
@@ -34,6 +36,8 @@ pub(crate) struct GroupContext {
     pub(crate) config: BrokerConfig,
     pub(crate) process: Arc<ProcessContext>,
     pub(crate) connections: Connections,
+    pub(crate) grpc_clients: GrpcClients,
+    pub(crate) body_digests: BodyDigests,
     pub(crate) broker: Arc<Broker<ClientConnection>>,
     pub(crate) mux_sessions: MuxSessions,
     pub(crate) replica: Arc<Replica>,
@@ -44,7 +48,7 @@ pub(crate) struct GroupContext {
     pub(crate) registration_status: RegistrationStatus,
     pub(crate) other_groups: OtherGroups,
     pub(crate) stats: Stats,
-    /// Sends that are not answered yet.
+    /// Sends, and acknowledgements of gRPC clients, that are not answered yet.
     pub(crate) open_sends: Arc<InFlightOperations>,
     /// The time (process uptime in ms) and the reason of the last send refusal due to overload: too many bytes in flight, or slow
     /// writes.
@@ -52,6 +56,8 @@ pub(crate) struct GroupContext {
     pub(crate) dedup: SendDedup,
     /// True during a leadership transfer. Requests that need a leader then wait for the next one.
     pub(crate) is_transferring: AtomicBool,
+    /// Set when the broker has stopped, which also ends the connections that have not shown their protocol yet.
+    pub(crate) has_closed_connections: SetOnce<()>,
     /// Held during a leadership transfer, so that only one runs at a time.
     pub(crate) transfer_lock: tokio::sync::Mutex<()>,
     /// Held during a change of the users, as each change is made for the result of the one before.
@@ -91,6 +97,8 @@ impl GroupContext {
             broker,
             state,
             connections: Connections::default(),
+            grpc_clients: GrpcClients::default(),
+            body_digests: BodyDigests::default(),
             mux_sessions: MuxSessions::default(),
             rebalance_notifier: RebalanceNotifier::new(process.limits.group.groups),
             subscription_refreshes: SubscriptionRefreshes::default(),
@@ -102,6 +110,7 @@ impl GroupContext {
             last_overload: Mutex::default(),
             dedup: SendDedup::default(),
             is_transferring: AtomicBool::default(),
+            has_closed_connections: SetOnce::new(),
             transfer_lock: tokio::sync::Mutex::default(),
             user_change_lock: tokio::sync::Mutex::default(),
             boot_timestamp_ms: process.epoch_ms(),
@@ -251,7 +260,7 @@ impl GroupContext {
             let is_known = !self.broker.clients.registrations(channel.id).is_empty();
             self.rebalance_notifier.add_groups(self.broker.clients.connection_closed(channel.id));
             if is_known {
-                self.mux_sessions.broadcast_disconnect(channel);
+                self.mux_sessions.broadcast_disconnect(&ClientConnection::Local(channel.clone()));
             }
         }
     }
@@ -279,7 +288,7 @@ impl GroupContext {
             totals: self.stats.totals(),
             put_tps: self.stats.rates(|totals| totals.put_messages),
             get_tps: self.stats.rates(|totals| totals.get_messages),
-            connections: self.connections.count(),
+            connections: self.connections.count() + self.grpc_clients.connection_count(),
             held_pulls: self.broker.pull_service.held_count(),
             bytes_in_flight: self.process.bytes_in_flight.get(),
             busy: disk_full.or(busy),

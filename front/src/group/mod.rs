@@ -2,10 +2,13 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `body_digests` | digests of the messages that gRPC consumers have got |
 //! | `config` | settings of one broker |
 //! | `dedup`, `producer_groups` | detection of retried sends, and the producer groups at each address |
+//! | `earlier_attempts` | search for the messages that earlier attempts of a send have stored |
 //! | `group_context` | all shared state of one Raft group |
-//! | `other_groups` | topics that other broker groups accept |
+//! | `leader` | the member to which requests are forwarded |
+//! | `other_groups` | queues and addresses of other broker groups |
 //! | `process_context` | resources that all groups of a process share |
 //! | `rebalance_notifier` | tells consumers to rebalance when their consumer group changes |
 //! | `refusal_log` | limit on log lines about refused requests |
@@ -14,9 +17,12 @@
 //! | `subscription_refreshes` | pulls that wait for a newer subscription of their client |
 //! | `users` | changes of the users, and revocation on open connections |
 
+pub(crate) mod body_digests;
 pub(crate) mod config;
 pub(crate) mod dedup;
+pub(crate) mod earlier_attempts;
 pub(crate) mod group_context;
+pub(crate) mod leader;
 pub(crate) mod other_groups;
 pub(crate) mod process_context;
 pub(crate) mod producer_groups;

@@ -1,4 +1,4 @@
-//! Asks the name servers for the queues that other broker groups have of a topic.
+//! Asks the name servers for the queues and addresses that other broker groups have for a topic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +24,10 @@ const FAILURE_EXPIRY: Duration = Duration::from_secs(2);
 /// Limits the number of topics with a cached answer.
 const TOPICS_MAX: usize = 1024;
 
-/// The queues of the other groups, or `None` if no name server has answered, and the time until which that is used.
-type Answer = (Option<Arc<[QueueData]>>, Instant);
+/// The route, or `None` if no name server has answered, and the time until which that is used.
+type Answer = (Option<Arc<TopicRouteData>>, Instant);
 
-/// Caches, for each topic, the queues of the other groups and when that entry expires. The lock is held during a name
+/// Caches, for each topic, its route and when that entry expires. The lock is held during a name
 /// server query, so that concurrent callers find its result instead of repeating the query.
 #[derive(Debug, Default)]
 pub(crate) struct OtherGroups(Mutex<HashMap<String, Answer>>);
@@ -50,48 +50,57 @@ impl OtherGroups {
         config: &BrokerConfig,
         network: &dyn Network,
         topic: &str,
-    ) -> Option<Arc<[QueueData]>> {
+    ) -> Option<Vec<QueueData>> {
+        let route = self.route(config, network, topic).await?;
+        Some(
+            route
+                .queue_datas
+                .iter()
+                .filter(|queues| queues.broker_name != config.broker_name)
+                .cloned()
+                .collect(),
+        )
+    }
+
+    /// Returns the route of a topic, with this group too; `None` if no name server knows the topic.
+    pub(crate) async fn route(
+        &self,
+        config: &BrokerConfig,
+        network: &dyn Network,
+        topic: &str,
+    ) -> Option<Arc<TopicRouteData>> {
         let mut answers = self.0.lock().await;
-        if let Some((others, until)) = answers.get(topic)
+        if let Some((route, until)) = answers.get(topic)
             && *until > Instant::now()
         {
-            return others.clone();
+            return route.clone();
         }
-        let others = query_name_servers(config, network, topic).await;
+        let route = query_name_servers(config, network, topic).await;
         if answers.len() >= TOPICS_MAX {
             answers.clear();
         }
         answers.insert(
             topic.to_owned(),
-            (others.clone(), Instant::now() + if others.is_some() { ANSWER_EXPIRY } else { FAILURE_EXPIRY }),
+            (route.clone(), Instant::now() + if route.is_some() { ANSWER_EXPIRY } else { FAILURE_EXPIRY }),
         );
-        others
+        route
     }
 }
 
-/// Asks all name servers in parallel for the other groups' queues of `topic`, and returns the first successful answer.
+/// Asks all name servers in parallel for the route of `topic`, and returns the first successful answer.
 async fn query_name_servers(
     config: &BrokerConfig,
     network: &dyn Network,
     topic: &str,
-) -> Option<Arc<[QueueData]>> {
+) -> Option<Arc<TopicRouteData>> {
     if config.namesrv.is_empty() {
         return Some(Arc::default());
     }
-    let queries = config
-        .namesrv
-        .iter()
-        .map(|server| Box::pin(query_route(&config.broker_name, network, server, topic)));
-    select_ok(queries).await.ok().map(|(others, _)| others)
+    let queries = config.namesrv.iter().map(|server| Box::pin(query_route(network, server, topic)));
+    select_ok(queries).await.ok().map(|(route, _)| route)
 }
 
-/// Asks the name server at `server` for the queues of `topic` on the broker groups other than `own_name`.
-async fn query_route(
-    own_name: &str,
-    network: &dyn Network,
-    server: &str,
-    topic: &str,
-) -> Result<Arc<[QueueData]>, ()> {
+async fn query_route(network: &dyn Network, server: &str, topic: &str) -> Result<Arc<TopicRouteData>, ()> {
     // This query uses its own connection. A name server may close a connection after answering a route query, and would then drop
     // all broker registrations made over that connection.
     let connection = Connection::connect(network, server, ROUTE_QUERY_TIMEOUT, 1).await.map_err(drop)?;
@@ -99,6 +108,5 @@ async fn query_route(
     let request = Command::request(request::GET_ROUTEINFO_BY_TOPIC, header.to_ext());
     let answer = connection.call(request, ROUTE_QUERY_TIMEOUT).await.map_err(drop)?;
     let answer = require_success(answer).map_err(drop)?;
-    let route: TopicRouteData = fastjson::parse(&answer.body).map_err(drop)?;
-    Ok(route.queue_datas.into_iter().filter(|queues| queues.broker_name != own_name).collect())
+    fastjson::parse::<TopicRouteData>(&answer.body).map(Arc::new).map_err(drop)
 }

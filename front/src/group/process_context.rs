@@ -46,6 +46,8 @@ pub struct ProcessContext {
     pub(crate) buffered_output: Arc<Gauge>,
     /// Bytes of incomplete requests, over all connections.
     pub(crate) buffered_input: Gauge,
+    /// The open gRPC calls of all connections.
+    pub(crate) grpc_calls: Gauge,
     /// Log of the clients that do not speak the remoting protocol.
     pub(crate) other_protocols: OtherProtocolLog,
     pub(crate) admin_handler: OnceLock<AdminHandler>,
@@ -65,6 +67,7 @@ impl ProcessContext {
             bytes_in_flight: Gauge::default(),
             buffered_output: Arc::default(),
             buffered_input: Gauge::default(),
+            grpc_calls: Gauge::default(),
             other_protocols: OtherProtocolLog::default(),
             admin_handler: OnceLock::new(),
             // Ids start at 1 because 0 is reserved. A forwarded client's id includes the id of the member connection that it came

@@ -230,7 +230,11 @@ impl Stats {
     }
 
     pub(crate) fn count_refusals(&self, are_sends: bool, refusal: &Refusal, requests: u64) {
-        self.refusals[usize::from(are_sends)][refusal.reason as usize].fetch_add(requests, Ordering::Relaxed);
+        self.count_refusal_reason(are_sends, refusal.reason, requests);
+    }
+
+    pub(crate) fn count_refusal_reason(&self, are_sends: bool, reason: RefusalReason, requests: u64) {
+        self.refusals[usize::from(are_sends)][reason as usize].fetch_add(requests, Ordering::Relaxed);
     }
 
     /// Counts the result of a request other than a send, if it is a refusal. A pop that has found no message is none.

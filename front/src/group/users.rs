@@ -15,6 +15,7 @@ use raftmq_remoting::codes::{request, response};
 
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
+use crate::network::grpc_connection::ConnectionState;
 use crate::reply::Refusal;
 
 /// A member of a group without users checks at this interval whether it can store the first ones.
@@ -86,6 +87,12 @@ impl GroupContext {
     }
 
     fn close_revoked_connections(&self) {
+        for connection in self.grpc_clients.connections() {
+            if !connection.grants.lock().hold(&self.state.users.directory(), connection.peer.ip()) {
+                tracing::info!(peer = %connection.peer, "closing a connection whose user has lost a right that it uses");
+                connection.advance_to(ConnectionState::Closed);
+            }
+        }
         for channel in self.connections.all() {
             // The users are read under the lock, so a request either is among the grants or is checked against these users.
             let grants = channel.grants.lock();

@@ -41,9 +41,10 @@ pub(crate) async fn heartbeat(
     let outcome = apply_heartbeat(context, ClientConnection::Local(channel.clone()), command)?;
     // Pass the heartbeat on to the other members of the Raft group, without any ext fields that the client has added.
     let forwarded = Command::request(request::HEART_BEAT, Ext::new()).with_body(command.body.clone());
-    context
-        .mux_sessions
-        .broadcast(channel, Command { language: command.language, version: command.version, ..forwarded });
+    context.mux_sessions.broadcast(
+        &ClientConnection::Local(channel.clone()),
+        Command { language: command.language, version: command.version, ..forwarded },
+    );
     // Groups are created last, so that the client is registered even if a creation fails.
     let created = create_missing_groups(context, outcome.groups).await;
     outcome.first_refusal.and(created)?;
@@ -127,7 +128,7 @@ pub(crate) fn join_consumer_group(
 }
 
 /// Returns an error unless the consumer group exists or can be created automatically.
-fn check_consumer_group(context: &GroupContext, group: &str) -> Result<(), Error> {
+pub(crate) fn check_consumer_group(context: &GroupContext, group: &str) -> Result<(), Error> {
     if context.state.groups.has(group) {
         return Ok(());
     }
@@ -180,12 +181,15 @@ fn check_heartbeat(heartbeat: &HeartbeatData) -> Result<(), Refusal> {
 /// id over another connection remain.
 pub(crate) fn unregister_client(
     context: &GroupContext,
-    channel: &Channel,
+    channel: &Arc<Channel>,
     command: &Command,
 ) -> HandlerResult {
     let header = UnregisterClientHeader::decode(command)?;
     leave_groups(context, channel.id, &header);
-    context.mux_sessions.broadcast(channel, Command::request(request::UNREGISTER_CLIENT, header.to_ext()));
+    context.mux_sessions.broadcast(
+        &ClientConnection::Local(channel.clone()),
+        Command::request(request::UNREGISTER_CLIENT, header.to_ext()),
+    );
     Reply::empty()
 }
 

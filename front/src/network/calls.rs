@@ -21,6 +21,8 @@ pub(crate) enum CallError {
     TooMany(usize),
     #[error("[BUSY]too many bytes wait to be sent")]
     Congested,
+    #[error("the client has no Telemetry stream at the moment")]
+    NoTelemetry,
     #[error(transparent)]
     Encode(#[from] EncodeError),
 }

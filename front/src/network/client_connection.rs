@@ -3,24 +3,30 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftmq_broker::clients::{Connection, remote_connection_id};
-use raftmq_remoting::Command;
+use raftmq_remoting::{Command, Ext};
 
 use crate::network::calls::CallError;
 use crate::network::channel::Channel;
+use crate::network::grpc_client::GrpcClient;
 use crate::network::mux::MuxSession;
 
 /// Ext field of commands between members: the client's connection id at the member to which the client is connected.
 pub(crate) const CLIENT_CONNECTION_FIELD: &str = "clientConnection";
 /// Ext field of commands between members: the client's address.
 pub(crate) const CLIENT_ADDRESS_FIELD: &str = "clientAddress";
+/// Ext field of commands between members: present if the client uses gRPC.
+const CLIENT_GRPC_FIELD: &str = "clientGrpc";
 
 /// Connection of a client to any member of the group.
 pub(crate) enum ClientConnection {
     /// The client is connected to this member.
     Local(Arc<Channel>),
+    /// The client is connected to this member, with gRPC.
+    Grpc(Arc<GrpcClient>),
     /// The client is connected to another member.
     Remote(RemoteClient),
 }
@@ -32,21 +38,46 @@ pub(crate) struct RemoteClient {
     /// The id by which the other member refers to the client's connection.
     remote_id: u64,
     address: SocketAddr,
+    is_grpc: bool,
     mux: Arc<MuxSession>,
 }
 
 impl RemoteClient {
-    /// Creates a handle to a client of the member at the other end of `mux`. `remote_id` is that member's id for the connection.
-    pub(crate) fn new(mux_number: u64, mux: Arc<MuxSession>, remote_id: u64, address: SocketAddr) -> Self {
-        Self { id: remote_connection_id(mux_number, remote_id), remote_id, address, mux }
+    /// Returns the client that a command of the member at the other end of `mux` names in its `fields`.
+    pub(crate) fn named_in(fields: &Ext, (mux_number, mux): (u64, &Arc<MuxSession>)) -> Option<Self> {
+        let remote_id = fields.get(CLIENT_CONNECTION_FIELD)?.parse().ok()?;
+        let (address, is_grpc) =
+            (fields.get(CLIENT_ADDRESS_FIELD)?.parse().ok()?, fields.get(CLIENT_GRPC_FIELD).is_some());
+        Some(Self {
+            id: remote_connection_id(mux_number, remote_id),
+            remote_id,
+            address,
+            is_grpc,
+            mux: mux.clone(),
+        })
     }
 }
 
 impl ClientConnection {
+    /// Adds the fields by which other members know this client of this member.
+    pub(crate) fn name_in(&self, fields: &mut Ext) {
+        fields
+            .set(CLIENT_CONNECTION_FIELD, &self.id().to_string())
+            .set(CLIENT_ADDRESS_FIELD, &self.address().to_string());
+        if self.is_grpc() {
+            fields.set(CLIENT_GRPC_FIELD, "true");
+        }
+    }
+
+    pub(crate) fn is_grpc(&self) -> bool {
+        matches!(self, Self::Grpc(_) | Self::Remote(RemoteClient { is_grpc: true, .. }))
+    }
+
     /// Sends the client a request and waits for the answer, whose response code may be an error.
     pub(crate) async fn call(&self, mut request: Command, max_wait: Duration) -> Result<Command, CallError> {
         match self {
             Self::Local(channel) => channel.call(request, max_wait).await,
+            Self::Grpc(client) => client.call(request, max_wait).await,
             Self::Remote(remote) => {
                 request.ext.set(CLIENT_CONNECTION_FIELD, &remote.remote_id.to_string());
                 remote.mux.call(request, max_wait).await
@@ -59,6 +90,7 @@ impl ClientConnection {
         match self {
             Self::Local(channel) if channel.is_congested() => {}
             Self::Local(channel) => channel.send_oneway(&mut command),
+            Self::Grpc(client) => client.send_oneway(&command),
             Self::Remote(remote) if remote.mux.is_congested() => {}
             Self::Remote(remote) => {
                 command.ext.set(CLIENT_CONNECTION_FIELD, &remote.remote_id.to_string());
@@ -67,11 +99,11 @@ impl ClientConnection {
         }
     }
 
-    /// Returns the client's channel if the client is connected to this member.
+    /// Returns the channel of a remoting client that is connected to this member.
     pub(crate) fn local_channel(&self) -> Option<&Arc<Channel>> {
         match self {
             Self::Local(channel) => Some(channel),
-            Self::Remote(_) => None,
+            Self::Grpc(_) | Self::Remote(_) => None,
         }
     }
 }
@@ -80,6 +112,7 @@ impl Connection for ClientConnection {
     fn id(&self) -> u64 {
         match self {
             Self::Local(channel) => channel.id,
+            Self::Grpc(client) => client.id,
             Self::Remote(remote) => remote.id,
         }
     }
@@ -87,6 +120,7 @@ impl Connection for ClientConnection {
     fn address(&self) -> SocketAddr {
         match self {
             Self::Local(channel) => channel.peer,
+            Self::Grpc(client) => client.connection.peer,
             Self::Remote(remote) => remote.address,
         }
     }
@@ -94,6 +128,7 @@ impl Connection for ClientConnection {
     fn is_closed(&self) -> bool {
         match self {
             Self::Local(channel) => channel.is_closed(),
+            Self::Grpc(client) => client.has_ended.load(Ordering::Acquire),
             Self::Remote(remote) => remote.mux.is_closed(),
         }
     }

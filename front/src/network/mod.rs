@@ -8,6 +8,7 @@
 //! | `client_connection` | access to a client of this or another member |
 //! | `connections` | open connections of a group |
 //! | `gauge`, `in_flight` | counters of bytes and of open operations |
+//! | `grpc_connection`, `grpc_client`, `grpc_clients` | a gRPC connection, a client on it, and the table of both |
 //! | `mux`, `mux_sessions` | multiplexed connection between two members, and the table of these connections |
 //! | `output_buffer` | output of one connection that its socket has not taken yet |
 
@@ -17,6 +18,9 @@ pub(crate) mod channel;
 pub(crate) mod client_connection;
 pub(crate) mod connections;
 pub(crate) mod gauge;
+pub(crate) mod grpc_client;
+pub(crate) mod grpc_clients;
+pub(crate) mod grpc_connection;
 pub(crate) mod in_flight;
 pub(crate) mod mux;
 pub(crate) mod mux_sessions;

@@ -109,6 +109,11 @@ impl MuxSession {
         self.output.is_congested()
     }
 
+    /// Waits until little enough output is buffered to add something large.
+    pub(crate) async fn wait_to_write(&self) {
+        self.output.wait_to_write().await;
+    }
+
     /// Closes the connection and all its streams, and cancels unanswered requests.
     pub(crate) fn close(&self) {
         self.output.close();

@@ -11,8 +11,7 @@ use parking_lot::Mutex;
 use raftmq_remoting::{Command, Ext};
 use tokio::sync::watch;
 
-use crate::network::channel::Channel;
-use crate::network::client_connection::{CLIENT_ADDRESS_FIELD, CLIENT_CONNECTION_FIELD};
+use crate::network::client_connection::ClientConnection;
 use crate::network::mux::MuxSession;
 
 /// Request code between members: a client has disconnected. The value is far outside RocketMQ's range of codes.
@@ -42,23 +41,20 @@ impl MuxSessions {
         self.changes.subscribe()
     }
 
-    /// Passes a command from the client on `channel` to all other members, tagged with the client's connection id and address.
-    pub(crate) fn broadcast(&self, channel: &Channel, command: Command) {
+    /// Passes a command from a client of this member to all other members, tagged with the client's connection id and address.
+    pub(crate) fn broadcast(&self, client: &ClientConnection, command: Command) {
         let sessions: Vec<_> = self.open.lock().values().cloned().collect();
         if sessions.is_empty() {
             return;
         }
         let mut command = command.oneway();
-        command
-            .ext
-            .set(CLIENT_CONNECTION_FIELD, &channel.id.to_string())
-            .set(CLIENT_ADDRESS_FIELD, &channel.peer.to_string());
+        client.name_in(&mut command.ext);
         sessions.iter().for_each(|mux| mux.send_oneway(&command));
     }
 
     /// Tells all other members that a client's connection has ended.
-    pub(crate) fn broadcast_disconnect(&self, channel: &Channel) {
-        self.broadcast(channel, Command::request(CLIENT_DISCONNECTED, Ext::new()));
+    pub(crate) fn broadcast_disconnect(&self, client: &ClientConnection) {
+        self.broadcast(client, Command::request(CLIENT_DISCONNECTED, Ext::new()));
     }
 
     /// Adds the session with a member, or removes it if `mux` is `None`.

@@ -46,9 +46,9 @@ mod followers;
 mod forwarding;
 mod full_disk;
 mod groups;
+mod grpc;
 mod kv;
 mod operators;
-mod other_protocols;
 mod pop;
 mod pull;
 mod queries;
@@ -243,6 +243,7 @@ fn broker_config(group: &Group) -> BrokerConfig {
         dynamic_config: DynamicConfig::default(),
         initial_settings: Vec::new(),
         histogram_topics: Vec::new(),
+        client_metrics_collector: None,
         access: None,
         initial_users: None,
     }

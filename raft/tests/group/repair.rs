@@ -368,7 +368,8 @@ async fn corrupt_uncommitted_entry_is_dropped_while_another_member_is_empty() {
     remove_dir(dir, emptied);
 
     let (behind, emptied) = (start(behind, &members, dir).await, start(emptied, &members, dir).await);
-    let started = timeout(TIMEOUT, try_start(group_config(own, &members, dir), 1, World::system())).await.unwrap();
+    let started =
+        timeout(TIMEOUT, try_start(group_config(own, &members, dir), 1, World::system())).await.unwrap();
     assert!(started.is_err_and(|error| error.to_string().contains("no member has that entry")));
     let groups = [behind, start(own, &members, dir).await, emptied];
     send_messages(&*wait_for_leader(&groups).await, 0, &bodies("after", 1)).await;

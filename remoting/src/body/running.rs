@@ -22,6 +22,11 @@ pub struct ConsumerRunningInfo {
 impl ConsumerRunningInfo {
     /// Returns the body in the form that Java clients read.
     pub fn to_json(&self) -> Result<Vec<u8>, BodyError> {
+        self.to_json_with(None)
+    }
+
+    /// Like [`to_json`](Self::to_json), with the stack traces of the consumer's threads.
+    pub fn to_json_with(&self, stack_traces: Option<&str>) -> Result<Vec<u8>, BodyError> {
         let mut out = b"{\"mqTable\":".to_vec();
         write_map(&mut out, &self.mq_table)?;
         out.extend_from_slice(b",\"properties\":");
@@ -30,6 +35,10 @@ impl ConsumerRunningInfo {
         serde_json::to_writer(&mut out, &self.status_table)?;
         out.extend_from_slice(b",\"subscriptionSet\":");
         serde_json::to_writer(&mut out, &self.subscription_set)?;
+        if let Some(stack_traces) = stack_traces {
+            out.extend_from_slice(b",\"jstack\":");
+            serde_json::to_writer(&mut out, stack_traces)?;
+        }
         out.push(b'}');
         Ok(out)
     }

@@ -106,6 +106,7 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             (switch("Enabled", "enabled", group.summary.is_enabled))
             (switch("May broadcast", "may_broadcast", group.may_broadcast))
             (input("Max retries", "max_retries").number().hint("Empty for unchanged"))
+            (switch("Orderly (gRPC)", "orderly", group.orderly))
         }))
         (visit.form("Choose pull or pop", SetRequestMode { group: name(), ..Default::default() }, &["group"], html! {
             (input("Topic", "topic").required())

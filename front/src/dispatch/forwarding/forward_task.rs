@@ -9,11 +9,10 @@ use crate::dispatch::forwarding::leader_stream::LeaderStream;
 use crate::dispatch::forwarding::queue::ForwardQueue;
 use crate::dispatch::forwarding::request::Request;
 use crate::dispatch::request_dispatcher::{ForwardAlone, RequestDispatcher};
-use crate::group::group_context::GroupContext;
+use crate::group::leader::CurrentLeader;
 use crate::handlers::send_batch::SendBatch;
 use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX, ORDER_WAIT_MAX};
 use crate::network::mux::MuxSession;
-use crate::reply::Refusal;
 
 /// One client's streams to the current leader and to former leaders, by node id.
 type LeaderStreams = HashMap<u64, LeaderStream>;
@@ -36,7 +35,7 @@ pub(super) async fn forward_requests(queue: Arc<ForwardQueue>, forward_alone: Fo
         let leader = CurrentLeader::find(&queue.context);
         let Some(until) = queue.refuse_expired(now, leader.unknown_reason()) else { continue };
         match leader {
-            _ if leader.could_overtake(&streams, now) => sleep(FORWARD_RETRY_DELAY).await,
+            _ if could_overtake(&leader, &streams, now) => sleep(FORWARD_RETRY_DELAY).await,
             CurrentLeader::Local => serve_locally(&queue, &mut dispatcher).await,
             CurrentLeader::Remote(member, mux) => send_to_leader(&queue, &mut streams, member, &mux).await,
             CurrentLeader::Unknown(_) => tokio::select! {
@@ -76,46 +75,15 @@ async fn wait_for_request(
     }
 }
 
-/// The group's current leader, as far as this member knows.
-enum CurrentLeader {
-    Local,
-    Remote(u64, Arc<MuxSession>),
-    /// No leader can be reached. Contains the refusal for requests that cannot wait any longer.
-    Unknown(Refusal),
-}
-
-impl CurrentLeader {
-    /// Determines whether the leader is this member, another member to which a session is open, or unknown.
-    fn find(context: &GroupContext) -> Self {
-        let not_leading = match context.leader_term() {
-            Ok(_) => return Self::Local,
-            Err(not_leading) => not_leading,
-        };
-        let leader = context.replica.other_leader();
-        match leader.and_then(|member| Some((member, context.mux_sessions.get(member)?))) {
-            Some((member, mux)) => Self::Remote(member, mux),
-            None => Self::Unknown(not_leading),
-        }
-    }
-
-    /// Returns true if requests to this leader could overtake earlier ones that a former leader may still refuse.
-    fn could_overtake(&self, streams: &LeaderStreams, now: Instant) -> bool {
-        let current = match self {
-            Self::Local => None,
-            Self::Remote(member, _) => Some(member),
-            Self::Unknown(_) => return false,
-        };
-        let former = streams.iter().filter(|(member, _)| Some(*member) != current);
-        former.filter_map(|(_, stream)| stream.unanswered_since()).any(|since| now < since + ORDER_WAIT_MAX)
-    }
-
-    /// Returns the refusal for requests if the leader is unknown, otherwise `None`.
-    fn unknown_reason(&self) -> Option<&Refusal> {
-        match self {
-            Self::Local | Self::Remote(..) => None,
-            Self::Unknown(reason) => Some(reason),
-        }
-    }
+/// Returns true if requests to this leader could overtake earlier ones that a former leader may still refuse.
+fn could_overtake(leader: &CurrentLeader, streams: &LeaderStreams, now: Instant) -> bool {
+    let current = match leader {
+        CurrentLeader::Local => None,
+        CurrentLeader::Remote(member, _) => Some(member),
+        CurrentLeader::Unknown(_) => return false,
+    };
+    let former = streams.iter().filter(|(member, _)| Some(*member) != current);
+    former.filter_map(|(_, stream)| stream.unanswered_since()).any(|since| now < since + ORDER_WAIT_MAX)
 }
 
 /// Executes the queued requests on this member, which has become the leader.

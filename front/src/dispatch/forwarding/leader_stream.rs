@@ -13,12 +13,12 @@ use raftmq_remoting::{Command, Ext, frame};
 use raftmq_world::hash::HashMap;
 use raftmq_world::{ReadHalf, WriteHalf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::dispatch::forwarding::queue::ForwardQueue;
 use crate::dispatch::forwarding::request::{OpenRequestGuard, Request};
-use crate::group::group_context::GroupContext;
-use crate::limits::{CLIENT_RETRY_DELAY_MIN, LEADER_WAIT_MAX, OLD_LEADER_TIMEOUT, READ_BYTES_MAX};
+use crate::group::leader::wait_for_successor;
+use crate::limits::{CLIENT_RETRY_DELAY_MIN, LEADER_WAIT_MAX, READ_BYTES_MAX};
 use crate::network::buffers;
 use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
@@ -268,18 +268,4 @@ fn copy_replies(
         }
     }
     Ok(())
-}
-
-/// Returns once `member` has been replaced as leader for [`OLD_LEADER_TIMEOUT`]. Waiting longer for its answers is pointless:
-/// after a planned transfer the old leader answers everything within that time, and a hung leader never answers.
-async fn wait_for_successor(context: &GroupContext, member: u64) {
-    let mut role = context.replica.watch_role();
-    let is_other = |leader: Option<u64>| leader.is_some_and(|leader| leader != member);
-    loop {
-        // The watch channel's sender lives as long as this member, so the wait cannot fail.
-        let _ = role.wait_for(|role| is_other(role.leader)).await;
-        if timeout(OLD_LEADER_TIMEOUT, role.wait_for(|role| role.leader == Some(member))).await.is_err() {
-            return;
-        }
-    }
 }

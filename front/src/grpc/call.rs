@@ -1,0 +1,129 @@
+//! A call while it is executed, on the member that the client is connected to or on the leader.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftmq_broker::Error;
+use raftmq_broker::filter::Filter;
+use raftmq_broker::pop::Unconfirmed;
+use raftmq_broker::state::SubscriptionGroup;
+use raftmq_grpc::pb::{self, Code};
+use raftmq_grpc::{Metadata, ProtoDuration, ProtoMessage, duration_from, records};
+use raftmq_message::RecordView;
+use tokio::time::Instant;
+
+use super::failure::Failure;
+use crate::group::group_context::GroupContext;
+use crate::limits::{GRPC_ANSWER_TIME, GRPC_POLL_TIME};
+use crate::network::grpc_connection::GrpcConnection;
+use crate::network::mux::MuxSession;
+
+/// The encoded responses of a call. Only receives and pulls have more than one.
+pub(super) type Answer = Vec<Bytes>;
+pub(super) type CallResult = Result<Answer, Failure>;
+
+pub(super) struct Call {
+    pub(super) context: Arc<GroupContext>,
+    pub(super) metadata: Metadata,
+    pub(super) peer: SocketAddr,
+    /// The id of the client's connection on this member, whichever member has accepted it.
+    pub(super) connection_id: u64,
+    pub(super) origin: Origin,
+    pub(super) began: Instant,
+    /// For a push consumer's receive: the deliveries before `began` that may not have reached it.
+    pub(super) unconfirmed: Unconfirmed,
+    /// The bytes that the call counts towards a rate limit.
+    pub(super) charged_bytes: u64,
+    /// True if the address at which the client has connected leads to this broker only.
+    pub(super) is_address_own: bool,
+}
+
+pub(super) enum Origin {
+    Client(Arc<GrpcConnection>),
+    Member(Arc<MuxSession>),
+}
+
+pub(super) fn answer(response: &impl ProtoMessage) -> CallResult {
+    Ok(vec![response.encode_to_vec().into()])
+}
+
+pub(super) fn answer_ok() -> CallResult {
+    answer(&pb::StatusResponse { status: Some(pb::Status::ok()) })
+}
+
+impl Call {
+    /// Returns the client's connection, unless another member has forwarded the call.
+    pub(super) fn connection(&self) -> Option<&Arc<GrpcConnection>> {
+        match &self.origin {
+            Origin::Client(connection) => Some(connection),
+            Origin::Member(_) => None,
+        }
+    }
+
+    /// Returns the time for which the client still waits.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        self.metadata.timeout().map(|timeout| timeout.saturating_sub(self.began.elapsed()))
+    }
+
+    /// Returns the time for which the call may wait for a message. The answer comes in time even if a client asks for its whole
+    /// timeout, as the Rust client does.
+    pub(super) fn poll_time(&self, asked: Option<ProtoDuration>) -> Duration {
+        let allowed = self.time_left().map(|left| left - GRPC_ANSWER_TIME.min(left / 2));
+        let asked = duration_from(asked).map(|asked| asked.saturating_sub(self.began.elapsed()));
+        asked.into_iter().chain(allowed).min().unwrap_or(GRPC_POLL_TIME)
+    }
+
+    /// Returns the unconfirmed deliveries as of now.
+    pub(super) fn unconfirmed_now(&self) -> Unconfirmed {
+        match self.unconfirmed {
+            Unconfirmed::Recent(time) => Unconfirmed::Recent(time + self.began.elapsed()),
+            other => other,
+        }
+    }
+
+    /// Waits until the connection can take a large answer.
+    pub(super) async fn wait_to_write(&self) {
+        match &self.origin {
+            Origin::Client(connection) => connection.wait_to_write().await,
+            Origin::Member(mux) => mux.wait_to_write().await,
+        }
+    }
+
+    /// Returns a consumer group, which is created if the settings allow that.
+    pub(super) async fn consumer_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Failure> {
+        let state = &self.context.state;
+        match state.groups.get(name).filter(|_| !state.unused_groups.has(name)) {
+            Some(group) => Ok(group),
+            None => Ok(Box::pin(self.context.create_group(name)).await?),
+        }
+    }
+
+    pub(super) fn filter(&self, expression: &Option<pb::FilterExpression>) -> Result<Filter, Failure> {
+        let Some(filter) = expression else { return Ok(Filter::All) };
+        let parsed =
+            self.context.broker.pull_service.filters().parse(&filter.expression, Some(filter.type_name()));
+        Ok(parsed.map_err(Error::from)?)
+    }
+
+    /// Returns the queue of a request, which has to be one of this broker.
+    pub(super) fn own_queue<'a>(
+        &self,
+        queue: &'a Option<pb::MessageQueue>,
+    ) -> Result<&'a pb::MessageQueue, Failure> {
+        let queue =
+            queue.as_ref().ok_or_else(|| Failure::new(Code::BadRequest, "the request names no queue"))?;
+        let own_name = &self.context.config.broker_name;
+        if queue.broker.as_ref().is_some_and(|broker| !broker.name.is_empty() && broker.name != *own_name) {
+            let reason = format!("the queue does not belong to {own_name}: call the endpoints in its route");
+            return Err(Failure::new(Code::BadRequest, reason));
+        }
+        Ok(queue)
+    }
+
+    /// Returns the message that a consumer of `topic` gets for a record within `stored`.
+    pub(super) fn message_of(&self, stored: &Bytes, record: &RecordView<'_>, topic: &str) -> pb::Message {
+        records::message_of(stored, record, topic, &self.context.body_digests.md5_of(record))
+    }
+}

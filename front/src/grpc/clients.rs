@@ -1,0 +1,283 @@
+//! Registers gRPC clients in their groups, on this member and on all others.
+//!
+//! A client is registered by whatever it sends: settings, a heartbeat or a receive. No call needs an earlier one, because the Go,
+//! Python and Rust clients send their settings to a new connection only after minutes, or never.
+
+use std::sync::Arc;
+
+use raftmq_broker::clients::{ConsumeSettings, ConsumeType, ConsumerData, Subscription};
+use raftmq_broker::pop::Unconfirmed;
+use raftmq_broker::{Error, LimitReached};
+use raftmq_grpc::Request;
+use raftmq_grpc::pb::{self, ClientType, Code, MessageType};
+use raftmq_message::topic::validate_topic;
+use raftmq_remoting::body::{HeartbeatData, ProducerData};
+use raftmq_remoting::codes::request;
+use raftmq_remoting::{Command, Ext, fastjson};
+use raftmq_world::hash::hash_of;
+use tokio::time::Instant;
+
+use super::call::Call;
+use super::failure::Failure;
+use crate::group::group_context::GroupContext;
+use crate::handlers::convert::consumer_data;
+use crate::handlers::heartbeat::{apply_heartbeat, check_consumer_group, create_missing_groups};
+use crate::limits::{
+    CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_ASSIGNMENTS_MAX, GRPC_REGISTRATION_INTERVAL,
+    HEARTBEAT_GROUPS_MAX,
+};
+use crate::network::client_connection::ClientConnection;
+use crate::network::grpc_client::{ClientState, GrpcClient, LastReceive};
+use crate::network::grpc_connection::ConnectionState;
+
+/// Returns the client that makes a call, which is added if it is new on its connection.
+pub(super) fn client_of(call: &Call) -> Result<Arc<GrpcClient>, Failure> {
+    let (context, limits) = (&call.context, &call.context.process.limits.group);
+    if let Some(client) = context.grpc_clients.find(call.connection_id, &call.metadata.client_id) {
+        return Ok(client);
+    }
+    let connection = call.connection().filter(|connection| !connection.has_reached(ConnectionState::Closed));
+    let connection = connection.ok_or_else(Failure::interrupted)?.clone();
+    let client = GrpcClient::new(context.process.next_connection_id(), &call.metadata, connection);
+    let added = context.grpc_clients.add(client, (limits.memberships_per_connection, limits.memberships));
+    Ok(added.ok_or(Error::from(LimitReached::MembershipsPerConnection(limits.memberships_per_connection)))?)
+}
+
+/// Returns the kind of consumer for a type of client, or `None` for a producer.
+pub(super) fn consume_type_of(client_type: ClientType) -> Result<Option<ConsumeType>, Failure> {
+    match client_type {
+        ClientType::Producer => Ok(None),
+        ClientType::PushConsumer => Ok(Some(ConsumeType::Passively)),
+        ClientType::SimpleConsumer | ClientType::PullConsumer => Ok(Some(ConsumeType::Actively)),
+        ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer => {
+            Err(Failure::new(Code::Unsupported, "lite topics are not supported"))
+        }
+        ClientType::Unspecified => Err(Failure::new(
+            Code::UnrecognizedClientType,
+            "the client does not say whether it produces or consumes",
+        )),
+    }
+}
+
+/// Updates the registration of a client from one of its calls. For a push consumer's receive, it also finds the deliveries that are
+/// not confirmed.
+pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<OpenReceive>, Failure> {
+    let context = &call.context;
+    let known = || context.grpc_clients.find(call.connection_id, &call.metadata.client_id);
+    match request {
+        Request::Heartbeat(heartbeat) => match consume_type_of(heartbeat.client_type())? {
+            Some(kind) => drop(record_consumer(call, (request.group(), kind), None)?),
+            None => known().map_or(Ok(()), |client| register(context, &client))?,
+        },
+        Request::NotifyClientTermination(_) => known().iter().for_each(|client| unregister(context, client)),
+        Request::SendMessage(send) => {
+            let first = send.messages.first().and_then(|first| first.system_properties.as_ref());
+            let producer =
+                first.filter(|first| first.message_type() == MessageType::Transaction).and_then(|_| known());
+            // A producer may begin a transaction in a topic that its settings do not name.
+            if let Some(client) =
+                producer.filter(|client| add_produced_topic(&mut client.state.lock(), request.topic()))
+            {
+                register(context, &client)?;
+            }
+        }
+        Request::ReceiveMessage(receive) => {
+            let kind = if receive.auto_renew { ConsumeType::Passively } else { ConsumeType::Actively };
+            let client = record_consumer(
+                call,
+                (request.group(), kind),
+                Some((request.topic(), &receive.filter_expression)),
+            )?;
+            if receive.auto_renew {
+                let (open, unconfirmed) = OpenReceive::begin(client, request, receive.attempt_id.as_deref());
+                call.unconfirmed = unconfirmed;
+                return Ok(Some(open));
+            }
+        }
+        _ => {}
+    }
+    Ok(None)
+}
+
+/// Returns true if the topic is new. Only a producer with a Telemetry stream can be asked about transactions.
+pub(super) fn add_produced_topic(state: &mut ClientState, topic: &str) -> bool {
+    let may_add = state.telemetry.is_some() && state.produced_topics.len() < HEARTBEAT_GROUPS_MAX - 1;
+    may_add
+        && validate_topic(topic).is_ok()
+        && !state.produced_topics.contains(topic)
+        && state.produced_topics.insert(topic.to_owned())
+}
+
+/// Returns true if the subscription is new or has changed. An invalid one is left out; its receives fail with the reason.
+pub(super) fn subscribe(
+    state: &mut ClientState,
+    (topic, filter): (&str, &Option<pb::FilterExpression>),
+    now_ms: i64,
+) -> bool {
+    let (expression, expression_type) =
+        filter.as_ref().map_or(("*", "TAG"), |filter| (&filter.expression, filter.type_name()));
+    let is_new = match state.subscriptions.get(topic) {
+        Some(known) => known.expression != expression || known.expression_type != expression_type,
+        None => state.subscriptions.len() < HEARTBEAT_GROUPS_MAX && validate_topic(topic).is_ok(),
+    };
+    if !is_new || expression.len() > EXPRESSION_BYTES_MAX {
+        return false;
+    }
+    let (topic, expression, expression_type) =
+        (topic.to_owned(), expression.to_owned(), expression_type.to_owned());
+    state.subscriptions.insert(
+        topic.clone(),
+        Subscription { topic, expression, expression_type, version: now_ms, ..Subscription::default() },
+    );
+    true
+}
+
+/// Fails unless a consumer group exists or can be created automatically.
+pub(super) fn check_group(context: &GroupContext, group: &str) -> Result<(), Failure> {
+    check_consumer_group(context, group).map_err(|error| match error {
+        Error::NoGroup(_) => Failure::new(
+            Code::ConsumerGroupNotFound,
+            format!("the group {group} does not exist: create it with `raftmq group create`"),
+        ),
+        invalid => Failure::new(Code::IllegalConsumerGroup, invalid.to_string()),
+    })
+}
+
+/// Registers a consumer, unless that was done a moment ago and nothing has changed.
+fn record_consumer(
+    call: &Call,
+    (group, kind): (&str, ConsumeType),
+    subscription: Option<(&str, &Option<pb::FilterExpression>)>,
+) -> Result<Arc<GrpcClient>, Failure> {
+    let context = &call.context;
+    check_group(context, group)?;
+    let (client, now_ms) = (client_of(call)?, context.process.uptime_ms());
+    let is_due = {
+        let mut state = client.state.lock();
+        let is_new = state.consumer.as_ref().is_none_or(|(own, _)| own != group);
+        if is_new {
+            (state.consumer, state.subscriptions) = (Some((group.to_owned(), kind)), Default::default());
+        }
+        let has_changed =
+            subscription.is_some_and(|own| subscribe(&mut state, own, context.process.epoch_ms()));
+        is_new
+            || has_changed
+            || state
+                .registered_ms
+                .is_none_or(|ms| ms + GRPC_REGISTRATION_INTERVAL.as_millis() as u64 <= now_ms)
+    };
+    if is_due {
+        register(context, &client)?;
+    }
+    Ok(client)
+}
+
+/// Registers a client on all members. They get it as a heartbeat, like that of a remoting client.
+pub(super) fn register(context: &Arc<GroupContext>, client: &Arc<GrpcClient>) -> Result<(), Failure> {
+    let body = fastjson::to_vec(&heartbeat_of(client))
+        .map_err(|error| Failure::new(Code::BadRequest, error.to_string()))?;
+    let heartbeat = Command {
+        language: client.language,
+        version: client.version,
+        ..Command::request(request::HEART_BEAT, Ext::new())
+    };
+    let (heartbeat, connection) = (heartbeat.with_body(body), || ClientConnection::Grpc(client.clone()));
+    let outcome = apply_heartbeat(context, connection(), &heartbeat)?;
+    context.mux_sessions.broadcast(&connection(), heartbeat);
+    if outcome.first_refusal.is_err() {
+        // The registry limits the memory of all subscriptions, and this client's copy must not get around that.
+        client.state.lock().subscriptions.clear();
+    }
+    outcome.first_refusal?;
+    client.state.lock().registered_ms = Some(context.process.uptime_ms());
+    if outcome
+        .groups
+        .iter()
+        .any(|group| !context.state.groups.has(group) || context.state.unused_groups.has(group))
+    {
+        let context = context.clone();
+        raftmq_world::spawn(async move { create_missing_groups(&context, outcome.groups).await });
+    }
+    Ok(())
+}
+
+fn heartbeat_of(client: &GrpcClient) -> HeartbeatData {
+    let state = client.state.lock();
+    let consumer = state.consumer.iter().map(|(group, kind)| ConsumerData {
+        group: group.clone(),
+        consume_settings: ConsumeSettings { kind: *kind, ..ConsumeSettings::default() },
+        subscriptions: state.subscriptions.values().cloned().collect(),
+    });
+    HeartbeatData {
+        client_id: client.client_id.clone(),
+        producer_data_set: state
+            .produced_topics
+            .iter()
+            .map(|topic| ProducerData { group_name: topic.clone() })
+            .collect(),
+        consumer_data_set: consumer.map(consumer_data).collect(),
+        // A client whose subscriptions are not known yet leaves those of its group as they are.
+        without_sub: state.subscriptions.is_empty(),
+        heartbeat_fingerprint: 1,
+    }
+}
+
+/// Removes a client from its groups on all members.
+pub(super) fn unregister(context: &GroupContext, client: &Arc<GrpcClient>) {
+    if context.grpc_clients.remove(client) {
+        client.end();
+        context.rebalance_notifier.add_groups(context.broker.clients.connection_closed(client.id));
+        context.mux_sessions.broadcast_disconnect(&ClientConnection::Grpc(client.clone()));
+    }
+}
+
+/// Forgets the clients that have sent nothing for as long as the registry keeps them. A Telemetry stream keeps its client.
+pub(crate) fn expire(context: &GroupContext) {
+    let since_ms = context.process.uptime_ms().saturating_sub(CLIENT_EXPIRY.as_millis() as u64);
+    for client in context.grpc_clients.all() {
+        let is_silent =
+            |state: &ClientState| state.telemetry.is_none() && state.registered_ms.unwrap_or(0) < since_ms;
+        if is_silent(&client.state.lock()) {
+            unregister(context, &client);
+        }
+    }
+}
+
+/// A push consumer's receive. Its delivery is not confirmed unless it gets its answer.
+pub(super) struct OpenReceive {
+    client: Arc<GrpcClient>,
+    assignment: u64,
+    began: Instant,
+}
+
+impl OpenReceive {
+    fn begin(client: Arc<GrpcClient>, request: &Request, attempt_id: Option<&str>) -> (Self, Unconfirmed) {
+        let assignment = hash_of((request.topic(), request.queue().map(|queue| queue.id)));
+        let (attempt, began) = (attempt_id.filter(|id| !id.is_empty()).map(hash_of), Instant::now());
+        let mut state = client.state.lock();
+        let (unconfirmed, unconfirmed_since) = match state.last_receives.get(&assignment) {
+            // A client repeats the id of an attempt if it has timed out, even if the answer was on its way.
+            Some(last) if last.is_answered && (attempt.is_none() || attempt != last.attempt) => {
+                (Unconfirmed::Nothing, Some(began))
+            }
+            Some(&LastReceive { unconfirmed_since: Some(since), .. }) => {
+                (Unconfirmed::Recent(began - since), Some(since))
+            }
+            _ => (Unconfirmed::Unknown, None),
+        };
+        if state.last_receives.len() >= GRPC_ASSIGNMENTS_MAX {
+            state.last_receives.clear();
+        }
+        state
+            .last_receives
+            .insert(assignment, LastReceive { attempt, unconfirmed_since, is_answered: false });
+        drop(state);
+        (Self { client, assignment, began }, unconfirmed)
+    }
+
+    pub(super) fn set_answered(self) {
+        if let Some(last) = self.client.state.lock().last_receives.get_mut(&self.assignment) {
+            (last.is_answered, last.unconfirmed_since) = (true, Some(self.began));
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Serves one HTTP/2 connection. hyper runs each of its calls in a task of its own.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use hyper::server::conn::http2::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use raftmq_grpc::framing::Executor;
+use raftmq_world::{KeepAlive, Stream};
+
+use super::clients;
+use super::service::{NodeGroups, Service};
+use crate::group::group_context::GroupContext;
+use crate::limits::{
+    CONNECTION_IDLE_TIMEOUT, DRAIN_TIMEOUT, GRPC_CALLS_PER_CONNECTION_MAX, GRPC_HEADER_BYTES_MAX,
+};
+use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
+
+/// A Telemetry stream keeps a connection from being idle, so only probes reveal that its host is gone.
+const KEEP_ALIVE: KeepAlive =
+    KeepAlive { after: Duration::from_secs(60), interval: Duration::from_secs(15), probes: 4 };
+
+/// Serves a connection until it ends. It belongs to the broker `home`, and ends when that stops. On a port that all brokers of the
+/// node share, `node_groups` returns them.
+pub(crate) async fn serve(
+    home: Arc<GroupContext>,
+    node_groups: Option<NodeGroups>,
+    stream: Stream,
+    peer: SocketAddr,
+) {
+    let process = &home.process;
+    let connection = Arc::new(GrpcConnection::new(
+        process.next_connection_id(),
+        peer,
+        &process.limits,
+        process.buffered_output.clone(),
+    ));
+    home.grpc_clients.add_connection(connection.clone());
+    let service = Arc::new(Service { home: home.clone(), node_groups, connection: connection.clone() });
+    // A broker that has begun to stop may have ended its connections already.
+    if !home.replica.is_stopping() && stream.keep_alive(KEEP_ALIVE).is_ok() {
+        run(&service, stream).await;
+    }
+    connection.advance_to(ConnectionState::Closed);
+    for context in service.groups().iter().chain([&home]) {
+        context
+            .grpc_clients
+            .remove_connection(connection.id)
+            .iter()
+            .for_each(|client| clients::unregister(context, client));
+    }
+}
+
+async fn run(service: &Arc<Service>, stream: Stream) {
+    let (connection, socket) = (&service.connection, stream.into_socket());
+    let calls = service_fn(|request| {
+        let service = service.clone();
+        async move { Ok::<_, Infallible>(service.serve_call(request).await) }
+    });
+    let mut builder = Builder::new(Executor);
+    builder
+        .max_concurrent_streams(GRPC_CALLS_PER_CONNECTION_MAX)
+        .max_header_list_size(GRPC_HEADER_BYTES_MAX)
+        .auto_date_header(false);
+    // A client that gives up many waiting calls at once must not look like an attack on HTTP/2.
+    builder.max_pending_accept_reset_streams(1024);
+    let mut serving = Box::pin(builder.serve_connection(TokioIo::new(Stream::other(socket)), calls));
+    let ended = tokio::select! {
+        ended = &mut serving => Some(ended),
+        () = connection.wait_for(ConnectionState::Ending) => None,
+        () = wait_until_idle(connection) => None,
+    };
+    let ended = match ended {
+        Some(ended) => ended,
+        None if connection.has_reached(ConnectionState::Closed) => Ok(()),
+        None => {
+            // Clients repeat no call that a closing connection loses, so the calls that are on their way are still served.
+            serving.as_mut().graceful_shutdown();
+            tokio::select! {
+                ended = serving => ended,
+                () = connection.wait_for(ConnectionState::Closed) => Ok(()),
+                () = tokio::time::sleep(DRAIN_TIMEOUT) => Ok(()),
+            }
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(peer = %connection.peer, %error, "closing a gRPC connection");
+    }
+}
+
+async fn wait_until_idle(connection: &GrpcConnection) {
+    loop {
+        let active_ms = connection.active_ms.load(Ordering::Relaxed);
+        tokio::time::sleep(CONNECTION_IDLE_TIMEOUT).await;
+        if connection.open_calls.get() == 0 && connection.active_ms.load(Ordering::Relaxed) == active_ms {
+            return;
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The status with which a call fails.
+
+use std::borrow::Cow;
+
+use raftmq_broker::Error;
+use raftmq_grpc::pb::{Code, Status};
+use raftmq_remoting::codes::response;
+
+use crate::reply::{Refusal, RefusalReason};
+
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    pub(super) code: Code,
+    pub(super) message: Cow<'static, str>,
+    pub(super) reason: RefusalReason,
+    /// True if the leader has changed, or is about to. The next one can serve the call.
+    pub(super) needs_leader: bool,
+}
+
+impl Failure {
+    pub(super) fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
+        let reason = match code {
+            Code::TopicNotFound => RefusalReason::NoTopic,
+            Code::Unauthorized | Code::Forbidden => RefusalReason::NoPermission,
+            Code::TooManyRequests => RefusalReason::Busy,
+            Code::Unsupported => RefusalReason::Unsupported,
+            Code::InternalServerError | Code::MessageNotFound => RefusalReason::Unavailable,
+            _ => RefusalReason::Invalid,
+        };
+        Self { code, message: message.into(), reason, needs_leader: false }
+    }
+
+    pub(super) fn no_topic(name: &str) -> Self {
+        Self::new(
+            Code::TopicNotFound,
+            format!("the topic {name} does not exist: create it with `raftmq topic create`"),
+        )
+    }
+
+    /// Returns the end of a wait for messages that did not last its time. Clients take it for an empty answer, and ask again at once.
+    pub(super) fn interrupted() -> Self {
+        Self::new(Code::MessageNotFound, "no new message, as the leader has changed or this member stops")
+    }
+
+    pub(super) fn status(&self) -> Status {
+        Status::new(self.code, &*self.message)
+    }
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Self {
+        Self::new(status.code(), status.message)
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(Refusal { code, remark, needs_leader, reason }: Refusal) -> Self {
+        let code = match (reason, code) {
+            (RefusalReason::Busy, _) => Code::TooManyRequests,
+            (RefusalReason::NoTopic, _) => Code::TopicNotFound,
+            (RefusalReason::NoPermission, _) => Code::Forbidden,
+            (RefusalReason::Invalid, _) => Code::BadRequest,
+            (RefusalReason::Unsupported, _) => Code::Unsupported,
+            (_, response::SUBSCRIPTION_GROUP_NOT_EXIST) => Code::ConsumerGroupNotFound,
+            (_, response::SUBSCRIPTION_PARSE_FAILED) => Code::IllegalFilterExpression,
+            _ => Code::InternalServerError,
+        };
+        // Every call can be repeated: a second send of a message is recognized by its id.
+        Self {
+            code,
+            message: remark,
+            reason,
+            needs_leader: needs_leader || reason == RefusalReason::OutcomeUnknown,
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let code = match &error {
+            Error::NoTopic(name) => return Self::no_topic(name),
+            Error::WrongMessageType { .. } => Some(Code::MessagePropertyConflictWithType),
+            Error::InvalidDeliveryTime => Some(Code::IllegalDeliveryTime),
+            Error::InvalidGroup(_) | Error::GroupNameTooLong(_) => Some(Code::IllegalConsumerGroup),
+            Error::Name(_) | Error::TopicTooLong(_) | Error::SendForbidden(_) => Some(Code::IllegalTopic),
+            _ => None,
+        };
+        let is_of_old_term = matches!(error, Error::TermChanged { .. });
+        let failure = Self::from(Refusal::from(error));
+        Self {
+            code: code.unwrap_or(failure.code),
+            needs_leader: failure.needs_leader || is_of_old_term,
+            ..failure
+        }
+    }
+}

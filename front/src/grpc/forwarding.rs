@@ -1,0 +1,281 @@
+//! Executes a call on the leader: on this member, or on another one over their multiplexed connection. While there is no leader, the
+//! call waits. If the leader is lost before it answers, the call is repeated at the next one, which no method minds. Only a wait for
+//! messages ends instead, as its client asks again by itself.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raftmq_broker::clients::remote_connection_id;
+use raftmq_broker::pop::Unconfirmed;
+use raftmq_grpc::pb::Code;
+use raftmq_grpc::{Metadata, Method, ProtoMessage, Request};
+use raftmq_remoting::codes::response;
+use raftmq_remoting::{Command, Ext};
+use raftmq_world::hash::HashMap;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
+
+use super::authorization::Caller;
+use super::call::{Call, CallResult, Origin};
+use super::failure::Failure;
+use super::methods::{self, ServedBy, Traffic, spec_of};
+use crate::group::group_context::GroupContext;
+use crate::group::leader::{CurrentLeader, wait_for_successor};
+use crate::limits::{FORWARD_RETRY_DELAY, GRPC_FORWARD_TIME_MAX, GRPC_REFUSAL_TIME, SEND_LEADER_WAIT_MAX};
+use crate::network::calls::CallError;
+use crate::network::mux::MuxSession;
+use crate::reply::{Refusal, RefusalReason};
+
+/// Request code between members: the body is a [`ForwardedCall`].
+pub(crate) const GRPC_CALL: i32 = 100_007;
+/// Request code between members: nobody waits for the call with the [`NUMBER_FIELD`] any more.
+pub(crate) const GRPC_CALL_CANCELLED: i32 = 100_008;
+const NUMBER_FIELD: &str = "call";
+
+#[derive(prost::Message)]
+struct ForwardedCall {
+    #[prost(string, tag = "1")]
+    method: String,
+    #[prost(message, required, tag = "2")]
+    metadata: Metadata,
+    #[prost(string, tag = "3")]
+    client_address: String,
+    #[prost(uint64, tag = "4")]
+    connection_id: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    request: Bytes,
+    /// The number by which a call that waits for messages can be cancelled.
+    #[prost(uint64, optional, tag = "6")]
+    number: Option<u64>,
+    /// The time of [`Unconfirmed::Recent`].
+    #[prost(uint64, optional, tag = "7")]
+    unconfirmed_ms: Option<u64>,
+    #[prost(bool, tag = "8")]
+    is_unconfirmed_unknown: bool,
+    #[prost(uint64, tag = "9")]
+    charged_bytes: u64,
+}
+
+#[derive(prost::Message)]
+struct ForwardedResult {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    answer: Vec<Bytes>,
+    /// Set if the call has failed.
+    #[prost(message, optional, tag = "2")]
+    status: Option<raftmq_grpc::pb::Status>,
+    #[prost(bool, tag = "3")]
+    needs_leader: bool,
+    /// The label of the failure's reason in the metrics.
+    #[prost(string, tag = "4")]
+    reason: String,
+}
+
+impl From<CallResult> for ForwardedResult {
+    fn from(result: CallResult) -> Self {
+        match result {
+            Ok(answer) => Self { answer, ..Self::default() },
+            Err(failure) => Self {
+                answer: Vec::new(),
+                status: Some(failure.status()),
+                needs_leader: failure.needs_leader,
+                reason: failure.reason.label().to_owned(),
+            },
+        }
+    }
+}
+
+impl From<ForwardedResult> for CallResult {
+    fn from(ForwardedResult { answer, status, needs_leader, reason }: ForwardedResult) -> Self {
+        match status {
+            None => Ok(answer),
+            Some(status) => {
+                Err(Failure { needs_leader, reason: RefusalReason::from_label(&reason), ..status.into() })
+            }
+        }
+    }
+}
+
+pub(super) async fn execute_at_leader(
+    call: &Call,
+    caller: &Caller,
+    (method, request, encoded): (Method, &Request, &Bytes),
+) -> CallResult {
+    let (context, polls) = (&call.context, spec_of(method).traffic == Traffic::Polls);
+    // The refusal has to reach the client before its timeout.
+    let patience = call
+        .metadata
+        .timeout()
+        .map_or(SEND_LEADER_WAIT_MAX, |timeout| timeout.saturating_sub(GRPC_REFUSAL_TIME));
+    let deadline = call.began + patience.min(SEND_LEADER_WAIT_MAX);
+    if polls {
+        call.wait_to_write().await;
+    }
+    loop {
+        let result = match CurrentLeader::find(context) {
+            CurrentLeader::Local => execute_here(call, caller, request).await,
+            CurrentLeader::Remote(member, mux) => {
+                Box::pin(forward(call, (member, &mux), (method, encoded))).await
+            }
+            CurrentLeader::Unknown(refusal) => Err(refusal.into()),
+        };
+        match result {
+            Err(failure) if failure.needs_leader && Instant::now() < deadline => {
+                sleep(FORWARD_RETRY_DELAY).await
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn execute_here(call: &Call, caller: &Caller, request: &Request) -> CallResult {
+    call.context.leader_term()?;
+    caller.check_rate(call)?;
+    methods::handle(call, request).await
+}
+
+/// Cancels a forwarded call on the leader if it is dropped before the call has its result.
+struct CancelOnDrop<'a>(&'a MuxSession, Option<u64>);
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(number) = self.1 {
+            let mut fields = Ext::new();
+            fields.set(NUMBER_FIELD, &number.to_string());
+            self.0.send_oneway(&Command::request(GRPC_CALL_CANCELLED, fields).oneway());
+        }
+    }
+}
+
+async fn forward(
+    call: &Call,
+    (member, mux): (u64, &MuxSession),
+    (method, request): (Method, &Bytes),
+) -> CallResult {
+    static LAST_NUMBER: AtomicU64 = AtomicU64::new(0);
+    let polls = spec_of(method).traffic == Traffic::Polls;
+    let mut cancel = CancelOnDrop(mux, polls.then(|| LAST_NUMBER.fetch_add(1, Ordering::Relaxed)));
+    let command = {
+        let unconfirmed = call.unconfirmed_now();
+        let forwarded = ForwardedCall {
+            method: method.name().to_owned(),
+            metadata: Metadata {
+                timeout_ms: call.time_left().map(|left| left.as_millis() as u32),
+                ..call.metadata.clone()
+            },
+            client_address: call.peer.to_string(),
+            connection_id: call.connection_id,
+            request: request.clone(),
+            number: cancel.1,
+            unconfirmed_ms: if let Unconfirmed::Recent(time) = unconfirmed {
+                Some(time.as_millis() as u64)
+            } else {
+                None
+            },
+            is_unconfirmed_unknown: unconfirmed == Unconfirmed::Unknown,
+            charged_bytes: call.charged_bytes,
+        };
+        Command::request(GRPC_CALL, Ext::new()).with_body(forwarded.encode_to_vec())
+    };
+    let sent_at = Instant::now();
+    let answer = tokio::select! {
+        biased;
+        answer = mux.call(command, GRPC_FORWARD_TIME_MAX) => answer,
+        () = wait_for_successor(&call.context, member) => Err(CallError::Closed),
+    };
+    let answer = answer.map_err(|error| match error {
+        CallError::Congested | CallError::TooMany(_) => Refusal::busy(error).into(),
+        _ if polls => Failure::interrupted(),
+        _ => Refusal::unavailable("the outcome is unknown: the leader is gone")
+            .because(RefusalReason::OutcomeUnknown)
+            .into(),
+    })?;
+    cancel.1 = None;
+    if !polls {
+        call.context.stats.forward_times.record_duration(sent_at.elapsed(), 1);
+    }
+    ForwardedResult::decode(answer.body)
+        .map_err(|error| Failure::new(Code::InternalServerError, error.to_string()))?
+        .into()
+}
+
+/// Executes the calls that one other member forwards. Those that wait for messages end when it is dropped.
+pub(crate) struct ForwardedCalls {
+    context: Arc<GroupContext>,
+    mux: Arc<MuxSession>,
+    /// The connection id of `mux`.
+    mux_number: u64,
+    waiting: Arc<Mutex<HashMap<u64, AbortHandle>>>,
+}
+
+impl ForwardedCalls {
+    pub(crate) fn new(context: Arc<GroupContext>, (mux_number, mux): (u64, Arc<MuxSession>)) -> Self {
+        Self { context, mux, mux_number, waiting: Arc::default() }
+    }
+
+    pub(crate) fn start(&self, command: Command) {
+        let (mux, mut answer) = (self.mux.clone(), Command::response_to(&command, response::SUCCESS));
+        let mut reply = move |result: CallResult| {
+            answer.body = ForwardedResult::from(result).encode_to_vec().into();
+            mux.send_oneway(&answer);
+        };
+        // A waiting call must not keep the whole buffer of the connection.
+        let (call, method, number, request) = match self.decode(Bytes::copy_from_slice(&command.body)) {
+            Ok(decoded) => decoded,
+            Err(failure) => return reply(Err(failure)),
+        };
+        // The lock keeps the task from removing its entry before that is added.
+        let (mut waiting, own_waiting) = (self.waiting.lock(), self.waiting.clone());
+        let task = raftmq_world::spawn(async move {
+            let executing = async {
+                let caller = Caller::authenticate(&call, method)?;
+                caller.authorize(&call, &request)?;
+                execute_here(&call, &caller, &request).await
+            };
+            reply(executing.await);
+            number.and_then(|number| own_waiting.lock().remove(&number));
+        });
+        waiting.extend(number.map(|number| (number, task.abort_handle())));
+    }
+
+    fn decode(&self, body: Bytes) -> Result<(Call, Method, Option<u64>, Request), Failure> {
+        let unknown = || {
+            Failure::new(Code::InternalServerError, "the leader does not know this call: upgrade all members")
+        };
+        let forwarded = ForwardedCall::decode(body).map_err(|_| unknown())?;
+        let method = Method::from_name(&forwarded.method)
+            .filter(|method| spec_of(*method).served_by == ServedBy::Leader);
+        let (method, peer) = method.zip(forwarded.client_address.parse().ok()).ok_or_else(unknown)?;
+        let call = Call {
+            context: self.context.clone(),
+            metadata: forwarded.metadata,
+            peer,
+            connection_id: remote_connection_id(self.mux_number, forwarded.connection_id),
+            origin: Origin::Member(self.mux.clone()),
+            began: Instant::now(),
+            unconfirmed: match forwarded.unconfirmed_ms {
+                _ if forwarded.is_unconfirmed_unknown => Unconfirmed::Unknown,
+                Some(ms) => Unconfirmed::Recent(Duration::from_millis(ms)),
+                None => Unconfirmed::Nothing,
+            },
+            charged_bytes: forwarded.charged_bytes,
+            is_address_own: false,
+        };
+        Ok((call, method, forwarded.number, Request::decode(method, forwarded.request)?))
+    }
+
+    pub(crate) fn cancel(&self, command: &Command) {
+        let number = command.ext.get(NUMBER_FIELD).and_then(|number| number.parse().ok());
+        if let Some(task) = number.and_then(|number| self.waiting.lock().remove(&number)) {
+            task.abort();
+        }
+    }
+}
+
+impl Drop for ForwardedCalls {
+    fn drop(&mut self) {
+        self.waiting.lock().values().for_each(AbortHandle::abort);
+    }
+}

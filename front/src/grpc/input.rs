@@ -1,0 +1,86 @@
+//! Reads the requests of calls, within the process's limit on their bytes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use http_body_util::{BodyExt, BodyStream, Limited, StreamBody};
+use hyper::body::{Body, Incoming};
+use raftmq_grpc::framing::{self, Messages, RpcStatus};
+use tokio::time::timeout;
+
+use crate::group::process_context::ProcessContext;
+
+/// gRPC puts this many bytes before each message.
+const PREFIX_BYTES: usize = 5;
+
+/// Counts the bytes of a call's request as buffered input until it is dropped.
+pub(super) struct InputMeter {
+    process: Arc<ProcessContext>,
+    bytes: AtomicUsize,
+}
+
+impl InputMeter {
+    pub(super) fn new(process: &Arc<ProcessContext>) -> Arc<Self> {
+        Arc::new(Self { process: process.clone(), bytes: AtomicUsize::new(0) })
+    }
+
+    /// Stops counting the bytes that have arrived so far.
+    pub(super) fn release(&self) {
+        self.process.buffered_input.sub(self.bytes.swap(0, Ordering::Relaxed));
+    }
+
+    /// Calls get half of the limit, so that they cannot cause remoting connections to be closed.
+    fn count(&self, bytes: usize) -> Result<(), RpcStatus> {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let (buffered, limit) = (self.process.buffered_input.add(bytes), self.process.limits.input_bytes / 2);
+        if buffered <= limit {
+            return Ok(());
+        }
+        Err(RpcStatus::resource_exhausted(format!(
+            "{buffered} bytes of requests are not answered yet, the limit is {limit}"
+        )))
+    }
+
+    fn metered(self: &Arc<Self>, body: Incoming) -> impl Body<Data = Bytes, Error = RpcStatus> + use<> {
+        let meter = self.clone();
+        StreamBody::new(BodyStream::new(body).map(move |frame| {
+            let frame = frame.map_err(|error| RpcStatus::cancelled(error.to_string()))?;
+            meter.count(frame.data_ref().map_or(0, Bytes::len))?;
+            Ok(frame)
+        }))
+    }
+
+    /// Reads the messages of a stream.
+    pub(super) fn read_stream(self: &Arc<Self>, body: Incoming, bytes_max: usize) -> Messages {
+        framing::read_messages(self.metered(body), bytes_max)
+    }
+
+    /// Reads the only message of a request. All bytes are collected first, as tonic reserves the length that a message announces.
+    pub(super) async fn read_message(
+        self: &Arc<Self>,
+        body: Incoming,
+        bytes_max: usize,
+    ) -> Result<Bytes, RpcStatus> {
+        let collecting = Limited::new(self.metered(body), bytes_max + PREFIX_BYTES).collect();
+        let collected = timeout(self.process.limits.request_arrival, collecting).await;
+        let collected = collected
+            .map_err(|_| RpcStatus::deadline_exceeded("the request has not arrived completely in time"))?;
+        let too_large =
+            |_| RpcStatus::resource_exhausted(format!("the request has more than {bytes_max} bytes"));
+        let collected = collected
+            .map_err(|error| error.downcast::<RpcStatus>().map_or_else(too_large, |status| *status))?;
+        let mut messages = framing::read_messages(collected, bytes_max);
+        match (messages.message().await?, messages.message().await?) {
+            (Some(message), None) => Ok(message),
+            _ => Err(RpcStatus::invalid_argument("this method takes exactly one request")),
+        }
+    }
+}
+
+impl Drop for InputMeter {
+    fn drop(&mut self) {
+        self.release();
+    }
+}

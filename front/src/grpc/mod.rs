@@ -1,0 +1,32 @@
+//! Serves RocketMQ 5's gRPC clients with the same operations as remoting clients. `docs/internals/grpc.md` explains the design.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `connection` | task that serves one HTTP/2 connection |
+//! | `service` | one call, from its headers to its response |
+//! | `input` | limits on the requests that are arriving |
+//! | `methods` | table of all methods, with their rights and handlers |
+//! | `authorization` | checks who makes a call, and whether it may |
+//! | `forwarding` | calls that only the leader can serve |
+//! | `call`, `failure` | a call while it is executed, and the status with which it fails |
+//! | `clients` | registration of clients on all members |
+//! | `telemetry` | the stream over which a client gets its settings and commands |
+//! | `routes` | routes and assignments |
+//! | `producing` | sends, ends of transactions and recalls |
+//! | `receiving` | receives and their acknowledgements |
+//! | `pulling` | pulls and offsets |
+
+mod authorization;
+mod call;
+pub(crate) mod clients;
+pub(crate) mod connection;
+mod failure;
+pub(crate) mod forwarding;
+mod input;
+mod methods;
+mod producing;
+mod pulling;
+mod receiving;
+mod routes;
+mod service;
+mod telemetry;

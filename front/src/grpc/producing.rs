@@ -1,0 +1,262 @@
+//! Handles the calls of producers: sends, the ends of transactions, and recalls.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use raftmq_broker::Error;
+use raftmq_broker::delay::TimerMessage;
+use raftmq_broker::send::{RecordBuffer, SendError, SendRequest, TopicCache};
+use raftmq_broker::state::{MessageType, RecallOutcome, Topic};
+use raftmq_grpc::name_of;
+use raftmq_grpc::pb::{self, Code, TransactionResolution};
+use raftmq_grpc::records::{SentRecord, queue_of_message_group};
+use raftmq_message::topic::validate_topic;
+use raftmq_raft::{BatchCompletion, MessageBatch, MessagePosition, ProposeError};
+use raftmq_remoting::header::RecallHandle;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::call::{Call, CallResult, answer, answer_ok};
+use super::failure::Failure;
+use crate::group::group_context::GroupContext;
+use crate::network::in_flight::InFlightGuard;
+
+/// Stores no message unless all are valid. Those of one request go into one queue, in their order.
+pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallResult {
+    let context = &call.context;
+    let first = request
+        .messages
+        .first()
+        .ok_or_else(|| Failure::new(Code::MessageCorrupted, "the request has no message"))?;
+    let name = name_of(&first.topic);
+    validate_topic(name).map_err(Error::from)?;
+    let topic = context.state.topics.existing_topic(name)?;
+    let records: Vec<_> =
+        request.messages.iter().map(|message| check(context, &topic, message)).collect::<Result<_, _>>()?;
+    let bytes = request.messages.iter().map(|message| message.body.len()).sum();
+    let admitted = context.process.admit_bytes(bytes).and_then(|()| context.check_overload());
+    admitted.map_err(|refusal| context.explain_overload(refusal))?;
+    let shared_queue = (records.len() > 1)
+        .then(|| (context.process.world.random.number() % u64::from(topic.write_queues.max(1))) as u32);
+    let storing = records.iter().zip(&request.messages).map(|(record, message)| {
+        let own_queue = record.message_group.map(|group| queue_of_message_group(group, topic.write_queues));
+        store(call, (name, own_queue.or(shared_queue)), record, &message.body)
+    });
+    let results = join_all(storing).await;
+    if let Some(failure) = results
+        .iter()
+        .find_map(|result| result.as_ref().err().filter(|own| own.needs_leader || results.len() == 1))
+    {
+        return Err(failure.clone());
+    }
+    let entry = |(result, record): (Result<_, Failure>, &SentRecord<'_>)| pb::SendResultEntry {
+        message_id: record.unique_key.to_owned(),
+        ..result.unwrap_or_else(|failure| pb::SendResultEntry {
+            status: Some(failure.status()),
+            ..Default::default()
+        })
+    };
+    let entries: Vec<_> = results.into_iter().zip(&records).map(entry).collect();
+    answer(&pb::SendMessageResponse {
+        status: Some(pb::Status::of_entries(entries.iter().flat_map(|entry| &entry.status))),
+        entries,
+    })
+}
+
+fn check<'a>(
+    context: &GroupContext,
+    topic: &Topic,
+    message: &'a pb::Message,
+) -> Result<SentRecord<'a>, Failure> {
+    let (bytes, bytes_max) = (message.body.len(), context.broker.dynamic_config.current().message_bytes);
+    // Only the first topic was checked against the caller's rights.
+    if name_of(&message.topic) != topic.name {
+        return Err(Failure::new(
+            Code::MessageCorrupted,
+            "the messages have different topics: send one request for each",
+        ));
+    } else if bytes == 0 {
+        return Err(Failure::new(Code::MessageBodyEmpty, "the body is empty: send at least one byte"));
+    } else if bytes > bytes_max {
+        return Err(Failure::new(
+            Code::MessageBodyTooLarge,
+            format!("the body has {bytes} bytes, and max_message_size is {bytes_max}"),
+        ));
+    }
+    let record = SentRecord::of(message)?;
+    let kind = MessageType::ALL.into_iter().find(|kind| kind.name() == record.message_type.as_str_name());
+    topic.check_message_type(kind.unwrap_or(MessageType::Normal))?;
+    Ok(record)
+}
+
+/// Stores one message. A client gives each message a new id and keeps it for all attempts, so a stored message with the same id and
+/// content is always an earlier attempt.
+async fn store(
+    call: &Call,
+    (topic, queue_id): (&str, Option<u32>),
+    record: &SentRecord<'_>,
+    body: &[u8],
+) -> Result<pb::SendResultEntry, Failure> {
+    let context = &call.context;
+    let send = SendRequest {
+        topic,
+        queue_id: queue_id.map_or(-1, u32::cast_signed),
+        sys_flag: record.sys_flag,
+        born_timestamp_ms: record.born_ms.unwrap_or_else(|| context.message_time_ms()),
+        flag: 0,
+        properties: &record.properties,
+        reconsume_times: 0,
+        max_reconsume_times: None,
+        is_batch: false,
+        body,
+        born_host: call.peer,
+    };
+    // The send is in flight before its key is recorded, so that another attempt that finds the key waits for it.
+    let (mut in_flight, mut records) = (context.open_sends.begin(), RecordBuffer::default());
+    let encoded = context.broker.send_encoder.encode_send(&mut TopicCache::default(), &send, &mut records);
+    let encoded = encoded.map_err(|error| match error {
+        SendError::Refused(error) => Failure::from(error),
+        SendError::Missing(_) => Failure::no_topic(topic),
+    })?;
+    let entry = |position: &MessagePosition, is_timer: bool| {
+        let (topic, broker_name, unique_key) =
+            (topic.to_owned(), context.config.broker_name.clone(), record.unique_key.to_owned());
+        let is_half = record.message_type == pb::MessageType::Transaction;
+        pb::SendResultEntry {
+            status: Some(pb::Status::ok()),
+            message_id: String::new(),
+            transaction_id: if is_half { unique_key.clone() } else { String::new() },
+            offset: position.queue_offset.cast_signed(),
+            recall_handle: match is_timer {
+                true => {
+                    RecallHandle { topic, broker_name, position: position.queue_offset, unique_key }.encode()
+                }
+                false => String::new(),
+            },
+        }
+    };
+    let mut key_lock = None;
+    if encoded.may_be_duplicate {
+        drop(in_flight);
+        key_lock = Some(Box::pin(context.wait_for_earlier_attempts(Some(record.unique_key))).await?);
+        let earlier;
+        (records, earlier) = Box::pin(context.find_duplicates(records)).await?;
+        if let Some((stored, position)) =
+            earlier.first().and_then(|stored| Some((stored, stored.positions.first()?)))
+        {
+            context.stats.count_skipped_duplicate();
+            return Ok(entry(position, stored.is_timer));
+        }
+        in_flight = context.open_sends.begin();
+    }
+    let outcome = submit(context, records, in_flight);
+    drop(key_lock);
+    let position = outcome.await.unwrap_or_else(|_| Err((&ProposeError::OutcomeUnknown).into()))?;
+    Ok(entry(&position, encoded.is_timer))
+}
+
+fn submit(
+    context: &Arc<GroupContext>,
+    records: RecordBuffer,
+    in_flight: InFlightGuard,
+) -> oneshot::Receiver<Result<MessagePosition, Error>> {
+    let ((reply, outcome), bytes) = (oneshot::channel(), records.bytes.len());
+    context.process.bytes_in_flight.add(bytes);
+    let completion = Box::new(PendingSend {
+        context: context.clone(),
+        bytes,
+        submitted_at: Instant::now(),
+        in_flight,
+        reply,
+    });
+    context.replica.submit(MessageBatch {
+        records: records.bytes,
+        count: 1,
+        change: None,
+        term: None,
+        completion,
+    });
+    outcome
+}
+
+/// A message that was submitted to the log. It stays in flight even if its client cancels the call.
+struct PendingSend {
+    context: Arc<GroupContext>,
+    bytes: usize,
+    submitted_at: Instant,
+    in_flight: InFlightGuard,
+    reply: oneshot::Sender<Result<MessagePosition, Error>>,
+}
+
+impl BatchCompletion for PendingSend {
+    /// *Invariant 5* of `ARCHITECTURE.md`: a send is acknowledged only with the position of its stored message.
+    fn complete(self: Box<Self>, outcome: Result<&[MessagePosition], &ProposeError>) {
+        let Self { context, bytes, submitted_at, in_flight, reply } = *self;
+        context.process.bytes_in_flight.sub(bytes);
+        drop(in_flight);
+        let outcome = match outcome {
+            Ok([position]) if position.is_in_queue() => {
+                let waited = submitted_at.elapsed();
+                context.stats.count_put(1, bytes as u64);
+                context.stats.record_put_time(1, waited.as_millis() as u64);
+                context.stats.send_times.record_duration(waited, 1);
+                Ok(*position)
+            }
+            Ok(_) => Err(Error::TopicDeleted),
+            Err(error) => Err(context.replica.store_error(error)),
+        };
+        // The client may have cancelled the call.
+        let _ = reply.send(outcome);
+    }
+}
+
+pub(super) async fn end_transaction(call: &Call, request: &pb::EndTransactionRequest) -> CallResult {
+    let is_commit = match request.resolution() {
+        TransactionResolution::Commit => true,
+        TransactionResolution::Rollback => false,
+        // The producer does not know the outcome yet and will be asked later.
+        TransactionResolution::Unspecified => return answer_ok(),
+    };
+    if call
+        .context
+        .broker
+        .end_transaction_by_key(name_of(&request.topic), &request.transaction_id, is_commit)
+        .await?
+    {
+        return answer_ok();
+    }
+    Err(Failure::new(
+        Code::InvalidTransactionId,
+        "the topic has no transaction with this id on this broker: use the id in the result of the send",
+    ))
+}
+
+pub(super) async fn recall(call: &Call, request: &pb::RecallMessageRequest) -> CallResult {
+    let context = &call.context;
+    let topic = context.state.topics.existing_topic(name_of(&request.topic))?;
+    // Only the topic in the request was checked against the caller's rights.
+    let is_own = |handle: &RecallHandle| {
+        handle.topic == topic.name && handle.broker_name == context.config.broker_name
+    };
+    let invalid =
+        || Failure::new(Code::BadRequest, "the handle is invalid, or belongs to another topic or broker");
+    let RecallHandle { topic, position, unique_key, .. } =
+        RecallHandle::decode(&request.recall_handle).filter(is_own).ok_or_else(invalid)?;
+    match context
+        .broker
+        .delay
+        .recall(TimerMessage { topic, unique_key: unique_key.clone(), offset: position })
+        .await?
+    {
+        RecallOutcome::Recalled => {
+            answer(&pb::RecallMessageResponse { status: Some(pb::Status::ok()), message_id: unique_key })
+        }
+        RecallOutcome::Delivered => {
+            Err(Failure::new(Code::BadRequest, "recall failed, the message is already delivered"))
+        }
+        RecallOutcome::Unknown => Err(Failure::new(
+            Code::BadRequest,
+            "recall failed, the message is unknown: it does not wait on this broker",
+        )),
+    }
+}

@@ -1,0 +1,192 @@
+//! Handles receives, and the calls that end or change the lease of a received message. All of them are operations of pop.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use raftmq_broker::Error;
+use raftmq_broker::pop::{Popped, Receive, StartAt, attempts_of};
+use raftmq_broker::state::{PopQueue, Receipt};
+use raftmq_grpc::pb::receive_message_response::Content;
+use raftmq_grpc::pb::{self, Code};
+use raftmq_grpc::{ProtoDuration, ProtoMessage, ReceiptHandle, duration_from, name_of, timestamp_of};
+use raftmq_message::RecordIter;
+use raftmq_message::topic::pop_retry_topic;
+
+use super::call::{Answer, Call, CallResult, answer, answer_ok};
+use super::failure::Failure;
+use crate::limits::{BATCH_ACK_MESSAGES_MAX, GRPC_PUSH_LEASE_TIME, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX};
+
+pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) -> CallResult {
+    let (context, queue) = (&call.context, call.own_queue(&request.message_queue)?);
+    let (service, topic) = (&context.broker.pop_service, name_of(&queue.topic));
+    let max_messages = usize::try_from(request.batch_size).ok().filter(|count| *count > 0);
+    let max_messages =
+        max_messages.ok_or_else(|| Failure::new(Code::BadRequest, "batch_size has to be above 0"))?;
+    let invisible =
+        if request.auto_renew { GRPC_PUSH_LEASE_TIME } else { invisible_time(request.invisible_duration)? };
+    if invisible.is_zero() {
+        return Err(Failure::new(
+            Code::IllegalInvisibleTime,
+            "the invisible time of a receive has to be above 0",
+        ));
+    }
+    let group = call.consumer_group(name_of(&request.group)).await?;
+    let receive = Receive {
+        group: group.name.clone(),
+        topic: topic.to_owned(),
+        // A simple consumer asks the queues of its route in turn. It would wait at an empty one while others have messages.
+        queue_id: u32::try_from(queue.id).ok().filter(|_| request.auto_renew),
+        filter: call.filter(&request.filter_expression)?,
+        max_messages: max_messages.min(POP_MESSAGES_MAX),
+        invisible,
+        wait: call.poll_time(request.long_polling_timeout),
+        start: StartAt::Last { memory_bytes: context.process.world.memory_bytes },
+        is_orderly: group.consume_message_orderly,
+        attempt_id: request.attempt_id.clone(),
+        client_id: Some(call.metadata.client_id.clone()),
+        ends_with_client: request.auto_renew,
+        // A call that is cancelled drops its receive.
+        is_abandoned: Box::new(|| false),
+    };
+    if request.auto_renew {
+        Box::pin(service.limit_unconfirmed(&receive, call.unconfirmed_now())).await?;
+    }
+    let popped = match service.receive(receive).await {
+        Err(Error::NotServing(_)) => return Err(Failure::interrupted()),
+        popped => popped?.filter(|popped| !popped.batches.is_empty()),
+    };
+    let mut responses = match popped {
+        Some(popped) => {
+            // The records are copied only when the connection can take them.
+            call.wait_to_write().await;
+            responses_with(call, topic, popped)
+        }
+        None => {
+            context.stats.count_missed_get();
+            vec![encode(Content::Status(pb::Status::new(Code::MessageNotFound, "no new message")))]
+        }
+    };
+    responses.push(encode(Content::DeliveryTimestamp(timestamp_of(context.process.epoch_ms()))));
+    Ok(responses)
+}
+
+fn encode(content: Content) -> Bytes {
+    pb::ReceiveMessageResponse { content: Some(content) }.encode_to_vec().into()
+}
+
+fn responses_with(call: &Call, topic: &str, Popped { popped_ms, batches, .. }: Popped) -> Answer {
+    let (mut responses, broker_name) =
+        (vec![encode(Content::Status(pb::Status::ok()))], &call.context.config.broker_name);
+    for batch in batches {
+        call.context.stats.count_get(batch.messages.len() as u64, batch.bytes() as u64);
+        let (is_retry, queue_id, mut leased) = (batch.is_retry, batch.queue_id, batch.messages.into_iter());
+        for stored in batch.records.into_iter().map(Bytes::from) {
+            for (record, (offset, earlier)) in RecordIter::new(&stored).flatten().zip(&mut leased) {
+                let mut message = call.message_of(&stored, &record, topic);
+                let system = message.system_properties.get_or_insert_default();
+                system.receipt_handle =
+                    Some(ReceiptHandle { is_retry, queue_id, offset, popped_ms, broker_name }.to_string());
+                system.delivery_attempt = Some(attempts_of(&record, is_retry, earlier.saturating_add(1)));
+                responses.push(encode(Content::Message(message)));
+            }
+        }
+    }
+    responses
+}
+
+fn invisible_time(time: Option<ProtoDuration>) -> Result<Duration, Failure> {
+    let reason =
+        || format!("the invisible time has to be from 0 to {} hours", INVISIBLE_TIME_MAX.as_secs() / 3600);
+    duration_from(time)
+        .filter(|time| *time <= INVISIBLE_TIME_MAX)
+        .ok_or_else(|| Failure::new(Code::IllegalInvisibleTime, reason()))
+}
+
+/// Returns the delivery that a handle names. The group and the topic are those of the request, for which the caller has rights.
+fn receipt_of(
+    call: &Call,
+    (group, topic): (&Option<pb::Resource>, &Option<pb::Resource>),
+    handle: &str,
+) -> Result<(PopQueue, Receipt), Failure> {
+    let handle =
+        ReceiptHandle::parse(handle).filter(|handle| handle.broker_name == call.context.config.broker_name);
+    let ReceiptHandle { is_retry, queue_id, offset, popped_ms, .. } = handle.ok_or_else(|| {
+        Failure::new(Code::InvalidReceiptHandle, "this is not the handle of a message from this broker")
+    })?;
+    let (group, topic) = (name_of(group), name_of(topic));
+    call.context.state.topics.existing_topic(topic)?;
+    if !call.context.state.groups.has(group) {
+        return Err(Error::NoGroup(group.chars().take(256).collect()).into());
+    }
+    let topic = if is_retry { pop_retry_topic(group, topic) } else { topic.to_owned() };
+    Ok((PopQueue { group: group.to_owned(), topic, queue_id }, Receipt { offset, popped_ms }))
+}
+
+fn require_in_flight(was_in_flight: bool) -> Result<(), Failure> {
+    let reason = "the handle is not valid any more: the message was acknowledged before, or its invisible time was over";
+    if was_in_flight { Ok(()) } else { Err(Failure::new(Code::InvalidReceiptHandle, reason)) }
+}
+
+pub(super) async fn acknowledge(call: &Call, request: &pb::AckMessageRequest) -> CallResult {
+    if !(1..=BATCH_ACK_MESSAGES_MAX).contains(&request.entries.len()) {
+        return Err(Failure::new(
+            Code::BadRequest,
+            format!("one request acknowledges from 1 to {BATCH_ACK_MESSAGES_MAX} messages"),
+        ));
+    }
+    // A leadership transfer waits for the call. If it were repeated, it would fail although it has had its effect.
+    let _in_flight = call.context.open_sends.begin();
+    let results = join_all(request.entries.iter().map(|entry| async {
+        let (queue, receipt) = receipt_of(call, (&request.group, &request.topic), &entry.receipt_handle)?;
+        require_in_flight(call.context.broker.pop_service.acknowledge(&queue, &[receipt]).await?)
+    }))
+    .await;
+    if let Some(failure) =
+        results.iter().find_map(|result| result.as_ref().err().filter(|own| own.needs_leader))
+    {
+        return Err(failure.clone());
+    }
+    let result_entry =
+        |(entry, result): (&pb::AckMessageEntry, Result<(), Failure>)| pb::AckMessageResultEntry {
+            message_id: entry.message_id.clone(),
+            receipt_handle: entry.receipt_handle.clone(),
+            status: Some(result.map_or_else(|failure| failure.status(), |()| pb::Status::ok())),
+        };
+    let entries: Vec<_> = request.entries.iter().zip(results).map(result_entry).collect();
+    answer(&pb::AckMessageResponse {
+        status: Some(pb::Status::of_entries(entries.iter().flat_map(|entry| &entry.status))),
+        entries,
+    })
+}
+
+/// The new handle is the old one, so a client may go on with either.
+pub(super) async fn change_invisible_time(
+    call: &Call,
+    request: &pb::ChangeInvisibleDurationRequest,
+) -> CallResult {
+    let (queue, receipt) = receipt_of(call, (&request.group, &request.topic), &request.receipt_handle)?;
+    let (invisible, is_attempt) = (invisible_time(request.invisible_duration)?, !request.suspend());
+    require_in_flight(
+        call.context
+            .broker
+            .pop_service
+            .change_invisible_time(queue, receipt, invisible, is_attempt)
+            .await?
+            .is_some(),
+    )?;
+    answer(&pb::ChangeInvisibleDurationResponse {
+        status: Some(pb::Status::ok()),
+        receipt_handle: request.receipt_handle.clone(),
+    })
+}
+
+/// A message that is not in flight any more counts as done. Clients would otherwise repeat the call for ever, and block their queue.
+pub(super) async fn make_dead_letter(
+    call: &Call,
+    request: &pb::ForwardMessageToDeadLetterQueueRequest,
+) -> CallResult {
+    let (queue, receipt) = receipt_of(call, (&request.group, &request.topic), &request.receipt_handle)?;
+    call.context.broker.pop_service.make_dead_letter(queue, receipt).await?;
+    answer_ok()
+}

@@ -1,0 +1,152 @@
+//! Answers queries for routes and assignments. Every member does so from its own tables and from the name servers, even without a
+//! leader.
+//!
+//! A broker's endpoints are the addresses of all its members, in a fixed order. So a route stays the same when the leader changes,
+//! and a client that loses a member connects to the next one without asking.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftmq_broker::state::{MessageType, Topic};
+use raftmq_grpc::name_of;
+use raftmq_grpc::pb::{self, Code, Endpoints, Permission};
+use raftmq_message::topic::validate_topic;
+use raftmq_remoting::body::{QueueData, perm};
+
+use super::call::{Call, CallResult, answer};
+use super::clients::check_group;
+use super::failure::Failure;
+
+/// The clients in these languages use the next address of a list when one fails. The Node.js client cannot use a list, and the Rust
+/// client goes on calling dead addresses.
+const LANGUAGES_WITH_FAILOVER: [&str; 4] = ["JAVA", "GO", "GOLANG", "PYTHON"];
+/// A name server's entry for one broker cannot make a route longer than this.
+const QUEUES_PER_BROKER_MAX: i32 = 4096;
+
+/// The queues of a topic on one broker.
+struct BrokerQueues {
+    counts: QueueData,
+    /// The fields that all its queues have in common.
+    template: pb::MessageQueue,
+}
+
+impl BrokerQueues {
+    /// Returns the number of queues with a permission.
+    fn count(&self, permission: i32) -> i32 {
+        let count =
+            if permission == perm::READ { self.counts.read_queue_nums } else { self.counts.write_queue_nums };
+        if self.counts.perm & permission == 0 { 0 } else { count.clamp(0, QUEUES_PER_BROKER_MAX) }
+    }
+
+    /// The id -1 stands for all queues.
+    fn queue(&self, id: i32) -> pb::MessageQueue {
+        let permission = match (id.max(0) < self.count(perm::READ), id.max(0) < self.count(perm::WRITE)) {
+            (true, true) => Permission::ReadWrite,
+            (true, false) => Permission::Read,
+            (false, true) => Permission::Write,
+            (false, false) => Permission::None,
+        };
+        pb::MessageQueue { id, permission: permission.into(), ..self.template.clone() }
+    }
+}
+
+pub(super) async fn query_route(call: &Call, request: &pb::QueryRouteRequest) -> CallResult {
+    let brokers = brokers_of(call, &request.topic, &request.endpoints).await?;
+    let queues = |broker: BrokerQueues| {
+        (0..broker.count(perm::READ).max(broker.count(perm::WRITE)).max(1)).map(move |id| broker.queue(id))
+    };
+    answer(&pb::QueryRouteResponse {
+        status: Some(pb::Status::ok()),
+        message_queues: brokers.into_iter().flat_map(queues).collect(),
+    })
+}
+
+/// Every consumer of a group gets the same assignments: each broker, or each queue if the group consumes in order.
+pub(super) async fn query_assignment(call: &Call, request: &pb::QueryAssignmentRequest) -> CallResult {
+    let group = name_of(&request.group);
+    check_group(&call.context, group)?;
+    let is_orderly = call.context.state.groups.get(group).is_some_and(|group| group.consume_message_orderly);
+    let mut assignments = Vec::new();
+    for broker in brokers_of(call, &request.topic, &request.endpoints).await? {
+        let readable = broker.count(perm::READ);
+        let ids = if is_orderly || readable == 0 { 0..readable } else { -1..0 };
+        assignments.extend(ids.map(|id| pb::Assignment { message_queue: Some(broker.queue(id)) }));
+    }
+    if assignments.is_empty() {
+        return Err(Failure::new(Code::Forbidden, "the topic has no readable queue: check its permission"));
+    }
+    answer(&pb::QueryAssignmentResponse { status: Some(pb::Status::ok()), assignments })
+}
+
+/// Returns the brokers of a topic, sorted by name. `configured` are the addresses in the client's configuration.
+async fn brokers_of(
+    call: &Call,
+    topic: &Option<pb::Resource>,
+    configured: &Option<Endpoints>,
+) -> Result<Vec<BrokerQueues>, Failure> {
+    let (context, name) = (&call.context, name_of(topic));
+    let own_name = &context.config.broker_name;
+    validate_topic(name).map_err(raftmq_broker::Error::from)?;
+    let route = context
+        .other_groups
+        .route(&context.config, &*context.process.world.network, name)
+        .await
+        .unwrap_or_default();
+    let mut counts: BTreeMap<_, _> =
+        route.queue_datas.iter().map(|queues| (&queues.broker_name, queues.clone())).collect();
+    // If this member does not know the topic yet, the name servers' entry for its broker stays.
+    let own = context.state.topics.get(name);
+    if let Some(own) = &own {
+        let own_counts = QueueData {
+            perm: (own.perm & context.broker.dynamic_config.current().permission).cast_signed(),
+            read_queue_nums: own.read_queues.cast_signed(),
+            write_queue_nums: own.write_queues.cast_signed(),
+            ..QueueData::default()
+        };
+        counts.insert(own_name, own_counts);
+    }
+    let configured = configured.as_ref().filter(|_| call.is_address_own && counts.len() == 1);
+    let with_endpoints = |(broker_name, counts): (&String, QueueData)| {
+        let endpoints = if broker_name == own_name {
+            own_endpoints(call, configured)
+        } else {
+            let addresses =
+                &route.broker_datas.iter().find(|broker| broker.broker_name == *broker_name)?.broker_addrs;
+            list_of(call, addresses.values().cloned())
+                .unwrap_or(Endpoints::of([addresses.values().next()?.as_str()]))
+        };
+        let template = pb::MessageQueue {
+            topic: topic.clone(),
+            broker: Some(pb::Broker { name: broker_name.clone(), id: 0, endpoints: Some(endpoints) }),
+            accept_message_types: accepted_types(own.as_deref()),
+            ..Default::default()
+        };
+        Some(BrokerQueues { counts, template })
+    };
+    let brokers: Vec<_> = counts.into_iter().filter_map(with_endpoints).collect();
+    if brokers.is_empty() { Err(Failure::no_topic(name)) } else { Ok(brokers) }
+}
+
+/// A client that cannot use the list of members stays with the addresses that it was given, or with this member.
+fn own_endpoints(call: &Call, configured: Option<&Endpoints>) -> Endpoints {
+    let (group, own) = (call.context.replica.group(), &call.context.config.advertise);
+    let others = group.other_nodes().into_iter().filter_map(|node| Some(group.member_info(node)?.client));
+    list_of(call, others.chain([own.clone()]))
+        .or_else(|| configured.filter(|configured| configured.is_portable()).cloned())
+        .unwrap_or_else(|| Endpoints::of([own.as_str()]))
+}
+
+/// Returns the endpoints for several addresses, if the client can fail over between them.
+fn list_of(call: &Call, addresses: impl Iterator<Item = String>) -> Option<Endpoints> {
+    let sorted: BTreeSet<_> = addresses.collect();
+    let endpoints = Endpoints::of(sorted.iter().map(String::as_str));
+    let can_fail_over = LANGUAGES_WITH_FAILOVER.contains(&&*call.metadata.language);
+    Some(endpoints).filter(|list| can_fail_over && list.addresses.len() > 1 && list.is_portable())
+}
+
+/// The types of a topic that only other brokers have are unknown here. Those brokers check each send.
+fn accepted_types(topic: Option<&Topic>) -> Vec<i32> {
+    let accepted = MessageType::ALL
+        .into_iter()
+        .filter(|kind| topic.is_none_or(|topic| topic.check_message_type(*kind).is_ok()));
+    accepted.filter_map(|kind| Some(pb::MessageType::from_str_name(kind.name())?.into())).collect()
+}

@@ -1,0 +1,241 @@
+//! Serves a client's Telemetry stream. The client sends its settings and gets the broker's. Later it gets the broker's commands, and
+//! sends their results.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream;
+use hyper::body::Incoming;
+use raftmq_access::{Action, Actions, Need};
+use raftmq_broker::clients::ConsumeType;
+use raftmq_broker::state::SubscriptionGroup;
+use raftmq_grpc::framing::{self, Messages, Response, RpcStatus};
+use raftmq_grpc::pb::retry_policy::Strategy;
+use raftmq_grpc::pb::settings::PubSub;
+use raftmq_grpc::pb::telemetry_command::Command;
+use raftmq_grpc::pb::{self, Code};
+use raftmq_grpc::{ProtoDuration, ProtoMessage, duration_of, name_of};
+use tokio::sync::mpsc;
+
+use super::authorization::Caller;
+use super::call::Call;
+use super::clients::{self, add_produced_topic, check_group, client_of, consume_type_of, subscribe};
+use super::failure::Failure;
+use super::input::InputMeter;
+use crate::limits::{GRPC_POLL_TIME, GRPC_REQUEST_BYTES_MAX, POP_MESSAGES_MAX};
+use crate::network::grpc_client::{GrpcClient, TelemetrySender};
+use crate::network::grpc_connection::ConnectionState;
+
+/// A producer makes this many attempts at a send, as with RocketMQ's proxy.
+const SEND_ATTEMPTS: i32 = 3;
+/// The first and the longest pause before a send that was refused as too many is repeated, in ms, and the factor between pauses.
+const SEND_BACKOFF: (i64, i64, i64) = (10, 1000, 2);
+/// RocketMQ's values for a group with an exponential policy.
+const EXPONENTIAL_RETRIES: (i64, i64, i64) = (5000, 7_200_000, 2);
+/// RocketMQ's delays before the retries of a group without a policy of its own, in seconds.
+const RETRY_DELAYS: [i64; 18] =
+    [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
+
+struct Telemetry {
+    call: Call,
+    caller: Caller,
+    output: TelemetrySender,
+    /// Set by the first settings.
+    client: Option<Arc<GrpcClient>>,
+}
+
+/// Returns the response at once, as the Rust client sends nothing before it has the headers.
+pub(super) fn start(call: Call, caller: Caller, (meter, body): (Arc<InputMeter>, Incoming)) -> Response {
+    let (output, mut commands) = mpsc::unbounded_channel();
+    let mut telemetry = Telemetry { call, caller, output, client: None };
+    raftmq_world::spawn(async move {
+        let ended = telemetry.run(meter.read_stream(body, GRPC_REQUEST_BYTES_MAX), &meter).await;
+        telemetry.detach();
+        if let Err(status) = ended {
+            // The client may be gone.
+            let _ = telemetry.output.send(Err(status));
+        }
+    });
+    framing::response(stream::poll_fn(move |cx| commands.poll_recv(cx)))
+}
+
+pub(super) fn stream_error(failure: &Failure) -> RpcStatus {
+    let message = format!("{}: {}", failure.code.as_str_name(), failure.message);
+    match failure.code {
+        Code::Unauthorized => RpcStatus::unauthenticated(message),
+        Code::Forbidden => RpcStatus::permission_denied(message),
+        Code::InternalServerError | Code::TooManyRequests | Code::MessageNotFound => {
+            RpcStatus::internal(message)
+        }
+        _ => RpcStatus::invalid_argument(message),
+    }
+}
+
+impl Telemetry {
+    async fn run(&mut self, mut input: Messages, meter: &InputMeter) -> Result<(), RpcStatus> {
+        let Some(connection) = self.call.connection().cloned() else { return Ok(()) };
+        loop {
+            let reading = async {
+                connection.wait_to_write().await;
+                input.message().await
+            };
+            let message = tokio::select! {
+                message = reading => message?,
+                // An error makes the client open its stream again, on its next connection.
+                () = connection.wait_for(ConnectionState::Ending) => return Err(RpcStatus::unavailable("this member stops")),
+            };
+            let Some(message) = message else { return Ok(()) };
+            meter.release();
+            let command = pb::TelemetryCommand::decode(message)
+                .map_err(|error| RpcStatus::invalid_argument(error.to_string()))?;
+            if let Some(answer) = self.handle(command).map_err(|failure| stream_error(&failure))? {
+                let answer = pb::TelemetryCommand {
+                    status: Some(pb::Status::ok()),
+                    command: Some(Command::Settings(answer)),
+                };
+                let sent = self.output.send(Ok(connection.count_as_output(answer.encode_to_vec().into())));
+                sent.map_err(|_| RpcStatus::cancelled("the client has ended the stream"))?;
+            }
+        }
+    }
+
+    /// Returns the settings with which a command is answered.
+    fn handle(
+        &mut self,
+        pb::TelemetryCommand { status, command }: pb::TelemetryCommand,
+    ) -> Result<Option<pb::Settings>, Failure> {
+        let status = status.unwrap_or_else(pb::Status::ok);
+        let is_success = status.code() == Code::Ok;
+        match (command, &self.client) {
+            (Some(Command::Settings(settings)), _) => return self.apply(settings).map(Some),
+            (Some(Command::ThreadStackTrace(trace)), Some(client)) => {
+                client.complete_call(
+                    &trace.nonce,
+                    is_success,
+                    trace.thread_stack_trace.unwrap_or(status.message),
+                );
+            }
+            (Some(Command::VerifyMessageResult(result)), Some(client)) => {
+                client.complete_call(&result.nonce, is_success, status.message)
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    /// Registers the client with its settings, and returns them with the broker's part.
+    fn apply(&mut self, mut settings: pb::Settings) -> Result<pb::Settings, Failure> {
+        let client_type = settings.client_type();
+        let (client, backoff) = match &mut settings.pub_sub {
+            Some(PubSub::Publishing(publishing)) => self.apply_publishing(publishing)?,
+            Some(PubSub::Subscription(subscription)) => {
+                self.apply_subscription(subscription, consume_type_of(client_type)?.unwrap_or_default())?
+            }
+            None => {
+                return Err(Failure::new(
+                    Code::BadRequest,
+                    "the settings have neither publishing nor subscription",
+                ));
+            }
+        };
+        clients::register(&self.call.context, &client)?;
+        let collector = self.call.context.config.client_metrics_collector.as_deref();
+        let metric = pb::Metric {
+            on: collector.is_some(),
+            endpoints: collector.map(|address| pb::Endpoints::of([address])),
+        };
+        Ok(pb::Settings { backoff_policy: Some(backoff), metric: Some(metric), ..settings })
+    }
+
+    fn apply_publishing(
+        &mut self,
+        publishing: &mut pb::Publishing,
+    ) -> Result<(Arc<GrpcClient>, pb::RetryPolicy), Failure> {
+        let need = |topic| Need::topic(topic, Actions::of(&[Action::Pub]));
+        publishing.topics.iter().try_for_each(|topic| self.caller.require(&self.call, need(&topic.name)))?;
+        let client = self.attach()?;
+        for topic in &publishing.topics {
+            add_produced_topic(&mut client.state.lock(), &topic.name);
+        }
+        let message_bytes = self.call.context.broker.dynamic_config.current().message_bytes;
+        (publishing.max_body_size, publishing.validate_message_type) =
+            (message_bytes.try_into().unwrap_or(i32::MAX), true);
+        Ok((
+            client,
+            pb::RetryPolicy { max_attempts: SEND_ATTEMPTS, strategy: Some(exponential(SEND_BACKOFF)) },
+        ))
+    }
+
+    fn apply_subscription(
+        &mut self,
+        subscription: &mut pb::Subscription,
+        kind: ConsumeType,
+    ) -> Result<(Arc<GrpcClient>, pb::RetryPolicy), Failure> {
+        let (context, name, actions) =
+            (self.call.context.clone(), name_of(&subscription.group), Actions::of(&[Action::Sub]));
+        let topics =
+            || subscription.subscriptions.iter().map(|entry| (name_of(&entry.topic), &entry.expression));
+        self.caller.require(&self.call, Need::group(name, actions))?;
+        topics().try_for_each(|(topic, _)| self.caller.require(&self.call, Need::topic(topic, actions)))?;
+        check_group(&context, name)?;
+        let client = self.attach()?;
+        {
+            let mut state = client.state.lock();
+            state.consumer = Some((name.to_owned(), kind));
+            // The Rust client names its topics only in its receives.
+            if !subscription.subscriptions.is_empty() {
+                let named: std::collections::BTreeSet<_> = topics().map(|(topic, _)| topic).collect();
+                state.subscriptions.retain(|topic, _| named.contains(topic.as_str()));
+            }
+            for entry in topics() {
+                subscribe(&mut state, entry, context.process.epoch_ms());
+            }
+        }
+        let group = context.state.groups.get(name).unwrap_or_else(|| SubscriptionGroup::new(name).into());
+        subscription.fifo = Some(group.consume_message_orderly);
+        subscription.receive_batch_size = Some(POP_MESSAGES_MAX as i32);
+        subscription.long_polling_timeout = Some(duration_of(GRPC_POLL_TIME));
+        Ok((client, retry_policy_of(&group)))
+    }
+
+    /// Makes this stream the one over which its client gets commands.
+    fn attach(&mut self) -> Result<Arc<GrpcClient>, Failure> {
+        let client = client_of(&self.call)?;
+        client.state.lock().telemetry = Some(self.output.clone());
+        Ok(self.client.insert(client).clone())
+    }
+
+    /// A producer without a stream cannot be asked about transactions, so it leaves its groups. A consumer stays.
+    fn detach(&self) {
+        let Some(client) = &self.client else { return };
+        let mut state = client.state.lock();
+        if state.telemetry.take_if(|own| own.same_channel(&self.output)).is_some() && state.consumer.is_none()
+        {
+            drop(state);
+            clients::unregister(&self.call.context, client);
+        }
+    }
+}
+
+fn duration_of_ms(ms: i64) -> ProtoDuration {
+    duration_of(Duration::from_millis(ms.max(0).unsigned_abs()))
+}
+
+fn exponential((initial_ms, max_ms, multiplier): (i64, i64, i64)) -> Strategy {
+    let (initial, max) = (Some(duration_of_ms(initial_ms)), Some(duration_of_ms(max_ms)));
+    Strategy::ExponentialBackoff(pb::ExponentialBackoff { initial, max, multiplier: multiplier as f32 })
+}
+
+fn retry_policy_of(group: &SubscriptionGroup) -> pb::RetryPolicy {
+    let policy = &group.retry_policy;
+    let strategy = if policy.is_exponential {
+        exponential(policy.exponential.unwrap_or(EXPONENTIAL_RETRIES))
+    } else {
+        let own = policy.customized.clone().filter(|delays| !delays.is_empty());
+        let delays_ms = own.unwrap_or_else(|| RETRY_DELAYS.map(|seconds| seconds * 1000).into());
+        Strategy::CustomizedBackoff(pb::CustomizedBackoff {
+            next: delays_ms.into_iter().map(duration_of_ms).collect(),
+        })
+    };
+    pb::RetryPolicy { max_attempts: group.retry_max_times.max(0).saturating_add(1), strategy: Some(strategy) }
+}

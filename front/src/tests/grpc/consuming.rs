@@ -1,0 +1,198 @@
+//! Tests receives, their acknowledgements, pulls and offsets.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_and_new_handle_are_valid_until_the_acknowledgement() {
+    let (fixture, client) = start_with_topic(|_| ()).await;
+    client.send(message("m", |_| ())).await;
+    let old = handle(&client.receive_one().await);
+    let new = client.change_invisible_time(old.clone(), 2 * HOUR).await.receipt_handle;
+    assert_eq!(client.change_invisible_time(new.clone(), HOUR).await.status, Some(pb::Status::ok()));
+    assert_eq!(client.acknowledge(old).await, Code::Ok);
+    assert_eq!(client.acknowledge(new.clone()).await, Code::InvalidReceiptHandle);
+    let refused = client.change_invisible_time(new.clone(), HOUR).await;
+    assert_eq!((refused.status.unwrap().code(), refused.receipt_handle), (Code::InvalidReceiptHandle, new));
+    assert_eq!(client.acknowledge("no handle".into()).await, Code::InvalidReceiptHandle);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_is_retried_under_its_own_topic_and_becomes_a_dead_letter() {
+    let (fixture, client) = start_with_topic(|group| group.retry_max_times = 2).await;
+    client.send(message("m", |_| ())).await;
+    for attempt in 1..=3 {
+        let received = client.receive_one().await;
+        assert_eq!((&received.topic, system(&received).delivery_attempt), (&named("T"), Some(attempt)));
+        client.change_invisible_time(handle(&received), Duration::ZERO).await;
+    }
+    fixture.wait_until(|fixture| fixture.state.topics.has("%DLQ%G")).await;
+    let request = pb::ReceiveMessageRequest {
+        group: named("reader"),
+        message_queue: queue("%DLQ%G", -1),
+        ..receive_for(HOUR)
+    };
+    let dead = client.receive(&request, 1).await.remove(0);
+    let origin = pb::DeadLetterQueue { topic: "T".into(), message_id: "m".into() };
+    assert_eq!((&system(&dead).dead_letter_queue, system(&dead).delivery_attempt), (&Some(origin), Some(1)));
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn orderly_queue_goes_on_after_its_consumer_gives_a_message_up() {
+    let (fixture, client) = start_with_topic(|group| group.consume_message_orderly = true).await;
+    let (_stream, settings) = client.open_push_consumer().await;
+    assert!(matches!(settings.pub_sub, Some(pb::settings::PubSub::Subscription(own)) if own.fifo()));
+    let request = pb::QueryAssignmentRequest { topic: named("T"), group: named("G"), endpoints: None };
+    let assigned: pb::QueryAssignmentResponse = client.call(Method::QueryAssignment, &request).await;
+    let [pb::Assignment { message_queue }] = &assigned.assignments[..] else { panic!("{assigned:?}") };
+    let one = |wait| pb::ReceiveMessageRequest {
+        batch_size: 1,
+        message_queue: message_queue.clone(),
+        ..push_receive_for(wait)
+    };
+    for id in ["first", "second"] {
+        client.send(message(id, |system| system.message_group = Some("g".into()))).await;
+    }
+    let first = client.receive(&one(HOUR), 1).await.remove(0);
+    assert_eq!(client.try_receive(&one(Duration::from_millis(200))).await.0, Code::MessageNotFound);
+    let give_up = pb::ForwardMessageToDeadLetterQueueRequest {
+        group: named("G"),
+        topic: named("T"),
+        receipt_handle: handle(&first),
+    };
+    for _ in 0..2 {
+        assert_eq!(client.code_of(Method::ForwardMessageToDeadLetterQueue, &give_up).await, Code::Ok);
+    }
+    assert_eq!(ids(&client.receive(&one(HOUR), 1).await), ["second"]);
+    assert_eq!(fixture.broker.context.broker.queues.offset_bounds("%DLQ%G", 0), (0, 1));
+    fixture.stop().await;
+}
+
+/// Returns the invisible time of each message in flight in queue 0.
+fn invisible_times(broker: &BrokerServer) -> Vec<Duration> {
+    let leases = broker.state().pops.get("G", "T", 0).unwrap();
+    leases.messages_from(0).map(|(_, terms)| Duration::from_millis(terms.invisible_ms.into())).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_deliveries_that_may_be_lost_get_a_short_lease() {
+    let (fixture, client) = start_with_topic(|_| ()).await;
+    let (long, short, at_once) = (3 * HOUR, Duration::from_secs(20), push_receive_for(Duration::ZERO));
+    let deliver = async |client: &GrpcClient, id: &str, attempt: &str| {
+        client.send(message(id, |_| ())).await;
+        let held = client
+            .receive(
+                &pb::ReceiveMessageRequest { attempt_id: Some(attempt.into()), ..push_receive_for(HOUR) },
+                1,
+            )
+            .await;
+        // Deliveries are told apart by their times in ms.
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        handle(&held[0])
+    };
+    deliver(&client, "confirmed", "1").await;
+    client.try_receive(&at_once).await;
+    let second = GrpcClient::connect(&fixture.broker, "c").await;
+    let unconfirmed = deliver(&second, "before a new connection", "2").await;
+    assert_eq!(invisible_times(&fixture.broker), [long, long]);
+
+    let third = GrpcClient::connect(&fixture.broker, "c").await;
+    deliver(&third, "before a timeout", "3").await;
+    assert_eq!(invisible_times(&fixture.broker), [long, short, long]);
+    third.try_receive(&pb::ReceiveMessageRequest { attempt_id: Some("3".into()), ..at_once }).await;
+    assert_eq!(invisible_times(&fixture.broker), [long, short, short]);
+    assert_eq!(third.acknowledge(unconfirmed).await, Code::Ok);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn receive_over_a_new_connection_ends_the_one_that_its_client_has_left() {
+    let (fixture, old) = start_with_topic(|_| ()).await;
+    let left = tokio::spawn(async move { old.try_receive(&push_receive_for(HOUR)).await });
+    while fixture.broker.context.broker.pop_service.waiting_count("G", "T", None).await.unwrap() == 0 {}
+    GrpcClient::connect(&fixture.broker, "c").await.try_receive(&push_receive_for(Duration::ZERO)).await;
+    assert_eq!(left.await.unwrap().0, Code::MessageNotFound);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn filters_select_messages_and_an_invalid_one_is_refused() {
+    let (fixture, client) = start_with_topic(|_| ()).await;
+    for id in ["A", "B"] {
+        client
+            .send(pb::Message {
+                user_properties: [("own".into(), id.into())].into(),
+                ..message(id, |system| system.tag = Some(id.into()))
+            })
+            .await;
+    }
+    let filtered = |group, kind: pb::FilterType, expression: &str| pb::ReceiveMessageRequest {
+        group: named(group),
+        filter_expression: Some(pb::FilterExpression { r#type: kind.into(), expression: expression.into() }),
+        ..receive_for(HOUR)
+    };
+    assert_eq!(ids(&client.receive(&filtered("tag", pb::FilterType::Tag, "B || C"), 1).await), ["B"]);
+    assert_eq!(ids(&client.receive(&filtered("sql", pb::FilterType::Sql, "own = 'B'"), 1).await), ["B"]);
+    assert_eq!(
+        client.try_receive(&filtered("G", pb::FilterType::Sql, "own =")).await.0,
+        Code::IllegalFilterExpression
+    );
+    assert_eq!(
+        client.try_receive(&filtered("a b", pb::FilterType::Tag, "*")).await.0,
+        Code::IllegalConsumerGroup
+    );
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pulls_and_offsets_are_served_through_a_follower() {
+    use pb::pull_message_response::Content::{Message, NextOffset, Status};
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    create_topic_and_group(&cluster.members[leader].0, 1, |_| ()).await;
+    let client = GrpcClient::connect(&cluster.members[(leader + 1) % 3].0, "c").await;
+    let pull = async |offset| {
+        let request = pb::PullMessageRequest {
+            group: named("G"),
+            message_queue: queue("T", 0),
+            offset,
+            batch_size: 8,
+            ..Default::default()
+        };
+        let responses =
+            client.0.call_for_all::<pb::PullMessageResponse>(Method::PullMessage, &request).await.unwrap();
+        responses.into_iter().map(|response| response.content.unwrap()).collect::<Vec<_>>()
+    };
+    let sending = async {
+        cluster.wait_until(|cluster| cluster.members[leader].0.stats().held_pulls == 1).await;
+        client.send(message("m", |_| ())).await
+    };
+    let (pulled, _) = tokio::join!(pull(0), sending);
+    assert!(
+        matches!(&pulled[..], [Status(ok), Message(one), NextOffset(1)] if ok.code() == Code::Ok && one.body == "m")
+    );
+    assert!(
+        matches!(&pull(9).await[..], [Status(moved), NextOffset(_)] if moved.code() == Code::IllegalOffset)
+    );
+
+    let get = pb::GetOffsetRequest { group: named("G"), message_queue: queue("T", 0) };
+    assert_eq!(client.code_of(Method::GetOffset, &get).await, Code::OffsetNotFound);
+    let update = pb::UpdateOffsetRequest { group: named("G"), message_queue: queue("T", 0), offset: 1 };
+    assert_eq!(client.code_of(Method::UpdateOffset, &update).await, Code::Ok);
+    assert_eq!(client.call::<pb::OffsetResponse>(Method::GetOffset, &get).await.offset, 1);
+    for (policy, offset) in [
+        (pb::QueryOffsetPolicy::Beginning, 0),
+        (pb::QueryOffsetPolicy::End, 1),
+        (pb::QueryOffsetPolicy::Timestamp, 0),
+    ] {
+        let query = pb::QueryOffsetRequest {
+            message_queue: queue("T", 0),
+            query_offset_policy: policy.into(),
+            timestamp: Some(timestamp_of(1)),
+        };
+        let answer: pb::OffsetResponse = client.call(Method::QueryOffset, &query).await;
+        assert_eq!((answer.status, answer.offset), (Some(pb::Status::ok()), offset));
+    }
+    cluster.stop().await;
+}

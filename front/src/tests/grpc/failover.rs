@@ -1,0 +1,171 @@
+//! Tests clients of followers, and of members that stop or hand leadership over.
+
+use super::*;
+
+/// Starts three members with topic T and group G. Returns the cluster, and the indexes of its leader and its followers.
+async fn start_cluster() -> (TestCluster, [usize; 3]) {
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    create_topic_and_group(&cluster.members[leader].0, 2, |_| ()).await;
+    cluster
+        .wait_until(|cluster| cluster.members.iter().all(|(broker, _)| broker.state().groups.has("G")))
+        .await;
+    (cluster, [0, 1, 2].map(|after| (leader + after) % 3))
+}
+
+async fn wait_for_receives(leader: &BrokerServer, count: usize) {
+    let counting =
+        async { while leader.context.broker.pop_service.waiting_count("G", "T", None).await != Ok(count) {} };
+    timeout(TEST_TIMEOUT, counting).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn route_names_all_members_unless_the_client_cannot_use_them() {
+    let (cluster, _) = start_cluster().await;
+    let mut addresses: Vec<_> =
+        cluster.members.iter().map(|(broker, _)| broker.address.to_string()).collect();
+    addresses.sort();
+    let configured = pb::Endpoints::of(["balancer.example:8081"]);
+    for (broker, _) in &cluster.members {
+        let mut client = GrpcClient::connect(broker, "c").await;
+        for (language, expected) in
+            [("JAVA", pb::Endpoints::of(addresses.iter().map(String::as_str))), ("HTTP", configured.clone())]
+        {
+            client.0.metadata.language = language.into();
+            let request = pb::QueryRouteRequest { topic: named("T"), endpoints: Some(configured.clone()) };
+            let route: pb::QueryRouteResponse = client.call(Method::QueryRoute, &request).await;
+            let broker = Some(pb::Broker { name: "broker-a".into(), id: 0, endpoints: Some(expected) });
+            let queues: Vec<_> = route
+                .message_queues
+                .iter()
+                .map(|queue| (queue.id, queue.permission(), &queue.broker))
+                .collect();
+            assert_eq!(queues, [0, 1].map(|id| (id, pb::Permission::ReadWrite, &broker)));
+        }
+        let missing = pb::QueryRouteRequest { topic: named("Missing"), endpoints: None };
+        assert_eq!(client.code_of(Method::QueryRoute, &missing).await, Code::TopicNotFound);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_change_ends_waiting_receives_and_keeps_handles_valid() {
+    let (cluster, [leader, follower, other]) = start_cluster().await;
+    let connect = async |at: usize| GrpcClient::connect(&cluster.members[at].0, &format!("of {at}")).await;
+    let (of_leader, of_follower) = (connect(leader).await, connect(follower).await);
+    of_follower.send(message("before", |_| ())).await;
+    let held = of_leader.receive_one().await;
+    let (wait, old) = (receive_for(HOUR), &cluster.members[leader].0);
+    let transferring = async {
+        wait_for_receives(old, 2).await;
+        old.transfer_leadership().await;
+    };
+    let (first, second, ()) =
+        tokio::join!(of_leader.try_receive(&wait), of_follower.try_receive(&wait), transferring);
+    assert_eq!([first.0, second.0], [Code::MessageNotFound; 2]);
+    assert_eq!(connect(other).await.acknowledge(handle(&held)).await, Code::Ok);
+    of_leader.send(message("after", |_| ())).await;
+    assert_eq!(ids(&[of_follower.receive_one().await]), ["after"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancelled_receive_stops_waiting_on_the_leader() {
+    let (cluster, [leader, follower, _]) = start_cluster().await;
+    let (client, leader) =
+        (GrpcClient::connect(&cluster.members[follower].0, "c").await, &cluster.members[leader].0);
+    let wait = receive_for(HOUR);
+    tokio::select! {
+        _ = client.try_receive(&wait) => panic!("the topic has no message"),
+        () = wait_for_receives(leader, 1) => {}
+    }
+    wait_for_receives(leader, 0).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_member_ends_receives_and_telemetry_at_once() {
+    let (cluster, [leader, follower, _]) = start_cluster().await;
+    let client = GrpcClient::connect(&cluster.members[follower].0, "c").await;
+    let (mut telemetry, _) = client.open_push_consumer().await;
+    let stopping = async {
+        wait_for_receives(&cluster.members[leader].0, 1).await;
+        cluster.members[follower].0.shutdown().await;
+    };
+    let wait = push_receive_for(HOUR);
+    assert_eq!(tokio::join!(client.try_receive(&wait), stopping).0.0, Code::MessageNotFound);
+    assert_eq!(telemetry.input.message().await.unwrap_err().message(), "this member stops");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_members_know_a_client_until_it_leaves() {
+    let (cluster, [leader, follower, _]) = start_cluster().await;
+    let client = GrpcClient::connect(&cluster.members[follower].0, "c").await;
+    let all_have = |expected: &'static [&str]| {
+        cluster.wait_until(move |cluster| {
+            cluster
+                .members
+                .iter()
+                .all(|(broker, _)| broker.context.broker.clients.consumer_ids("G") == expected)
+        })
+    };
+    let heartbeat =
+        pb::HeartbeatRequest { group: named("G"), client_type: pb::ClientType::PushConsumer.into() };
+    assert_eq!(client.code_of(Method::Heartbeat, &heartbeat).await, Code::Ok);
+    all_have(&["c"]).await;
+    let (mut telemetry, settings) = client.open_push_consumer().await;
+    assert_eq!(settings.backoff_policy.unwrap().max_attempts, 17);
+    cluster
+        .wait_until(|cluster| {
+            cluster.members[leader].0.context.broker.clients.subscribed_topics("G") == ["T"]
+        })
+        .await;
+
+    let (mut operator, fields) =
+        (cluster.client(leader).await, [("consumerGroup", "G"), ("clientId", "c"), ("jstackEnable", "true")]);
+    let answering = async {
+        let Telemetry::PrintThreadStackTraceCommand(pb::Nonce { nonce }) = telemetry.next().await else {
+            panic!("another command")
+        };
+        telemetry.send(Telemetry::ThreadStackTrace(pb::ThreadStackTrace {
+            nonce,
+            thread_stack_trace: Some("at main".into()),
+        }));
+    };
+    let (info, ()) = tokio::join!(
+        operator.call_ok(Command::request(request::GET_CONSUMER_RUNNING_INFO, fields.into_iter().collect())),
+        answering
+    );
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&info.body).unwrap()["jstack"], "at main");
+
+    client
+        .code_of(Method::NotifyClientTermination, &pb::NotifyClientTerminationRequest { group: named("G") })
+        .await;
+    all_have(&[]).await;
+    client.try_receive(&push_receive_for(Duration::ZERO)).await;
+    all_have(&["c"]).await;
+    drop((client, telemetry));
+    all_have(&[]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn producer_of_a_follower_is_asked_about_its_transaction() {
+    let (cluster, [leader, follower, _]) = start_cluster().await;
+    let frequent = [("transactionTimeOut", "100"), ("transactionCheckInterval", "200")];
+    cluster.members[leader].0.change_settings(&frequent).await.unwrap();
+    let client = GrpcClient::connect(&cluster.members[follower].0, "p").await;
+    let (mut telemetry, _) = client.open_producer().await;
+    client.send(message("half", |system| system.set_message_type(pb::MessageType::Transaction))).await;
+    let Telemetry::RecoverOrphanedTransactionCommand(check) = telemetry.next().await else {
+        panic!("another command")
+    };
+    assert_eq!(check.message.unwrap().topic, named("T"));
+    assert_eq!(
+        client.end_transaction(&check.transaction_id, pb::TransactionResolution::Commit).await,
+        Code::Ok
+    );
+    assert_eq!(client.receive_one().await.body, "half");
+    cluster.stop().await;
+}
