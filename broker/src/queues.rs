@@ -133,7 +133,7 @@ impl QueueLookup {
 ///
 /// # Errors
 /// The message is corrupt. It can be read again once it is repaired.
-pub fn message_at(
+pub(crate) fn message_at(
     store: &Store,
     topic: &str,
     queue_id: u32,

@@ -1,8 +1,8 @@
-//! Targets for gRPC: requests with their messages and handles, and the headers of a call.
+//! Targets for gRPC: requests with their messages and handles, the headers of a call, and HTTP/2 frames.
 
 use bytes::{Bytes, BytesMut};
 use raftmq_grpc::records::{SentRecord, message_of, queue_of_message_group};
-use raftmq_grpc::{Metadata, Method, ProtoMessage, ReceiptHandle, Request, pb};
+use raftmq_grpc::{AuthorityMask, Metadata, Method, ProtoMessage, ReceiptHandle, Request, pb};
 use raftmq_message::{RecordParts, RecordView};
 
 use crate::input::Input;
@@ -73,4 +73,15 @@ pub(crate) fn fuzz_headers(data: &[u8]) {
     for metadata in [Metadata::from_headers(&headers), Metadata::decode(data).unwrap_or_default()] {
         let _ = (metadata.access_key(), metadata.is_signed_with("secret"), metadata.timeout());
     }
+}
+
+/// The first byte is the size of the reads, and the rest follows the preface of a connection. That size must not change the result.
+pub(crate) fn fuzz_frames(data: &[u8]) {
+    let Some((size, frames)) = data.split_first() else { return };
+    let masked = |size: usize| {
+        let (mut bytes, mut mask) = ([&[0; 24], frames].concat(), AuthorityMask::new(()));
+        bytes.chunks_mut(size).for_each(|chunk| mask.mask(chunk));
+        bytes
+    };
+    assert_eq!(masked(usize::from(*size) + 1), masked(usize::MAX));
 }

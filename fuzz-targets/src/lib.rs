@@ -39,6 +39,7 @@ pub const TARGETS: &[(&str, FuzzTarget)] = &[
     ("compressed_body", remoting::fuzz_compressed_body),
     ("grpc_request", grpc::fuzz_request),
     ("grpc_headers", grpc::fuzz_headers),
+    ("grpc_frames", grpc::fuzz_frames),
     ("record", message::fuzz_record),
     ("batch", message::fuzz_batch),
     ("properties", message::fuzz_properties),

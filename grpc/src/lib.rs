@@ -9,8 +9,10 @@
 //! | [`records`] | messages to stored records, and back |
 //! | `receipt_handle` | the name of one delivery of a message |
 //! | `values` | statuses, names, addresses and times |
+//! | `authority_mask` | makes the header `:authority` of all clients acceptable |
 //! | `connection` | calls to a broker, for benchmarks and tests |
 
+mod authority_mask;
 mod connection;
 pub mod framing;
 mod metadata;
@@ -25,6 +27,7 @@ pub mod pb {
     include!(concat!(env!("OUT_DIR"), "/apache.rocketmq.v2.rs"));
 }
 
+pub use authority_mask::AuthorityMask;
 pub use connection::Connection;
 pub use metadata::Metadata;
 pub use prost::Message as ProtoMessage;

@@ -30,17 +30,20 @@ pub struct SentRecord<'a> {
     pub born_ms: Option<i64>,
 }
 
-/// Returns true for a property that clients of this protocol neither set nor see among their own.
+/// Returns true for a property that clients of this protocol neither set nor see among their own. The names are exact, as in
+/// RocketMQ: an application may have a property such as `TRAN_ID`.
+#[rustfmt::skip]
 fn is_system_property(name: &str) -> bool {
-    const NAMES: [&str; 5] =
-        [names::POP_CK, names::FIRST_POP_TIME, names::ORIGIN_GROUP, names::PRIORITY, "BORN_TIMESTAMP"];
-    const PREFIXED: [&str; 4] = [BORN_HOST, names::LITE_TOPIC, names::SHARDING_KEY, "__CRC32#"];
-    // Tracing libraries use two underscores for properties of their own.
-    if name.starts_with("__") {
-        PREFIXED.contains(&name)
-    } else {
-        names::is_reserved(name) || NAMES.contains(&name)
-    }
+    use names::*;
+    matches!(
+        name,
+        KEYS | TAGS | WAIT | DELAY | UNIQ_KEY | SHARDING_KEY | LITE_TOPIC | PRIORITY | BORN_HOST | "BORN_TIMESTAMP" | "__CRC32#"
+            | RETRY_TOPIC | REAL_TOPIC | REAL_QID | ORIGIN_MESSAGE_ID | RECONSUME_TIME | MAX_RECONSUME_TIMES | RESENT_FROM
+            | DLQ_ORIGIN_TOPIC | DLQ_ORIGIN_MESSAGE_ID | POP_CK | FIRST_POP_TIME | ORIGIN_GROUP | MIN_OFFSET | MAX_OFFSET
+            | TRAN_MSG | PGROUP | TRAN_PREPARED_QUEUE_OFFSET | TRANSACTION_CHECK_TIMES | CHECK_IMMUNITY_TIME_IN_SECONDS
+            | TIMER_DELAY_SEC | TIMER_DELAY_MS | TIMER_DELIVER_MS | TIMER_OUT_MS | TIMER_ENQUEUE_MS | TIMER_DEL_UNIQKEY
+            | MSG_REGION | TRACE_ON | CLUSTER | MSG_TYPE | CORRELATION_ID | REPLY_TO_CLIENT | TTL | PUSH_REPLY_TIME
+    )
 }
 
 impl<'a> SentRecord<'a> {

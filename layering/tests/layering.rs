@@ -51,7 +51,11 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         may_use: &["client", "grpc", "remoting", "message", "world"],
         tests_may_use: &[],
     },
-    CrateRule { name: "checks", may_use: &["client", "remoting", "message", "world"], tests_may_use: &[] },
+    CrateRule {
+        name: "checks",
+        may_use: &["client", "grpc", "remoting", "message", "world"],
+        tests_may_use: &[],
+    },
     CrateRule { name: "testkit", may_use: &["raft", "remoting", "store", "world"], tests_may_use: &[] },
     CrateRule {
         name: "src",

@@ -367,6 +367,11 @@ impl Cluster {
         servers.join(";")
     }
 
+    /// Returns the addresses at which the first members of the first group serve clients.
+    pub(crate) fn client_addresses() -> Vec<String> {
+        (0..MEMBER_COUNT).map(|member| format!("{}:10911", host_ip(member))).collect()
+    }
+
     /// Returns the latest term of the first group that had a leader, and this leader.
     pub fn leader(&self) -> Option<(u64, HostId)> {
         let terms = self.terms.lock();

@@ -18,7 +18,7 @@ const REPORTED_VIOLATIONS_MAX: usize = 5;
 
 pub(crate) struct PopPrograms {
     workload: PopWorkload,
-    producing: HostId,
+    producers: [HostId; 2],
 }
 
 impl PopPrograms {
@@ -30,12 +30,21 @@ impl PopPrograms {
     ) -> Option<Self> {
         let workload = PopWorkload::new(cluster.clock(), Random::seeded(seed ^ 0x70_6f70), PLAIN_TOPIC);
         cluster.run_to_completion(STEP_TIMEOUT, |world| workload.clone().prepare(config(world)))?;
-        let producing = cluster.start_program(|world| workload.clone().produce(config(world)));
+        let producers = [
+            cluster.start_program(|world| workload.clone().produce(config(world))),
+            cluster.start_program(|world| {
+                workload.clone().produce_with_grpc(config(world).world.network, Cluster::client_addresses())
+            }),
+        ];
+        let (pushed, own_config) = (workload.clone(), config.clone());
+        cluster.start_restartable_program(move |world| {
+            pushed.clone().consume_with_grpc(own_config(world).world.network, Cluster::client_addresses())
+        });
         for _ in 0..CONSUMERS {
             let (workload, config) = (workload.clone(), config.clone());
             cluster.start_restartable_program(move |world| workload.clone().consume(config(world)));
         }
-        Some(Self { workload, producing })
+        Some(Self { workload, producers })
     }
 
     pub(crate) fn stop_producers(&self) {
@@ -50,7 +59,9 @@ impl PopPrograms {
         may_expire: bool,
         breaches: &mut Breaches,
     ) -> u64 {
-        cluster.run_until(STEP_TIMEOUT, |cluster| cluster.has_program_ended(self.producing));
+        cluster.run_until(STEP_TIMEOUT, |cluster| {
+            self.producers.iter().all(|producer| cluster.has_program_ended(*producer))
+        });
         let end =
             cluster.run_to_completion(STEP_TIMEOUT, |world| self.workload.clone().final_state(config(world)));
         let history = self.workload.history();

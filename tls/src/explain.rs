@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rustls::{AlertDescription, CertificateError, Error};
+use rustls::{AlertDescription, CertificateError, Error, PeerMisbehaved};
 
 /// Certificates cannot be used or created. The text names the file, the cause and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,6 +58,9 @@ fn explain(error: &Error) -> String {
         }
         Error::InvalidMessage(_) | Error::AlertReceived(Alert::HandshakeFailure) => {
             "the peer does not use TLS on this port, or has no cipher in common with us: enable TLS 1.2 or 1.3 on both sides"
+        }
+        Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "the peer has asked for a server name that is no host name: give RocketMQ's Go client one address or host name, and not a list"
         }
         Error::PeerIncompatible(reason) => {
             return format!(

@@ -65,10 +65,12 @@ pub enum Mutation {
     PopPastUnacknowledged,
     /// A recall enters the log between the planning of a delivery and its entry.
     RecallDuringDelivery,
+    /// A push consumer keeps the leases whose answer may have been lost.
+    KeepUnconfirmedLeases,
 }
 
 impl Mutation {
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
         Self::VoteInDoubt,
@@ -99,6 +101,7 @@ impl Mutation {
         Self::RetryForever,
         Self::PopPastUnacknowledged,
         Self::RecallDuringDelivery,
+        Self::KeepUnconfirmedLeases,
     ];
 
     /// Returns true if the environment variable `RAFTMQ_MUTATION` names this fault.

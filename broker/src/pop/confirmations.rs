@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_message::topic::pop_retry_topic;
-use raftmq_world::RecentMap;
 use raftmq_world::hash::hash_of;
+use raftmq_world::{Mutation, RecentMap};
 
 use super::request::Receive;
 use crate::state::{PopQueue, Pops, Receipt, short_id};
@@ -56,6 +56,7 @@ impl Confirmations {
     ) -> Vec<(PopQueue, Receipt)> {
         let confirmed_ms = || self.0.lock().get(&assignment_key(receive)).copied();
         let since_ms = match unconfirmed {
+            _ if Mutation::KeepUnconfirmedLeases.is_on() => return Vec::new(),
             Unconfirmed::Nothing => return Vec::new(),
             Unconfirmed::Recent(time) => {
                 let began_ms = now_ms.saturating_sub(time.as_millis() as i64 + TRANSIT_MAX_MS);

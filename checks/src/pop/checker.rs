@@ -54,7 +54,7 @@ impl Fate<'_> {
         // A receive may have waited since before the confirmation, but then it gets a later attempt.
         let is_later = |delivery: &&Delivery| {
             delivery.asked_at > at
-                || (group == PopGroup::Concurrent && delivery.reconsume_times > confirmed.reconsume_times)
+                || (group != PopGroup::Orderly && delivery.reconsume_times > confirmed.reconsume_times)
         };
         let what = if self.deliveries.iter().any(is_later) {
             "is delivered again"

@@ -1,4 +1,4 @@
-//! The events of a pop workload. Every message has a number as its body, and is sent once. Times are monotonic.
+//! The events of a pop workload. Every message has a number as its body, and is stored once. Times are monotonic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,15 +10,18 @@ pub(super) const RETRIES_MAX: i32 = 2;
 pub enum PopGroup {
     Concurrent,
     Orderly,
+    /// The group of gRPC push consumers.
+    Pushed,
 }
 
 impl PopGroup {
-    pub const ALL: [Self; 2] = [Self::Concurrent, Self::Orderly];
+    pub const ALL: [Self; 3] = [Self::Concurrent, Self::Orderly, Self::Pushed];
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Concurrent => "popping",
             Self::Orderly => "popping-in-order",
+            Self::Pushed => "pushed",
         }
     }
 }
@@ -73,7 +76,7 @@ impl PopHistory {
     }
 }
 
-/// The content of the topics after both groups have consumed everything.
+/// The content of the topics after all groups have consumed everything.
 #[derive(Clone, Debug, Default)]
 pub struct FinalState {
     pub(super) dead_letters: Vec<(PopGroup, u64)>,

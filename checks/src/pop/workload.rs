@@ -26,25 +26,25 @@ use crate::leader_calls::{LeaderCalls, RETRY_PAUSE};
 use crate::readback::{QueuePart, read_topic};
 use crate::sequential_producer::{BROKER_NAME, send_header};
 
-const POPPED_TOPIC: &str = "Popped";
+pub(super) const POPPED_TOPIC: &str = "Popped";
 const RECALLED_TOPIC: &str = "Recalled";
-const QUEUES: i32 = 2;
-const TRY_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const QUEUES: i32 = 2;
+pub(super) const TRY_TIMEOUT: Duration = Duration::from_secs(3);
 const INVISIBLE_MS: u64 = 400;
 const POLL_MS: i64 = 2000;
 /// One message in this many is never acknowledged.
-const POISON_ONE_IN: u64 = 37;
+pub(super) const POISON_ONE_IN: u64 = 37;
 /// The delay of the messages that are recalled.
 const RECALL_DELAY_MS: u64 = 200;
 
 /// A handle for running the programs and reading their history. Clones share the history.
 #[derive(Clone)]
 pub struct PopWorkload {
-    clock: Arc<dyn Clock>,
-    random: Random,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) random: Random,
     /// The topic whose route shows the leader.
     routed_topic: &'static str,
-    history: Arc<Mutex<PopHistory>>,
+    pub(super) history: Arc<Mutex<PopHistory>>,
     is_stopped: Arc<AtomicBool>,
 }
 
@@ -71,7 +71,7 @@ impl PopWorkload {
     }
 
     /// Pauses for a random time, and returns false if the producers have to end.
-    async fn goes_on_after(&self, pause_max_ms: u64) -> bool {
+    pub(super) async fn goes_on_after(&self, pause_max_ms: u64) -> bool {
         sleep(Duration::from_millis(1 + self.random.below(pause_max_ms))).await;
         !self.is_stopped.load(Ordering::Relaxed)
     }
@@ -90,8 +90,16 @@ impl PopWorkload {
             Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, Ext::new())
                 .with_body(fastjson::to_vec(&settings).unwrap_or_default())
         };
-        let calls = self.calls(config);
-        for request in [POPPED_TOPIC, RECALLED_TOPIC].map(topic).into_iter().chain(PopGroup::ALL.map(group)) {
+        // A gRPC consumer cannot ask to begin at the first message.
+        let first_offset = |queue| {
+            let mut request =
+                offset_request(request::UPDATE_CONSUMER_OFFSET, PopGroup::Pushed, POPPED_TOPIC, queue);
+            request.ext.set("commitOffset", "0");
+            request
+        };
+        let (calls, topics) = (self.calls(config), [POPPED_TOPIC, RECALLED_TOPIC].map(topic));
+        for request in topics.into_iter().chain(PopGroup::ALL.map(group)).chain((0..QUEUES).map(first_offset))
+        {
             while successful(&calls, request.clone()).await.is_none() {
                 sleep(RETRY_PAUSE).await;
             }
@@ -108,6 +116,12 @@ impl PopWorkload {
         );
     }
 
+    pub(super) fn next_number(&self) -> u64 {
+        let mut history = self.history.lock();
+        history.next_number += 1;
+        history.next_number
+    }
+
     /// Sends the next message, and returns its number, its position and its recall handle if it is confirmed.
     async fn send(
         &self,
@@ -115,11 +129,7 @@ impl PopWorkload {
         topic: &str,
         properties: &str,
     ) -> Option<(u64, Position, String)> {
-        let number = {
-            let mut history = self.history.lock();
-            history.next_number += 1;
-            history.next_number
-        };
+        let number = self.next_number();
         let header = SendHeader {
             properties: format!("{properties}UNIQ_KEY\u{1}POP{number}\u{2}").into(),
             ..send_header("popped", topic, self.random.below(QUEUES as u64) as i32)
@@ -179,7 +189,7 @@ impl PopWorkload {
         }
     }
 
-    /// Runs a consumer of each group. This never returns.
+    /// Runs a consumer of each remoting group. This never returns.
     pub async fn consume(self, config: ClientConfig) {
         let calls = Arc::new(self.calls(config));
         let concurrently = async {
@@ -282,7 +292,7 @@ impl PopWorkload {
         matches!(outcome, AckOutcome::Confirmed(_))
     }
 
-    /// Waits until both groups have consumed everything, and reads the topics. The producers must have ended.
+    /// Waits until all groups have consumed everything, and reads the topics. The producers must have ended.
     ///
     /// # Errors
     /// A topic cannot be read.
@@ -342,7 +352,7 @@ async fn offset_in(calls: &LeaderCalls, request: Command) -> Option<i64> {
     successful(calls, request).await?.ext.get_i64("offset").ok()?
 }
 
-fn number_in(body: &[u8]) -> Option<u64> {
+pub(super) fn number_in(body: &[u8]) -> Option<u64> {
     std::str::from_utf8(body).ok()?.parse().ok()
 }
 

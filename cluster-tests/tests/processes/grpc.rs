@@ -9,7 +9,7 @@ use raftmq_grpc::pb::receive_message_response::Content;
 use raftmq_grpc::pb::{self, Code, Resource};
 use raftmq_grpc::{Connection, Method, ProtoMessage, duration_of};
 
-use crate::folder::{Folder, addresses, wait_until};
+use crate::folder::{Folder, addresses, stop, wait_until};
 use crate::security::SecureNode;
 use crate::{TIMEOUT, share_machine};
 
@@ -162,7 +162,7 @@ fn http_port_serves_all_groups_of_its_node_and_has_a_self_signed_certificate() {
     );
     let second = PortBlock::reserve().unwrap();
     let groups = format!("--group broker-b={}", second.addr(PortKind::Client));
-    let _node = folder.start(&format!("dev --dir data --segment-size 1MiB {flags} {groups}"), &guard);
+    let node = folder.start(&format!("dev --dir data --segment-size 1MiB {flags} {groups}"), &guard);
     wait_until("the topic", || {
         folder.run(&format!("topic create second --broker broker-b --addr {admin}")).0 == 0
     });
@@ -213,4 +213,5 @@ fn http_port_serves_all_groups_of_its_node_and_has_a_self_signed_certificate() {
             assert!(refused.to_string().contains("certificate"), "{refused}");
         }
     });
+    stop(node);
 }

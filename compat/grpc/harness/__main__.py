@@ -8,8 +8,8 @@ import signal
 import sys
 from collections.abc import Callable, Collection
 
-from . import failover, results, suite
-from .drivers import TITLES
+from . import failover, results, speed, suite
+from .drivers import FAULT_TITLES, TITLES
 
 
 def list_of(known: Collection[str]) -> Callable[[str], list[str]]:
@@ -25,8 +25,8 @@ def list_of(known: Collection[str]) -> Callable[[str], list[str]]:
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/grpc-compat", add_help=False, allow_abbrev=False)
-    parser.add_argument("command", choices=["cases", "failover", "docs"])
-    parser.add_argument("--clients", type=list_of(TITLES), default=list(TITLES))
+    parser.add_argument("command", choices=["cases", "failover", "speed", "docs"])
+    parser.add_argument("--clients", type=list_of(FAULT_TITLES))
     parser.add_argument("--against", type=list_of(suite.SYSTEMS), default=list(suite.SYSTEMS))
     parser.add_argument("--only", default="")
     parser.add_argument("--faults", type=list_of(failover.FAULTS), default=["rolling", "kill", "hang"])
@@ -40,11 +40,17 @@ async def run(arguments: argparse.Namespace) -> bool:
     assert task
     # The cancellation stops all servers and drivers on its way out.
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    clients = arguments.clients or list(FAULT_TITLES if arguments.command == "failover" else TITLES)
     if arguments.command == "failover":
-        nothing_lost = await failover.run_faults(arguments.faults, arguments.clients, arguments.rounds, arguments.port_offset)
+        nothing_lost = await failover.run_faults(arguments.faults, clients, arguments.rounds, arguments.port_offset)
         print(failover.tables())
         return nothing_lost
-    passed = {name: await suite.run_cases(name, arguments.clients, arguments.only, arguments.port_offset) for name in arguments.against}
+    if arguments.command == "speed":
+        for name in arguments.against:
+            await (speed.measure_raftmq if name == "raftmq" else speed.measure_rocketmq)(arguments.port_offset)
+        print(speed.tables())
+        return True
+    passed = {name: await suite.run_cases(name, clients, arguments.only, arguments.port_offset) for name in arguments.against}
     return passed.get("raftmq", all(passed.values()))
 
 
@@ -54,6 +60,8 @@ def main() -> None:
         sys.exit(0 if asyncio.run(run(arguments)) else 1)
     if results.load("cases-raftmq"):
         results.put_table("docs/grpc-results.md", "table", suite.table())
+    if results.load("rates"):
+        results.put_table("docs/grpc-results.md", "speed tables", speed.tables())
     if results.load("failover"):
         results.put_table("docs/failover.md", "gRPC tables", failover.tables())
 

@@ -19,6 +19,8 @@ BUILD = REPOSITORY / "target/grpc-compat"
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
 TITLES = {"java": "Java 5.2.0", "go": "Go 5.1.4", "python": "Python 5.1.2", "node": "Node.js 1.0.8", "rust": "Rust 5.0.0"}
+# The faults also hit a Go client whose TLS is switched off, as only that can use a list of addresses.
+FAULT_TITLES = TITLES | {"go-plain": "Go 5.1.4 without TLS"}
 
 # A call fails after this time, which is longer than any timeout of the clients.
 CALL_SECONDS = 60
@@ -124,8 +126,9 @@ class Driver:
         self.calls[number] = asyncio.get_running_loop().create_future()
         self.process.stdin.write(json.dumps(request | {"id": number}).encode() + b"\n")
         try:
-            answer = await asyncio.wait_for(self.calls[number], CALL_SECONDS)
-        except asyncio.TimeoutError:
+            async with asyncio.timeout(CALL_SECONDS):
+                answer = await self.calls[number]
+        except TimeoutError:
             raise NoAnswer(f"{request['op']}: the call has not returned after {CALL_SECONDS} s") from None
         finally:
             del self.calls[number]
@@ -158,6 +161,7 @@ def command(language: str, home: Path) -> list[str]:
     return {
         "java": [*JAVA, "-Xmx768m", f"-Duser.home={home}", "-cp", f"{BUILD}/java/classes:{BUILD}/java/lib/*", "raftmq.compat.grpc.Driver"],
         "go": [f"{BUILD}/go/driver"],
+        "go-plain": ["env", "rocketmq.client.enableSsl=false", f"{BUILD}/go/driver"],
         "python": [f"{BUILD}/python/bin/python", "-B", f"{REPOSITORY}/compat/grpc/python/driver.py"],
         "node": ["node", f"{BUILD}/node/driver.js"],
         "rust": [f"{BUILD}/rust/debug/grpc-driver"],

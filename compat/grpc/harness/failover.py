@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Generic, TypeVar
 
 from . import results
-from .drivers import TITLES, run_driver
+from .drivers import FAULT_TITLES, run_driver
 from .load import Application, Figures
 from .servers import Group, RocketMq, run_group, run_rocketmq
 
@@ -165,7 +165,7 @@ def tables() -> str:
     stored = results.load("failover")
     sections = []
     for name, fault in FAULTS.items():
-        runs = {title: stored[key] for language, title in TITLES.items() if (key := f"{name} {language}") in stored}
+        runs = {title: stored[key] for language, title in FAULT_TITLES.items() if (key := f"{name} {language}") in stored}
         if not runs:
             continue
         columns = list(next(iter(runs.values()))[0])

@@ -8,7 +8,7 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -19,6 +19,7 @@ NODES = (1, 2, 3)
 # Both systems ask about a half message after 6 s, and repeat that at this interval in place of their default, 30 s or more.
 CHECK_INTERVAL_MS = 3000
 START_SECONDS = 120
+SMALL_JAVA = (*JAVA, "-Xmx1g")
 
 
 async def run(*command: str | Path, environment: Mapping[str, str] | None = None) -> str:
@@ -40,12 +41,16 @@ class Group:
         self.directory = directory
         self.port_offset = port_offset
         self.addresses = [f"127.0.0.1:{8080 + node + port_offset}" for node in NODES]
-        self.remoting = Remoting(10911 + port_offset)
+        self.remoting = Remoting(self.client_port(1))
         self.authority = directory / "security/ca.pem"
 
+    def client_port(self, node: int) -> int:
+        return 10911 + 100 * (node - 1) + self.port_offset
+
     def access(self, language: str) -> dict[str, str]:
-        # The Node.js client takes a list for one host name, and the Rust client keeps sending to the dead addresses of a list.
-        return {"endpoints": self.addresses[0] if language in ("node", "rust") else ";".join(self.addresses)}
+        # docs/grpc.md explains why the other clients cannot use a list.
+        takes_list = language in ("java", "python", "go-plain")
+        return {"endpoints": ";".join(self.addresses) if takes_list else self.addresses[0]}
 
     async def cluster(self, command: str, *arguments: str) -> str:
         return await run(self.binary, "cluster", command, "--dir", self.directory, "--port-offset", str(self.port_offset), *arguments)
@@ -78,9 +83,10 @@ async def run_group(logs: Path, port_offset: int, *options: str) -> AsyncIterato
 class RocketMq:
     """A name server, one broker without replicas, and a proxy: in the broker's process in local mode, or beside it in cluster mode."""
 
-    def __init__(self, directory: Path, port_offset: int, mode: str) -> None:
+    def __init__(self, directory: Path, port_offset: int, mode: str, java: Sequence[str]) -> None:
         self.directory = directory
         self.mode = mode
+        self.java = java
         self.name_server_port = 9876 + port_offset
         self.grpc_port = 8081 + port_offset
         self.remoting = Remoting(10911 + port_offset)
@@ -108,13 +114,13 @@ class RocketMq:
         (self.directory / "broker.conf").write_text("".join(f"{name}={value}\n" for name, value in broker.items()))
         (self.directory / "proxy.conf").write_text(json.dumps(proxy))
 
-    async def launch(self, name: str, option: str, heap: str, port: int) -> None:
+    async def launch(self, name: str, option: str, port: int) -> None:
         """Starts a server, and waits until its port is open."""
         main_class = f"org.apache.rocketmq.{name}.{name.capitalize()}Startup"
         with (self.directory / f"{name}.log").open("ab") as log:
             # `setpriv` ends the server if this process dies.
             process = self.processes[name] = await asyncio.create_subprocess_exec(
-                "setpriv", "--pdeathsig", "KILL", *JAVA, *os.environ["JAVA_OPENS"].split(), f"-Xmx{heap}", "-XX:MaxDirectMemorySize=2g",
+                "setpriv", "--pdeathsig", "KILL", *self.java, *os.environ["JAVA_OPENS"].split(), "-XX:MaxDirectMemorySize=2g",
                 f"-Duser.home={self.directory}", "-cp", f"{BUILD}/proxy/lib/*", main_class, option, f"{self.directory}/{name}.conf",
                 stdout=log, stderr=log, env=os.environ | {"ROCKETMQ_HOME": str(self.directory)},
             )
@@ -133,7 +139,7 @@ class RocketMq:
             await asyncio.sleep(0.2)
 
     async def start_proxy(self) -> None:
-        await self.launch("proxy", "-pc", "1g", self.grpc_port)
+        await self.launch("proxy", "-pc", self.grpc_port)
 
     async def stop(self, name: str, how: signal.Signals) -> None:
         process = self.processes[name]
@@ -152,13 +158,13 @@ async def is_open(port: int) -> bool:
 
 
 @asynccontextmanager
-async def run_rocketmq(logs: Path, port_offset: int, mode: str) -> AsyncIterator[RocketMq]:
-    system = RocketMq(logs / "rocketmq", port_offset, mode)
+async def run_rocketmq(logs: Path, port_offset: int, mode: str, java: Sequence[str] = SMALL_JAVA) -> AsyncIterator[RocketMq]:
+    system = RocketMq(logs / "rocketmq", port_offset, mode, java)
     system.write_settings()
     try:
-        await system.launch("namesrv", "-c", "256m", system.name_server_port)
+        await system.launch("namesrv", "-c", system.name_server_port)
         if mode == "cluster":
-            await system.launch("broker", "-c", "1g", system.remoting.port)
+            await system.launch("broker", "-c", system.remoting.port)
             await system.await_registration()
         await system.start_proxy()
         await system.await_registration()

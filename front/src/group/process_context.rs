@@ -52,6 +52,7 @@ pub struct ProcessContext {
     pub(crate) other_protocols: OtherProtocolLog,
     pub(crate) admin_handler: OnceLock<AdminHandler>,
     next_connection: AtomicU64,
+    next_call: AtomicU64,
     started: Instant,
 }
 
@@ -73,6 +74,7 @@ impl ProcessContext {
             // Ids start at 1 because 0 is reserved. A forwarded client's id includes the id of the member connection that it came
             // over, and 0 in that place means that the client is connected directly.
             next_connection: AtomicU64::new(1),
+            next_call: AtomicU64::new(0),
             started: Instant::now(),
             world,
             limits,
@@ -117,6 +119,11 @@ impl ProcessContext {
     /// Returns the id of a new connection, which is unique in the process.
     pub(crate) fn next_connection_id(&self) -> u64 {
         self.next_connection.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns the number of a gRPC call that is forwarded, which is unique in the process.
+    pub(crate) fn next_call_number(&self) -> u64 {
+        self.next_call.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Creates a multiplexed connection to another member over a stream.

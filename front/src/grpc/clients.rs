@@ -24,7 +24,7 @@ use crate::handlers::convert::consumer_data;
 use crate::handlers::heartbeat::{apply_heartbeat, check_consumer_group, create_missing_groups};
 use crate::limits::{
     CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_ASSIGNMENTS_MAX, GRPC_REGISTRATION_INTERVAL,
-    HEARTBEAT_GROUPS_MAX,
+    HEARTBEAT_BYTES_MAX, HEARTBEAT_GROUPS_MAX,
 };
 use crate::network::client_connection::ClientConnection;
 use crate::network::grpc_client::{ClientState, GrpcClient, LastReceive};
@@ -108,7 +108,8 @@ pub(super) fn add_produced_topic(state: &mut ClientState, topic: &str) -> bool {
         && state.produced_topics.insert(topic.to_owned())
 }
 
-/// Returns true if the subscription is new or has changed. An invalid one is left out; its receives fail with the reason.
+/// Returns true if the subscription is new or has changed. One that is invalid or too much is left out, which only hides it from
+/// operators: each receive has its own filter.
 pub(super) fn subscribe(
     state: &mut ClientState,
     (topic, filter): (&str, &Option<pb::FilterExpression>),
@@ -120,7 +121,9 @@ pub(super) fn subscribe(
         Some(known) => known.expression != expression || known.expression_type != expression_type,
         None => state.subscriptions.len() < HEARTBEAT_GROUPS_MAX && validate_topic(topic).is_ok(),
     };
-    if !is_new || expression.len() > EXPRESSION_BYTES_MAX {
+    let bytes =
+        || state.subscriptions.values().map(|known| known.expression.len()).sum::<usize>() + expression.len();
+    if !is_new || expression.len() > EXPRESSION_BYTES_MAX || bytes() > HEARTBEAT_BYTES_MAX / 4 {
         return false;
     }
     let (topic, expression, expression_type) =

@@ -9,6 +9,7 @@ use std::time::Duration;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use raftmq_grpc::AuthorityMask;
 use raftmq_grpc::framing::Executor;
 use raftmq_world::{KeepAlive, Stream};
 
@@ -36,6 +37,7 @@ pub(crate) async fn serve(
     let connection = Arc::new(GrpcConnection::new(
         process.next_connection_id(),
         peer,
+        stream.is_encrypted(),
         &process.limits,
         process.buffered_output.clone(),
     ));
@@ -68,7 +70,8 @@ async fn run(service: &Arc<Service>, stream: Stream) {
         .auto_date_header(false);
     // A client that gives up many waiting calls at once must not look like an attack on HTTP/2.
     builder.max_pending_accept_reset_streams(1024);
-    let mut serving = Box::pin(builder.serve_connection(TokioIo::new(Stream::other(socket)), calls));
+    let masked = tokio::io::join(AuthorityMask::new(Stream::other(socket.clone())), Stream::other(socket));
+    let mut serving = Box::pin(builder.serve_connection(TokioIo::new(masked), calls));
     let ended = tokio::select! {
         ended = &mut serving => Some(ended),
         () = connection.wait_for(ConnectionState::Ending) => None,

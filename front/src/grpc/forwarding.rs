@@ -3,7 +3,6 @@
 //! messages ends instead, as its client asks again by itself.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +15,7 @@ use raftmq_remoting::codes::response;
 use raftmq_remoting::{Command, Ext};
 use raftmq_world::hash::HashMap;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::authorization::Caller;
 use super::call::{Call, CallResult, Origin};
@@ -24,7 +23,9 @@ use super::failure::Failure;
 use super::methods::{self, ServedBy, Traffic, spec_of};
 use crate::group::group_context::GroupContext;
 use crate::group::leader::{CurrentLeader, wait_for_successor};
-use crate::limits::{FORWARD_RETRY_DELAY, GRPC_FORWARD_TIME_MAX, GRPC_REFUSAL_TIME, SEND_LEADER_WAIT_MAX};
+use crate::limits::{
+    FORWARD_RETRY_DELAY, GRPC_FORWARD_TIME_MAX, GRPC_REFUSAL_TIME, OLD_LEADER_TIMEOUT, SEND_LEADER_WAIT_MAX,
+};
 use crate::network::calls::CallError;
 use crate::network::mux::MuxSession;
 use crate::reply::{Refusal, RefusalReason};
@@ -119,13 +120,30 @@ pub(super) async fn execute_at_leader(
             CurrentLeader::Remote(member, mux) => {
                 Box::pin(forward(call, (member, &mux), (method, encoded))).await
             }
-            CurrentLeader::Unknown(refusal) => Err(refusal.into()),
+            CurrentLeader::Unknown(refusal) => {
+                Box::pin(wait_for_leader(context, deadline)).await;
+                Err(refusal.into())
+            }
         };
         match result {
             Err(failure) if failure.needs_leader && Instant::now() < deadline => {
                 sleep(FORWARD_RETRY_DELAY).await
             }
             result => return result,
+        }
+    }
+}
+
+/// Waits until a leader may be known. Thousands of calls may wait, and must not keep the member from its election.
+async fn wait_for_leader(context: &GroupContext, deadline: Instant) {
+    let (mut role, mut sessions) = (context.replica.watch_role(), context.mux_sessions.subscribe());
+    role.mark_unchanged();
+    if CurrentLeader::find(context).unknown_reason().is_some() {
+        tokio::select! {
+            _ = role.changed() => {}
+            _ = sessions.changed() => {}
+            // A leadership transfer that fails changes no role.
+            () = sleep_until(deadline.min(Instant::now() + OLD_LEADER_TIMEOUT)) => {}
         }
     }
 }
@@ -154,9 +172,8 @@ async fn forward(
     (member, mux): (u64, &MuxSession),
     (method, request): (Method, &Bytes),
 ) -> CallResult {
-    static LAST_NUMBER: AtomicU64 = AtomicU64::new(0);
     let polls = spec_of(method).traffic == Traffic::Polls;
-    let mut cancel = CancelOnDrop(mux, polls.then(|| LAST_NUMBER.fetch_add(1, Ordering::Relaxed)));
+    let mut cancel = CancelOnDrop(mux, polls.then(|| call.context.process.next_call_number()));
     let command = {
         let unconfirmed = call.unconfirmed_now();
         let forwarded = ForwardedCall {

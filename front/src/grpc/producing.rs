@@ -13,6 +13,7 @@ use raftmq_grpc::records::{SentRecord, queue_of_message_group};
 use raftmq_message::topic::validate_topic;
 use raftmq_raft::{BatchCompletion, MessageBatch, MessagePosition, ProposeError};
 use raftmq_remoting::header::RecallHandle;
+use raftmq_world::Mutation;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -136,7 +137,7 @@ async fn store(
         }
     };
     let mut key_lock = None;
-    if encoded.may_be_duplicate {
+    if encoded.may_be_duplicate && !Mutation::StoreEveryTry.is_on() {
         drop(in_flight);
         key_lock = Some(Box::pin(context.wait_for_earlier_attempts(Some(record.unique_key))).await?);
         let earlier;

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_broker::state::{MessageType, Topic};
-use raftmq_grpc::name_of;
 use raftmq_grpc::pb::{self, Code, Endpoints, Permission};
+use raftmq_grpc::{ProtoMessage, name_of};
 use raftmq_message::topic::validate_topic;
 use raftmq_remoting::body::{QueueData, perm};
 
@@ -16,11 +16,10 @@ use super::call::{Call, CallResult, answer};
 use super::clients::check_group;
 use super::failure::Failure;
 
-/// The clients in these languages use the next address of a list when one fails. The Node.js client cannot use a list, and the Rust
-/// client goes on calling dead addresses.
-const LANGUAGES_WITH_FAILOVER: [&str; 4] = ["JAVA", "GO", "GOLANG", "PYTHON"];
 /// A name server's entry for one broker cannot make a route longer than this.
 const QUEUES_PER_BROKER_MAX: i32 = 4096;
+/// A route repeats at most this many bytes of its request's topic, and of its endpoints.
+const REPEATED_BYTES_MAX: usize = 512;
 
 /// The queues of a topic on one broker.
 struct BrokerQueues {
@@ -86,6 +85,13 @@ async fn brokers_of(
     let (context, name) = (&call.context, name_of(topic));
     let own_name = &context.config.broker_name;
     validate_topic(name).map_err(raftmq_broker::Error::from)?;
+    // Each queue of the answer repeats the topic and the endpoints.
+    if topic.as_ref().is_some_and(|topic| topic.encoded_len() > REPEATED_BYTES_MAX) {
+        return Err(Failure::new(
+            Code::IllegalTopic,
+            format!("the namespace and the name have more than {REPEATED_BYTES_MAX} bytes"),
+        ));
+    }
     let route = context
         .other_groups
         .route(&context.config, &*context.process.world.network, name)
@@ -104,14 +110,16 @@ async fn brokers_of(
         };
         counts.insert(own_name, own_counts);
     }
-    let configured = configured.as_ref().filter(|_| call.is_address_own && counts.len() == 1);
+    let configured = configured
+        .as_ref()
+        .filter(|own| call.is_address_own && counts.len() == 1 && own.encoded_len() <= REPEATED_BYTES_MAX);
     let with_endpoints = |(broker_name, counts): (&String, QueueData)| {
         let endpoints = if broker_name == own_name {
             own_endpoints(call, configured)
         } else {
             let addresses =
                 &route.broker_datas.iter().find(|broker| broker.broker_name == *broker_name)?.broker_addrs;
-            list_of(call, addresses.values().cloned())
+            list_of(call, &addresses.values().cloned().collect())
                 .unwrap_or(Endpoints::of([addresses.values().next()?.as_str()]))
         };
         let template = pb::MessageQueue {
@@ -126,21 +134,44 @@ async fn brokers_of(
     if brokers.is_empty() { Err(Failure::no_topic(name)) } else { Ok(brokers) }
 }
 
-/// A client that cannot use the list of members stays with the addresses that it was given, or with this member.
+/// A client that cannot use the list of members stays with the addresses that it was given, or with this member. Learners are not
+/// listed, as they may be at another site.
 fn own_endpoints(call: &Call, configured: Option<&Endpoints>) -> Endpoints {
-    let (group, own) = (call.context.replica.group(), &call.context.config.advertise);
-    let others = group.other_nodes().into_iter().filter_map(|node| Some(group.member_info(node)?.client));
-    list_of(call, others.chain([own.clone()]))
-        .or_else(|| configured.filter(|configured| configured.is_portable()).cloned())
-        .unwrap_or_else(|| Endpoints::of([own.as_str()]))
+    let (group, config) = (call.context.replica.group(), &call.context.config);
+    let address_of = |node| {
+        if node == config.node_id {
+            Some(config.advertise.clone())
+        } else {
+            Some(group.member_info(node)?.client)
+        }
+    };
+    let members: BTreeSet<_> = group.voting_nodes().into_iter().filter_map(address_of).collect();
+    let own = Endpoints::of([config.advertise.as_str()]);
+    // The client port is better than another port of the same node, because a supervisor keeps it open during a restart.
+    let hosts = |endpoints: &Endpoints| {
+        endpoints.addresses.iter().map(|address| address.host.clone()).collect::<Vec<_>>()
+    };
+    let is_usable = |configured: &&Endpoints| {
+        configured.is_portable() && (members.len() == 1 || hosts(configured) != hosts(&own))
+    };
+    list_of(call, &members).or_else(|| configured.filter(is_usable).cloned()).unwrap_or(own)
 }
 
 /// Returns the endpoints for several addresses, if the client can fail over between them.
-fn list_of(call: &Call, addresses: impl Iterator<Item = String>) -> Option<Endpoints> {
-    let sorted: BTreeSet<_> = addresses.collect();
-    let endpoints = Endpoints::of(sorted.iter().map(String::as_str));
-    let can_fail_over = LANGUAGES_WITH_FAILOVER.contains(&&*call.metadata.language);
-    Some(endpoints).filter(|list| can_fail_over && list.addresses.len() > 1 && list.is_portable())
+fn list_of(call: &Call, addresses: &BTreeSet<String>) -> Option<Endpoints> {
+    let endpoints = Endpoints::of(addresses.iter().map(String::as_str));
+    Some(endpoints).filter(|list| can_fail_over(call) && list.addresses.len() > 1 && list.is_portable())
+}
+
+/// Returns true if the client uses the next address of a list when one fails. The Node.js client cannot use a list, and the Rust
+/// client goes on calling dead addresses.
+fn can_fail_over(call: &Call) -> bool {
+    match &*call.metadata.language {
+        "JAVA" => true,
+        // With TLS, these ask for the whole list as the server's name, which rustls refuses.
+        "GO" | "GOLANG" | "PYTHON" => call.connection().is_some_and(|connection| !connection.is_encrypted),
+        _ => false,
+    }
 }
 
 /// The types of a topic that only other brokers have are unknown here. Those brokers check each send.

@@ -35,6 +35,8 @@ const EXPONENTIAL_RETRIES: (i64, i64, i64) = (5000, 7_200_000, 2);
 /// RocketMQ's delays before the retries of a group without a policy of its own, in seconds.
 const RETRY_DELAYS: [i64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
+/// The Node.js client names this as its language. It ignores a policy with a list of delays, and would then make only one attempt.
+const NODE_LANGUAGE: &str = "HTTP";
 
 struct Telemetry {
     call: Call,
@@ -195,7 +197,7 @@ impl Telemetry {
         subscription.fifo = Some(group.consume_message_orderly);
         subscription.receive_batch_size = Some(POP_MESSAGES_MAX as i32);
         subscription.long_polling_timeout = Some(duration_of(GRPC_POLL_TIME));
-        Ok((client, retry_policy_of(&group)))
+        Ok((client, retry_policy_of(&group, &self.call.metadata.language)))
     }
 
     /// Makes this stream the one over which its client gets commands.
@@ -226,16 +228,20 @@ fn exponential((initial_ms, max_ms, multiplier): (i64, i64, i64)) -> Strategy {
     Strategy::ExponentialBackoff(pb::ExponentialBackoff { initial, max, multiplier: multiplier as f32 })
 }
 
-fn retry_policy_of(group: &SubscriptionGroup) -> pb::RetryPolicy {
+fn retry_policy_of(group: &SubscriptionGroup, language: &str) -> pb::RetryPolicy {
     let policy = &group.retry_policy;
     let strategy = if policy.is_exponential {
         exponential(policy.exponential.unwrap_or(EXPONENTIAL_RETRIES))
     } else {
         let own = policy.customized.clone().filter(|delays| !delays.is_empty());
         let delays_ms = own.unwrap_or_else(|| RETRY_DELAYS.map(|seconds| seconds * 1000).into());
-        Strategy::CustomizedBackoff(pb::CustomizedBackoff {
-            next: delays_ms.into_iter().map(duration_of_ms).collect(),
-        })
+        if language == NODE_LANGUAGE {
+            exponential((delays_ms[0], delays_ms[delays_ms.len() - 1], 2))
+        } else {
+            Strategy::CustomizedBackoff(pb::CustomizedBackoff {
+                next: delays_ms.into_iter().map(duration_of_ms).collect(),
+            })
+        }
     };
     pb::RetryPolicy { max_attempts: group.retry_max_times.max(0).saturating_add(1), strategy: Some(strategy) }
 }

@@ -24,6 +24,7 @@ pub(crate) struct GrpcConnection {
     /// Unique among all connections of this process.
     pub(crate) id: u64,
     pub(crate) peer: SocketAddr,
+    pub(crate) is_encrypted: bool,
     /// The users and rights that the connection has used.
     pub(crate) grants: Mutex<Grants>,
     pub(crate) is_authenticated: AtomicBool,
@@ -62,10 +63,17 @@ impl Drop for CountedOutput {
 }
 
 impl GrpcConnection {
-    pub(crate) fn new(id: u64, peer: SocketAddr, limits: &Limits, buffered_output: Arc<Gauge>) -> Self {
+    pub(crate) fn new(
+        id: u64,
+        peer: SocketAddr,
+        is_encrypted: bool,
+        limits: &Limits,
+        buffered_output: Arc<Gauge>,
+    ) -> Self {
         Self {
             id,
             peer,
+            is_encrypted,
             grants: Mutex::default(),
             is_authenticated: AtomicBool::default(),
             next_login_ms: AtomicU64::default(),

@@ -91,6 +91,11 @@ impl Group {
         members.filter(|node| *node != self.inner.config.node_id).collect()
     }
 
+    /// Node ids of the voters.
+    pub fn voting_nodes(&self) -> Vec<u64> {
+        self.voters().into_iter().map(node_of).collect()
+    }
+
     /// Raft ids of the voters.
     pub(super) fn voters(&self) -> BTreeSet<NodeId> {
         let metrics = self.inner.raft.metrics();

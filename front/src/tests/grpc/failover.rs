@@ -28,9 +28,8 @@ async fn route_names_all_members_unless_the_client_cannot_use_them() {
     let configured = pb::Endpoints::of(["balancer.example:8081"]);
     for (broker, _) in &cluster.members {
         let mut client = GrpcClient::connect(broker, "c").await;
-        for (language, expected) in
-            [("JAVA", pb::Endpoints::of(addresses.iter().map(String::as_str))), ("HTTP", configured.clone())]
-        {
+        let all = pb::Endpoints::of(addresses.iter().map(String::as_str));
+        for (language, expected) in [("JAVA", all.clone()), ("PYTHON", all), ("HTTP", configured.clone())] {
             client.0.metadata.language = language.into();
             let request = pb::QueryRouteRequest { topic: named("T"), endpoints: Some(configured.clone()) };
             let route: pb::QueryRouteResponse = client.call(Method::QueryRoute, &request).await;
@@ -42,6 +41,13 @@ async fn route_names_all_members_unless_the_client_cannot_use_them() {
                 .collect();
             assert_eq!(queues, [0, 1].map(|id| (id, pb::Permission::ReadWrite, &broker)));
         }
+        let direct = pb::QueryRouteRequest {
+            topic: named("T"),
+            endpoints: Some(pb::Endpoints::of([&*format!("{}:8081", broker.address.ip())])),
+        };
+        let queue =
+            client.call::<pb::QueryRouteResponse>(Method::QueryRoute, &direct).await.message_queues.remove(0);
+        assert_eq!(queue.broker.unwrap().endpoints, Some(pb::Endpoints::of([&*broker.address.to_string()])));
         let missing = pb::QueryRouteRequest { topic: named("Missing"), endpoints: None };
         assert_eq!(client.code_of(Method::QueryRoute, &missing).await, Code::TopicNotFound);
     }

@@ -11,7 +11,7 @@ async fn clients_of_both_protocols_read_each_others_messages() {
         (system.tag, system.keys, system.born_host) =
             (Some("A".into()), vec!["k".into(), "l".into()], "host".into())
     });
-    sent.user_properties.insert("colour".into(), "red".into());
+    sent.user_properties.insert("TRAN_ID".into(), "red".into());
     assert_eq!(client.send(sent.clone()).await.message_id, "abc");
     let mut remoting = fixture.client().await;
     remoting.call_ok(send("T", "from remoting")).await;
@@ -29,7 +29,7 @@ async fn clients_of_both_protocols_read_each_others_messages() {
     let pulled = remoting.call_ok(pull("T", 0, 0, "A")).await;
     let record = RecordIter::new(&pulled.body).next().unwrap().unwrap();
     assert_eq!(
-        ["UNIQ_KEY", "KEYS", "colour"].map(|name| record.property(name).unwrap()),
+        ["UNIQ_KEY", "KEYS", "TRAN_ID"].map(|name| record.property(name).unwrap()),
         ["abc", "k l", "red"]
     );
     fixture.stop().await;
