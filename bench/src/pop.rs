@@ -158,26 +158,10 @@ impl Consumer<'_> {
             response::POLLING_TIMEOUT | response::PULL_NOT_FOUND => return Ok(Vec::new()),
             code => bail!("a pop is refused with code {code}: {}", answer.remark.unwrap_or_default()),
         }
-        let PopResponse { pop_time, revive_queue_id, start_offsets, .. } = PopResponse::decode(&answer)?;
+        let popped = PopResponse::decode(&answer)?;
         let acknowledgement = |record: raftmq_message::RecordView<'_>| {
-            let (queue_id, offset, prefix) =
-                (record.queue_id(), record.queue_offset(), format!("0 {} ", record.queue_id()));
-            let first = start_offsets
-                .iter()
-                .flat_map(|list| list.split(';'))
-                .find_map(|item| item.strip_prefix(&prefix));
-            let header = AckHeader {
-                consumer_group: self.group.to_owned(),
-                topic: record.topic().to_owned(),
-                queue_id,
-                extra_info: format!(
-                    "{} {pop_time} {INVISIBLE_MS} {revive_queue_id} 0 broker-a {queue_id} {offset}",
-                    first.unwrap_or("0")
-                ),
-                offset,
-                invisible_time: None,
-                suspend: false,
-            };
+            let place = (record.topic(), record.queue_id(), record.queue_offset());
+            let header = AckHeader::of_message(self.group, "broker-a", &popped, place);
             Command::request(request::ACK_MESSAGE, header.to_ext())
         };
         Ok(RecordIter::new(&answer.body).flatten().map(acknowledgement).collect())

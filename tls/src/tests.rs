@@ -82,7 +82,8 @@ async fn connect(client: &dyn Network, server: &dyn Network) -> (io::Result<Stre
     };
     let accepting = async {
         let (stream, peer) = listener.accept().await?;
-        let mut stream = server.secure_accepted(stream, peer).await?;
+        // Servers look at the first bytes, which must not hide that the stream is encrypted.
+        let (mut stream, _) = server.secure_accepted(stream, peer).await?.starts_with(b"PRI ").await?;
         assert_eq!(stream.read_u8().await?, b'x');
         Ok(stream)
     };

@@ -170,4 +170,13 @@ impl Socket for PeekedSocket {
     fn keep_alive(&self, how: KeepAlive) {
         self.socket.keep_alive(how);
     }
+
+    /// The next process would lack the bytes that were read ahead, so it cannot resume the connection.
+    fn preserve(&self, crash_policy: CrashPolicy) -> Option<PreservedConnection> {
+        (crash_policy == CrashPolicy::Reset).then(|| self.socket.preserve(crash_policy))?
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.socket.is_encrypted()
+    }
 }

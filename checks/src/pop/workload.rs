@@ -249,18 +249,8 @@ impl PopWorkload {
                 batch_start: first.map_or(offset, |(_, ack)| ack.offset),
                 ack: None,
             });
-            let ack = AckHeader {
-                consumer_group: group.name().to_owned(),
-                topic: record.topic().to_owned(),
-                queue_id,
-                extra_info: format!(
-                    "{offset} {} {INVISIBLE_MS} 0 0 {BROKER_NAME} {queue_id} {offset}",
-                    popped.pop_time
-                ),
-                offset,
-                invisible_time: None,
-                suspend: false,
-            };
+            let ack =
+                AckHeader::of_message(group.name(), BROKER_NAME, &popped, (record.topic(), queue_id, offset));
             held.push((history.deliveries.len() - 1, ack));
         }
         held

@@ -117,9 +117,9 @@ fn every_method_needs_its_rights_on_both_ports_and_revocation_ends_a_waiting_rec
                     Code::Forbidden
                 );
             }
-            let publishing = pb::Publishing { topics: vec![Resource::named("theirs")], ..Default::default() };
+            let subscription = pb::Subscription { group: named("other"), ..Default::default() };
             let settings = pb::Settings {
-                pub_sub: Some(pb::settings::PubSub::Publishing(publishing)),
+                pub_sub: Some(pb::settings::PubSub::Subscription(subscription)),
                 ..Default::default()
             };
             let command = pb::TelemetryCommand {

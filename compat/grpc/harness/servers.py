@@ -49,7 +49,7 @@ class Group:
 
     def access(self, language: str) -> dict[str, str]:
         # docs/grpc.md explains why the other clients cannot use a list.
-        takes_list = language in ("java", "python", "go-plain")
+        takes_list = language in ("java", "go-plain") or language == "python" and not self.authority.exists()
         return {"endpoints": ";".join(self.addresses) if takes_list else self.addresses[0]}
 
     async def cluster(self, command: str, *arguments: str) -> str:

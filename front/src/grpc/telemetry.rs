@@ -37,6 +37,8 @@ const RETRY_DELAYS: [i64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
 /// The Node.js client names this as its language. It ignores a policy with a list of delays, and would then make only one attempt.
 const NODE_LANGUAGE: &str = "HTTP";
+/// After a stream has ended with an error, the Rust client logs that error in an endless loop. So its streams end without one.
+const RUST_LANGUAGE: &str = "RUST";
 
 struct Telemetry {
     call: Call,
@@ -53,7 +55,9 @@ pub(super) fn start(call: Call, caller: Caller, (meter, body): (Arc<InputMeter>,
     raftmq_world::spawn(async move {
         let ended = telemetry.run(meter.read_stream(body, GRPC_REQUEST_BYTES_MAX), &meter).await;
         telemetry.detach();
-        if let Err(status) = ended {
+        if let Err(status) = ended
+            && telemetry.call.metadata.language != RUST_LANGUAGE
+        {
             // The client may be gone.
             let _ = telemetry.output.send(Err(status));
         }
@@ -153,11 +157,12 @@ impl Telemetry {
         &mut self,
         publishing: &mut pb::Publishing,
     ) -> Result<(Arc<GrpcClient>, pb::RetryPolicy), Failure> {
-        let need = |topic| Need::topic(topic, Actions::of(&[Action::Pub]));
-        publishing.topics.iter().try_for_each(|topic| self.caller.require(&self.call, need(&topic.name)))?;
         let client = self.attach()?;
-        for topic in &publishing.topics {
-            add_produced_topic(&mut client.state.lock(), &topic.name);
+        // A missing right fails the first send and not the settings, because clients would ask for those again without end.
+        for pb::Resource { name, .. } in &publishing.topics {
+            if self.caller.require(&self.call, Need::topic(name, Actions::of(&[Action::Pub]))).is_ok() {
+                add_produced_topic(&mut client.state.lock(), name);
+            }
         }
         let message_bytes = self.call.context.broker.dynamic_config.current().message_bytes;
         (publishing.max_body_size, publishing.validate_message_type) =

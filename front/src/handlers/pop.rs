@@ -219,7 +219,7 @@ pub(crate) async fn change_invisible_time(context: Arc<GroupContext>, command: C
     let invisible =
         header.invisible_time.ok_or_else(|| Refusal::invalid_parameter("invisibleTime is missing"))?;
     let (invisible, is_attempt) = (duration_of("invisibleTime", invisible)?, !header.suspend);
-    let revive_queue_id = header.extra_info.split(' ').nth(3).and_then(|id| id.parse().ok()).unwrap_or(0);
+    let revive_queue_id = header.revive_queue_id().unwrap_or(0);
     let (queue, receipt) = receipt_of(&context, header)?;
     let visible_ms =
         context.broker.pop_service.change_invisible_time(queue, receipt, invisible, is_attempt).await?;

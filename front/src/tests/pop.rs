@@ -59,19 +59,16 @@ impl Client {
             return Vec::new();
         }
         assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
-        let pop_time = PopResponse::decode(&answer).unwrap().pop_time;
+        let popped = PopResponse::decode(&answer).unwrap();
         let held = RecordIter::new(&answer.body).map(Result::unwrap).map(|record| Held {
             body: String::from_utf8(record.body().to_vec()).unwrap(),
             reconsume_times: record.reconsume_times(),
-            ack: AckHeader {
-                consumer_group: "G".into(),
-                topic: record.topic().into(),
-                queue_id: record.queue_id(),
-                extra_info: format!("0 {pop_time} 0 0 0 broker-a 0 0"),
-                offset: record.queue_offset(),
-                invisible_time: None,
-                suspend: false,
-            },
+            ack: AckHeader::of_message(
+                "G",
+                "broker-a",
+                &popped,
+                (record.topic(), record.queue_id(), record.queue_offset()),
+            ),
         });
         held.collect()
     }

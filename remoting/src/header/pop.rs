@@ -67,6 +67,36 @@ header! {
 }
 
 impl AckHeader {
+    /// Returns the acknowledgement of a message in the answer `popped` from the broker `broker_name`. `topic` is that of the stored
+    /// message.
+    pub fn of_message(
+        consumer_group: &str,
+        broker_name: &str,
+        popped: &PopResponse,
+        (topic, queue_id, offset): (&str, i32, i64),
+    ) -> Self {
+        let PopResponse { pop_time, invisible_time, revive_queue_id, start_offsets, .. } = popped;
+        let prefix = format!("0 {queue_id} ");
+        let mut items = start_offsets.iter().flat_map(|list| list.split(';'));
+        let first = items.find_map(|item| item.strip_prefix(&prefix)).unwrap_or("0");
+        Self {
+            consumer_group: consumer_group.to_owned(),
+            topic: topic.to_owned(),
+            queue_id,
+            extra_info: format!(
+                "{first} {pop_time} {invisible_time} {revive_queue_id} 0 {broker_name} {queue_id} {offset}"
+            ),
+            offset,
+            invisible_time: None,
+            suspend: false,
+        }
+    }
+
+    /// Returns the `reviveQid` in the receipt.
+    pub fn revive_queue_id(&self) -> Option<i32> {
+        self.extra_info.split(' ').nth(3)?.parse().ok()
+    }
+
     /// Returns the `popTime` in the receipt.
     pub fn pop_time(&self) -> Option<i64> {
         self.extra_info.split(' ').nth(1)?.parse().ok()
