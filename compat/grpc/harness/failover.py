@@ -50,6 +50,12 @@ async def kill_each(group: Group, restart: bool) -> None:
         await asyncio.sleep(RECOVERY_SECONDS)
 
 
+async def stop_each(group: Group) -> None:
+    for process_id in (await group.process_ids()).values():
+        os.kill(process_id, signal.SIGTERM)
+        await asyncio.sleep(RECOVERY_SECONDS)
+
+
 async def suspend_each(group: Group) -> None:
     for process_id in (await group.process_ids()).values():
         os.kill(process_id, signal.SIGSTOP)
@@ -72,7 +78,12 @@ separate_proxy = partial(run_rocketmq, mode="cluster")
 
 FAULTS: dict[str, Fault[Any]] = {
     "rolling": Fault[Group](
-        "RaftMQ: rolling restart", "`raftmq cluster restart` restarts the three nodes of a supervised group, one after another.",
+        "RaftMQ: rolling restart", "The three members are stopped (SIGTERM) 5 s apart, the leader first. The supervisor starts each again.",
+        run_group, stop_each,
+    ),
+    "rolling-supervisors": Fault[Group](
+        "RaftMQ: rolling restart with the supervisors",
+        "`raftmq cluster restart` restarts each node with its supervisor, so the node's ports are closed for a moment.",
         run_group, lambda group: group.cluster("restart"),
     ),
     "kill": Fault[Group](
