@@ -103,6 +103,8 @@ class RocketMq:
             "enablePropertyFilter": "true", "recallMessageEnable": "true", "transactionCheckInterval": CHECK_INTERVAL_MS,
             # With the defaults, the broker refuses sends as soon as the clients keep the machine's processors busy.
             "osPageCacheBusyTimeOutMills": 5000, "waitTimeMillsInSendQueue": 5000,
+            # The default lets only 1,024 receives wait.
+            "popPollingSize": 20_000,
         }
         proxy = {
             "rocketMQClusterName": "DefaultCluster", "namesrvAddr": name_server, "proxyMode": self.mode,

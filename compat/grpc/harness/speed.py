@@ -14,8 +14,10 @@ from .fixture import SETTLE_SECONDS
 from .remoting import Remoting
 from .servers import run, run_group, run_rocketmq
 
-# Each rate is the median of this many runs, which follow one run that warms the server up.
+# Each rate is the median of this many runs, which follow runs that warm the server up. A JVM needs many of those.
 RUNS = 3
+JVM_WARM_UP_RUNS = 10
+JVM_START_SECONDS = 30
 MESSAGES = 100_000
 SENDS = ["--connections", "4", "--in-flight", "64"]
 WAITING = ["--load", "wait", "--connections", "100", "--in-flight", "100"]
@@ -43,9 +45,9 @@ async def create(remoting: Remoting, name: str) -> list[str]:
     return ["--topic", name]
 
 
-async def measure_rates(remoting: Remoting, name: str, address: str, grpc: bool = True) -> Rates:
+async def measure_rates(remoting: Remoting, name: str, address: str, grpc: bool = True, warm_up_runs: int = 1) -> Rates:
     rates: Rates = {"sends": [], "receives": []}
-    for number in range(1 + RUNS):
+    for number in range(warm_up_runs + RUNS):
         group = f"{name}-{number}"
         target = ["--addr", address, *await create(remoting, group)]
         backlog = ["--group", group, "--messages", str(MESSAGES)]
@@ -56,7 +58,7 @@ async def measure_rates(remoting: Remoting, name: str, address: str, grpc: bool 
             sends = await bench(*target, *SENDS, "--queues", "4", "--warmup", "0", "--seconds", "3")
             receives = await bench("pop", *target, *backlog, "--queues", "4", "--consumers", "16")
         print(f"{name}, run {number}: {sends:,.0f} sends/s, {receives:,.0f} receives/s", flush=True)
-        if number:
+        if number >= warm_up_runs:
             rates["sends"].append(sends)
             rates["receives"].append(receives)
     return rates
@@ -111,8 +113,10 @@ async def measure_raftmq(port_offset: int) -> None:
 async def measure_rocketmq(port_offset: int) -> None:
     async with run_rocketmq(results.empty_logs("speed-rocketmq"), port_offset, "local", FAST_JAVA) as system:
         address = f"127.0.0.1:{system.grpc_port}"
+        await asyncio.sleep(JVM_START_SECONDS)
         await measure_waiting(system.remoting, address, {"RocketMQ with its proxy": system.processes["proxy"].pid})
-        results.save("rates", {"RocketMQ with its proxy, gRPC": await measure_rates(system.remoting, "proxy", address)})
+        rates = await measure_rates(system.remoting, "proxy", address, warm_up_runs=JVM_WARM_UP_RUNS)
+        results.save("rates", {"RocketMQ with its proxy, gRPC": rates})
 
 
 def tables() -> str:
