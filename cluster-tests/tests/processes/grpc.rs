@@ -119,6 +119,7 @@ fn every_method_needs_its_rights_on_both_ports_and_revocation_ends_a_waiting_rec
             }
             let subscription = pb::Subscription { group: named("other"), ..Default::default() };
             let settings = pb::Settings {
+                client_type: Some(pb::ClientType::SimpleConsumer.into()),
                 pub_sub: Some(pb::settings::PubSub::Subscription(subscription)),
                 ..Default::default()
             };
@@ -127,14 +128,8 @@ fn every_method_needs_its_rights_on_both_ports_and_revocation_ends_a_waiting_rec
                 command: Some(pb::telemetry_command::Command::Settings(settings)),
             };
             for (connection, code) in [(&shop, "FORBIDDEN"), (&stranger, "UNAUTHORIZED")] {
-                assert!(
-                    connection
-                        .call::<()>(Method::Telemetry, &command)
-                        .await
-                        .unwrap_err()
-                        .message()
-                        .starts_with(code)
-                );
+                let refused = connection.call::<()>(Method::Telemetry, &command).await.unwrap_err();
+                assert!(refused.message().starts_with(code), "{refused}");
             }
         }
         let (shop, request) = (connect(PortKind::Admin, &token).await, receive("shop", queue_of("mine")));
