@@ -367,9 +367,9 @@ impl Cluster {
         servers.join(";")
     }
 
-    /// Returns the addresses at which the first members of the first group serve clients.
-    pub(crate) fn client_addresses() -> Vec<String> {
-        (0..MEMBER_COUNT).map(|member| format!("{}:10911", host_ip(member))).collect()
+    /// Returns the addresses at which the first group may serve clients. Spare nodes are included, as they may replace all members.
+    pub(crate) fn client_addresses(&self) -> Vec<String> {
+        (0..self.nodes.len()).map(|member| format!("{}:10911", host_ip(member))).collect()
     }
 
     /// Returns the latest term of the first group that had a leader, and this leader.

@@ -30,15 +30,16 @@ impl PopPrograms {
     ) -> Option<Self> {
         let workload = PopWorkload::new(cluster.clock(), Random::seeded(seed ^ 0x70_6f70), PLAIN_TOPIC);
         cluster.run_to_completion(STEP_TIMEOUT, |world| workload.clone().prepare(config(world)))?;
+        let members = cluster.client_addresses();
         let producers = [
             cluster.start_program(|world| workload.clone().produce(config(world))),
             cluster.start_program(|world| {
-                workload.clone().produce_with_grpc(config(world).world.network, Cluster::client_addresses())
+                workload.clone().produce_with_grpc(config(world).world.network, members.clone())
             }),
         ];
         let (pushed, own_config) = (workload.clone(), config.clone());
         cluster.start_restartable_program(move |world| {
-            pushed.clone().consume_with_grpc(own_config(world).world.network, Cluster::client_addresses())
+            pushed.clone().consume_with_grpc(own_config(world).world.network, members.clone())
         });
         for _ in 0..CONSUMERS {
             let (workload, config) = (workload.clone(), config.clone());
