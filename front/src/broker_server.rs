@@ -110,6 +110,7 @@ pub fn start(
             registration::maintain_registration(&context, index).await
         }));
     }
+    tasks.background.push(spawn(&context, grpc::connection::turn_away_while_cut_off));
     tasks.background.extend(context.broker.tasks().into_iter().map(raftmq_world::spawn));
     tasks.background.push(spawn(&context, |context| async move {
         context.rebalance_notifier.run_notifications(&context.state.groups, &context.broker.clients).await;

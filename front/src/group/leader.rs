@@ -1,8 +1,10 @@
-//! Finds the member to which a request has to be forwarded.
+//! Finds the member to which a request has to be forwarded, and notices when there is none.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::timeout;
+use raftmq_raft::Role;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::group::group_context::GroupContext;
 use crate::limits::OLD_LEADER_TIMEOUT;
@@ -50,6 +52,58 @@ pub(crate) async fn wait_for_successor(context: &GroupContext, member: u64) {
         let _ = role.wait_for(|role| is_other(role.leader)).await;
         if timeout(OLD_LEADER_TIMEOUT, role.wait_for(|role| role.leader == Some(member))).await.is_err() {
             return;
+        }
+    }
+}
+
+/// A member counts as cut off after it has been unable to reach a leader for this long. A normal election takes less time.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
+
+/// Tracks whether this member can serve clients, which requires that it is the leader or is connected to the leader.
+pub(crate) struct LeaderReachability<'a> {
+    context: &'a GroupContext,
+    /// When this member lost contact with the leader; `None` while it has contact.
+    unreachable_since: Option<Instant>,
+}
+
+impl<'a> LeaderReachability<'a> {
+    pub(crate) fn new(context: &'a GroupContext) -> Self {
+        Self { context, unreachable_since: None }
+    }
+
+    /// Returns true if this member leads or has a connection to the leader.
+    fn reaches_leader(&self) -> bool {
+        let role = self.context.replica.role();
+        match role.role {
+            Role::Leader => role.ready,
+            _ => self
+                .context
+                .replica
+                .other_leader()
+                .is_some_and(|leader| self.context.mux_sessions.get(leader).is_some()),
+        }
+    }
+
+    /// Returns true if this member has reached no leader for [`CUT_OFF_AFTER`].
+    pub(crate) fn is_cut_off(&mut self) -> bool {
+        let now = Instant::now();
+        self.unreachable_since =
+            if self.reaches_leader() { None } else { self.unreachable_since.or(Some(now)) };
+        self.unreachable_since.is_some_and(|since| since + CUT_OFF_AFTER <= now)
+    }
+
+    /// Waits until the result of [`is_cut_off`](Self::is_cut_off) may have changed.
+    pub(crate) async fn wait_for_change(&self, was_cut_off: bool) {
+        let (mut role, mut mux_changes) =
+            (self.context.replica.watch_role(), self.context.mux_sessions.subscribe());
+        let until = self.unreachable_since.filter(|_| !was_cut_off).map(|since| since + CUT_OFF_AFTER);
+        while self.reaches_leader() == self.unreachable_since.is_none() {
+            // The senders of both watch channels live as long as the group context, so the wait cannot fail.
+            tokio::select! {
+                _ = role.changed() => {}
+                _ = mux_changes.changed() => {}
+                () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => return,
+            }
         }
     }
 }

@@ -12,10 +12,12 @@ use hyper_util::rt::TokioIo;
 use raftmq_grpc::AuthorityMask;
 use raftmq_grpc::framing::Executor;
 use raftmq_world::{KeepAlive, Stream};
+use tokio::time::timeout;
 
 use super::clients;
 use super::service::{NodeGroups, Service};
 use crate::group::group_context::GroupContext;
+use crate::group::leader::LeaderReachability;
 use crate::limits::{
     CONNECTION_IDLE_TIMEOUT, DRAIN_TIMEOUT, GRPC_CALLS_PER_CONNECTION_MAX, GRPC_HEADER_BYTES_MAX,
 };
@@ -24,6 +26,28 @@ use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
 /// A Telemetry stream keeps a connection from being idle, so only probes reveal that its host is gone.
 const KEEP_ALIVE: KeepAlive =
     KeepAlive { after: Duration::from_secs(60), interval: Duration::from_secs(15), probes: 4 };
+
+/// A member that is cut off refuses connections for the first of these times, and then accepts them for the second.
+const TURN_AWAY_TIMES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
+
+/// Makes clients change to another member while this one is cut off. They try the same address first, so it has to fail for a moment.
+/// It must not fail for long: the majority may be lost everywhere, and clients wait longer after each failed connection.
+pub(crate) async fn turn_away_while_cut_off(context: Arc<GroupContext>) {
+    let (mut reachability, clients) = (LeaderReachability::new(&context), &context.grpc_clients);
+    loop {
+        while !reachability.is_cut_off() {
+            reachability.wait_for_change(false).await;
+        }
+        clients.set_turning_away(true);
+        clients.connections().iter().for_each(|connection| connection.advance_to(ConnectionState::Ending));
+        for time in TURN_AWAY_TIMES {
+            if reachability.is_cut_off() {
+                let _ = timeout(time, reachability.wait_for_change(true)).await;
+            }
+            clients.set_turning_away(false);
+        }
+    }
+}
 
 /// Serves a connection until it ends. It belongs to the broker `home`, and ends when that stops. On a port that all brokers of the
 /// node share, `node_groups` returns them.
@@ -43,8 +67,9 @@ pub(crate) async fn serve(
     ));
     home.grpc_clients.add_connection(connection.clone());
     let service = Arc::new(Service { home: home.clone(), node_groups, connection: connection.clone() });
+    let is_turned_away = home.grpc_clients.is_turning_away() && service.groups().len() <= 1;
     // A broker that has begun to stop may have ended its connections already.
-    if !home.replica.is_stopping() && stream.keep_alive(KEEP_ALIVE).is_ok() {
+    if !home.replica.is_stopping() && !is_turned_away && stream.keep_alive(KEEP_ALIVE).is_ok() {
         run(&service, stream).await;
     }
     connection.advance_to(ConnectionState::Closed);

@@ -11,12 +11,10 @@
 //! A leader that cannot connect to a name server registers through another member. So a name server lists the leader as long as
 //! some member can reach both the leader and that name server.
 
-use std::time::Duration;
-
-use raftmq_raft::Role;
 use tokio::time::{Instant, sleep_until};
 
 use crate::group::group_context::GroupContext;
+use crate::group::leader::LeaderReachability;
 use crate::group::registration_status::NameServerStatus;
 use crate::limits::{REGISTRATION_INTERVAL, REGISTRATION_RETRY_DELAY};
 use crate::name_servers::name_server::{NameServer, RegistrationSession};
@@ -26,54 +24,6 @@ use crate::name_servers::peer::PeerError;
 /// which may not have started yet.
 const START_GRACE_MS: u64 = 10_000;
 
-/// A member counts as cut off after it has been unable to reach a leader for this long. A normal election takes less time.
-const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
-
-/// Tracks whether this member can serve clients, which requires that it is the leader or is connected to the leader.
-struct LeaderReachability<'a> {
-    context: &'a GroupContext,
-    /// When this member lost contact with the leader; `None` while it has contact.
-    unreachable_since: Option<Instant>,
-}
-
-impl LeaderReachability<'_> {
-    /// Returns true if this member leads or has a connection to the leader.
-    fn reaches_leader(&self) -> bool {
-        let role = self.context.replica.role();
-        match role.role {
-            Role::Leader => role.ready,
-            _ => self
-                .context
-                .replica
-                .other_leader()
-                .is_some_and(|leader| self.context.mux_sessions.get(leader).is_some()),
-        }
-    }
-
-    /// Returns true if this member has reached no leader for [`CUT_OFF_AFTER`].
-    fn is_cut_off(&mut self) -> bool {
-        let now = Instant::now();
-        self.unreachable_since =
-            if self.reaches_leader() { None } else { self.unreachable_since.or(Some(now)) };
-        self.unreachable_since.is_some_and(|since| since + CUT_OFF_AFTER <= now)
-    }
-
-    /// Waits until the result of [`is_cut_off`](Self::is_cut_off) may have changed.
-    async fn wait_for_change(&self, was_cut_off: bool) {
-        let (mut role, mut mux_changes) =
-            (self.context.replica.watch_role(), self.context.mux_sessions.subscribe());
-        let until = self.unreachable_since.filter(|_| !was_cut_off).map(|since| since + CUT_OFF_AFTER);
-        while self.reaches_leader() == self.unreachable_since.is_none() {
-            // The senders of both watch channels live as long as the group context, so the wait cannot fail.
-            tokio::select! {
-                _ = role.changed() => {}
-                _ = mux_changes.changed() => {}
-                () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => return,
-            }
-        }
-    }
-}
-
 /// Keeps this member registered at the name server `config.namesrv[index]`, and unregisters it once `is_leaving` is set.
 pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) {
     let name_server = NameServer { context, address: &context.config.namesrv[index] };
@@ -82,7 +32,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) 
     let mut settings = context.state.config_overrides.subscribe();
     let mut is_leaving = context.registration_status.is_leaving.subscribe();
     let mut session = None;
-    let mut reachability = LeaderReachability { context, unreachable_since: None };
+    let mut reachability = LeaderReachability::new(context);
     let (mut was_cut_off, mut not_forwarded) = (false, None);
     loop {
         role.mark_unchanged();

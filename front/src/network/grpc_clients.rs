@@ -15,6 +15,7 @@ pub(crate) struct GrpcClients(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     connections: HashMap<u64, Arc<GrpcConnection>>,
+    is_turning_away: bool,
     /// The clients by the id of their connection, and by their client id.
     by_connection: BTreeMap<u64, BTreeMap<String, Arc<GrpcClient>>>,
     by_id: HashMap<u64, Arc<GrpcClient>>,
@@ -23,6 +24,15 @@ struct Table {
 impl GrpcClients {
     pub(crate) fn add_connection(&self, connection: Arc<GrpcConnection>) {
         self.0.lock().connections.insert(connection.id, connection);
+    }
+
+    /// Returns true while clients are told to connect to another member.
+    pub(crate) fn is_turning_away(&self) -> bool {
+        self.0.lock().is_turning_away
+    }
+
+    pub(crate) fn set_turning_away(&self, is_turning_away: bool) {
+        self.0.lock().is_turning_away = is_turning_away;
     }
 
     /// Removes a connection, and returns its clients.

@@ -100,7 +100,29 @@ async fn stopping_member_ends_receives_and_telemetry_at_once() {
     };
     let wait = push_receive_for(HOUR);
     assert_eq!(tokio::join!(client.try_receive(&wait), stopping).0.0, Code::MessageNotFound);
-    assert_eq!(telemetry.input.message().await.unwrap_err().message(), "this member stops");
+    assert_eq!(
+        telemetry.input.message().await.unwrap_err().message(),
+        "this member stops, or reaches no leader"
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_is_cut_off_ends_its_connections_and_later_accepts_new_ones() {
+    let (mut cluster, [_, follower, _]) = start_cluster().await;
+    let client = GrpcClient::connect(&cluster.members[follower].0, "c").await;
+    let (mut telemetry, _) = client.open_push_consumer().await;
+    let last = cluster.members.remove(follower);
+    for (broker, group) in std::mem::replace(&mut cluster.members, vec![last]) {
+        broker.shutdown().await;
+        group.shutdown().await;
+    }
+    let ended = timeout(TEST_TIMEOUT, telemetry.input.message()).await.unwrap();
+    assert_eq!(ended.unwrap_err().message(), "this member stops, or reaches no leader");
+    cluster.wait_until(|cluster| !cluster.members[0].0.context.grpc_clients.is_turning_away()).await;
+    let route = pb::QueryRouteRequest { topic: named("T"), endpoints: None };
+    let client = GrpcClient::connect(&cluster.members[0].0, "c").await;
+    assert_eq!(client.code_of(Method::QueryRoute, &route).await, Code::Ok);
     cluster.stop().await;
 }
 
