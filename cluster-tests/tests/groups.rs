@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raftmq_client::{Client, ClientConfig, Message, Producer, TopicConfig};
 use raftmq_cluster_tests::harness::{Group, GroupOptions};
@@ -54,8 +54,20 @@ fn wait_for_leaders(nodes: &mut Group) {
     nodes.wait_for(TIMEOUT, "every group to be led", all_led).unwrap();
 }
 
-fn all_broker_names() -> BTreeSet<String> {
-    BROKER_NAMES.iter().map(|name| (*name).to_owned()).collect()
+/// Checks that every group stores some of 100 messages. It tries again with a new route, because a name server that has
+/// just started lists only the groups that have registered so far.
+async fn assert_every_group_stores(producer: &Producer) {
+    let all: BTreeSet<_> = BROKER_NAMES.iter().map(|name| (*name).to_owned()).collect();
+    let (routes, deadline) = (producer.client().routes(), Instant::now() + TIMEOUT);
+    loop {
+        let groups = send_messages(producer, 100).await;
+        if groups == all {
+            return;
+        }
+        let route = routes.get("Everywhere").await.unwrap().route;
+        assert!(Instant::now() < deadline, "only {groups:?} store messages, with {route:?}");
+        routes.refresh_all().await;
+    }
 }
 
 /// Returns the path of `file` in the directory that `node` keeps for the group `broker_name`. This does not work for the first
@@ -67,7 +79,7 @@ fn member_file(nodes: &Group, node: u64, broker_name: &str, file: &str) -> PathB
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_serve_despite_corrupt_member_files_on_two_nodes() {
     let (mut nodes, producer) = start_groups().await;
-    assert_eq!(send_messages(&producer, 100).await, all_broker_names());
+    assert_every_group_stores(&producer).await;
     let corrupt_members = [(1, BROKER_NAMES[1]), (2, BROKER_NAMES[2])];
     // The nodes are stopped first, as a node writes its `metadata` file when it stops and would replace the corrupt one.
     corrupt_members.iter().for_each(|(node, _)| nodes.stop_node(*node, TIMEOUT).unwrap());
@@ -79,7 +91,7 @@ async fn groups_serve_despite_corrupt_member_files_on_two_nodes() {
     }
     nodes.start_all().unwrap();
     wait_for_leaders(&mut nodes);
-    assert_eq!(send_messages(&producer, 100).await, all_broker_names());
+    assert_every_group_stores(&producer).await;
     let are_ready = |nodes: &Group| {
         let status = corrupt_members.map(|(node, broker_name)| nodes.status_of(broker_name, node));
         status.iter().flatten().filter(|status| status.ready).count() == 2
@@ -113,7 +125,7 @@ async fn failed_member_start_is_retried_without_effect_on_other_groups() {
         failing_members.into_iter().all(of_node).then_some(())
     };
     nodes.wait_for(TIMEOUT, "the other groups on each node", others_are_ready).unwrap();
-    assert_eq!(send_messages(&producer, 100).await, all_broker_names());
+    assert_every_group_stores(&producer).await;
     assert_eq!(nodes.status_of(BROKER_NAMES[1], 1).unwrap().role, "stopped");
 
     // Put the CommitLog directories back. The nodes keep trying to start their failed members, and now succeed.
@@ -136,15 +148,15 @@ async fn leaders_spread_over_nodes_and_return_after_node_restart() {
     let (mut nodes, producer) = start_groups().await;
     let leaders_spread = |nodes: &Group| (leader_ids(nodes) == [Some(1), Some(2), Some(3)]).then_some(());
     nodes.wait_for(TIMEOUT, "each group to be led from its node", leaders_spread).unwrap();
-    assert_eq!(send_messages(&producer, 100).await, all_broker_names());
+    assert_every_group_stores(&producer).await;
 
     nodes.kill_node(2).unwrap();
     // Messages for the killed leader's group go to another group or wait for the next leader.
     send_messages(&producer, 100).await;
     wait_for_leaders(&mut nodes);
-    assert_eq!(send_messages(&producer, 100).await, all_broker_names());
+    assert_every_group_stores(&producer).await;
 
     nodes.start_node(2).unwrap();
     nodes.wait_for(TIMEOUT, "the group to be led from its node again", leaders_spread).unwrap();
-    assert_eq!(send_messages(&producer, 100).await, all_broker_names());
+    assert_every_group_stores(&producer).await;
 }
