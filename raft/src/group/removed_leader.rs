@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use openraft::errors::{ClientWriteError, RaftError};
 use raftmq_store::FlushMode;
 use raftmq_testkit::{consume_queues_only, free_address};
 use raftmq_world::World;
@@ -66,7 +67,11 @@ async fn removed_leader_stops_serving_once_another_leads() {
     let leader = next_leader(&groups, 0).await;
     let (own, term) = (leader.inner.peer_registry.id(), leader.role().term);
     let others = leader.voters().into_iter().filter(|id| *id != own).collect();
-    leader.inner.raft.change_membership(ChangeMembers::ReplaceAllVoters(others), false).await.unwrap();
+    match leader.inner.raft.change_membership(ChangeMembers::ReplaceAllVoters(others), false).await {
+        // The leader's reconciler also completes a joint configuration, and may do so before this call does.
+        Ok(_) | Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => {}
+        Err(error) => panic!("the leader was not removed: {error}"),
+    }
     let next = next_leader(&groups, term).await;
     assert!(!leader.role().ready, "two members answer as the leader");
     assert!(next.inner.peer_registry.id() != own);
