@@ -97,23 +97,21 @@ async fn run(service: &Arc<Service>, stream: Stream) {
     builder.max_pending_accept_reset_streams(1024);
     let masked = tokio::io::join(AuthorityMask::new(Stream::other(socket.clone())), Stream::other(socket));
     let mut serving = Box::pin(builder.serve_connection(TokioIo::new(masked), calls));
-    let ended = tokio::select! {
-        ended = &mut serving => Some(ended),
-        () = connection.wait_for(ConnectionState::Ending) => None,
-        () = wait_until_idle(connection) => None,
-    };
-    let ended = match ended {
-        Some(ended) => ended,
-        None if connection.has_reached(ConnectionState::Closed) => Ok(()),
-        None => {
-            // Clients repeat no call that a closing connection loses, so the calls that are on their way are still served.
-            serving.as_mut().graceful_shutdown();
-            tokio::select! {
-                ended = serving => ended,
-                () = connection.wait_for(ConnectionState::Closed) => Ok(()),
-                () = tokio::time::sleep(DRAIN_TIMEOUT) => Ok(()),
-            }
+    let serve_and_drain = async {
+        tokio::select! {
+            ended = &mut serving => return ended,
+            () = connection.wait_for(ConnectionState::Ending) => {}
+            () = wait_until_idle(connection) => {}
         }
+        // Clients repeat no call that a closing connection loses, so the calls that are on their way are still served.
+        serving.as_mut().graceful_shutdown();
+        timeout(DRAIN_TIMEOUT, serving).await.unwrap_or(Ok(()))
+    };
+    // A closed connection must write nothing more, as its user may have lost the right to the answers.
+    let ended = tokio::select! {
+        biased;
+        () = connection.wait_for(ConnectionState::Closed) => Ok(()),
+        ended = serve_and_drain => ended,
     };
     if let Err(error) = ended {
         tracing::debug!(peer = %connection.peer, %error, "closing a gRPC connection");

@@ -73,6 +73,12 @@ impl Service {
                 Ok(response) => response,
                 Err(status) => return framing::error_response(status),
             };
+            // The connection's task may still be writing on another thread, and the user may have lost the right to this answer.
+            if self.connection.has_reached(ConnectionState::Closed) {
+                return framing::error_response(RpcStatus::unavailable(
+                    "the broker has closed this connection",
+                ));
+            }
             let count = move |frame: hyper::body::Frame<Bytes>| {
                 let OpenCall(_, connection) = &open;
                 frame.map_data(|bytes| connection.count_as_output(bytes))
