@@ -420,10 +420,7 @@ impl BrokerServer {
         }
         self.context.broker.pull_service.refuse_unserved_pulls();
         let grpc_clients = &self.context.grpc_clients;
-        grpc_clients
-            .connections()
-            .iter()
-            .for_each(|connection| connection.advance_to(ConnectionState::Ending));
+        grpc_clients.advance_connections_to(ConnectionState::Ending);
         let count_busy = || self.context.connections.count_with_open_work() + grpc_clients.connection_count();
         if !wait_until(limits::DRAIN_TIMEOUT, || count_busy() == 0).await {
             let connections = count_busy();
@@ -438,10 +435,7 @@ impl BrokerServer {
             abort_and_wait(task).await;
         }
         self.context.connections.close_all();
-        grpc_clients
-            .connections()
-            .iter()
-            .for_each(|connection| connection.advance_to(ConnectionState::Closed));
+        grpc_clients.advance_connections_to(ConnectionState::Closed);
         // A second call has no effect.
         let _ = self.context.has_closed_connections.set(());
         tracing::info!(address = %self.address, "no longer serving clients");

@@ -27,8 +27,10 @@ use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
 const KEEP_ALIVE: KeepAlive =
     KeepAlive { after: Duration::from_secs(60), interval: Duration::from_secs(15), probes: 4 };
 
-/// A member that is cut off refuses connections for the first of these times, and then accepts them for the second.
-const TURN_AWAY_TIMES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
+/// How long a member that is cut off refuses connections.
+const REFUSE_TIME: Duration = Duration::from_secs(2);
+/// How long it then accepts them, before it turns its clients away again.
+const ACCEPT_TIME: Duration = Duration::from_secs(8);
 
 /// Makes clients change to another member while this one is cut off. They try the same address first, so it has to fail for a moment.
 /// It must not fail for long: the majority may be lost everywhere, and clients wait longer after each failed connection.
@@ -39,12 +41,11 @@ pub(crate) async fn turn_away_while_cut_off(context: Arc<GroupContext>) {
             reachability.wait_for_change(false).await;
         }
         clients.set_turning_away(true);
-        clients.connections().iter().for_each(|connection| connection.advance_to(ConnectionState::Ending));
-        for time in TURN_AWAY_TIMES {
-            if reachability.is_cut_off() {
-                let _ = timeout(time, reachability.wait_for_change(true)).await;
-            }
-            clients.set_turning_away(false);
+        clients.advance_connections_to(ConnectionState::Ending);
+        let _ = timeout(REFUSE_TIME, reachability.wait_for_change(true)).await;
+        clients.set_turning_away(false);
+        if reachability.is_cut_off() {
+            let _ = timeout(ACCEPT_TIME, reachability.wait_for_change(true)).await;
         }
     }
 }

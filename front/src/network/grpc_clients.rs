@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use raftmq_world::hash::HashMap;
 
 use crate::network::grpc_client::GrpcClient;
-use crate::network::grpc_connection::GrpcConnection;
+use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
 
 #[derive(Default)]
 pub(crate) struct GrpcClients(Mutex<Table>);
@@ -44,6 +44,10 @@ impl GrpcClients {
 
     pub(crate) fn connections(&self) -> Vec<Arc<GrpcConnection>> {
         self.0.lock().connections.values().cloned().collect()
+    }
+
+    pub(crate) fn advance_connections_to(&self, state: ConnectionState) {
+        self.connections().iter().for_each(|connection| connection.advance_to(state));
     }
 
     pub(crate) fn connection_count(&self) -> usize {
