@@ -54,18 +54,23 @@ fn wait_for_leaders(nodes: &mut Group) {
     nodes.wait_for(TIMEOUT, "every group to be led", all_led).unwrap();
 }
 
-/// Checks that every group stores some of 100 messages. It tries again with a new route, because a name server that has
-/// just started lists only the groups that have registered so far.
+/// Checks that every group stores some of 100 messages. It tries again only if the route lacked a group, because a name server that
+/// has just started lists only the groups that have registered so far.
 async fn assert_every_group_stores(producer: &Producer) {
     let all: BTreeSet<_> = BROKER_NAMES.iter().map(|name| (*name).to_owned()).collect();
     let (routes, deadline) = (producer.client().routes(), Instant::now() + TIMEOUT);
+    let routed_groups = async || routes.get("Everywhere").await.unwrap().route.queues.len();
     loop {
+        let routed_before = routed_groups().await;
         let groups = send_messages(producer, 100).await;
         if groups == all {
             return;
         }
-        let route = routes.get("Everywhere").await.unwrap().route;
-        assert!(Instant::now() < deadline, "only {groups:?} store messages, with {route:?}");
+        let routed = routed_before.min(routed_groups().await);
+        assert!(
+            routed < all.len() && Instant::now() < deadline,
+            "only {groups:?} store messages; the route has {routed} groups"
+        );
         routes.refresh_all().await;
     }
 }
