@@ -37,8 +37,9 @@ async fn group_reads_from_preferred_follower() {
             store.queue("T", 0).is_some_and(|queue| queue.max_offset() == 1)
         })
         .await;
-    let known =
-        |broker: &BrokerServer| broker.state().groups.get(READER_GROUP).is_some_and(|g| g.broker_id != 0);
+    let known = |broker: &BrokerServer| {
+        broker.state().groups.get(READER_GROUP).is_some_and(|g| g.broker_id as i64 == id(follower))
+    };
     cluster.wait_until(|cluster| cluster.members.iter().all(|(broker, _)| known(broker))).await;
 
     // The follower serves messages and long polling, but ignores offset commits in pulls.
