@@ -1,6 +1,7 @@
 //! Lists the delayed messages, retries and open transactions of one broker.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use raftmq_api::*;
 use raftmq_broker::state::Recall;
@@ -17,6 +18,11 @@ use crate::merge::{Listed, merge_pages};
 /// A page looks at this many messages of each delay level, and at as many timer messages.
 const SCANNED_MESSAGES_MAX: usize = 2000;
 
+/// Returns the result of a search for `count` messages as a page. If it found that many, the next page begins after the last one.
+fn page_of(items: Vec<DelayedMessage>, count: usize) -> Page<DelayedMessage> {
+    Page { after: items.last().filter(|_| items.len() >= count).map(Listed::key), items }
+}
+
 impl LocalMember {
     pub(super) fn list_retries(
         &self,
@@ -31,20 +37,14 @@ impl LocalMember {
         let cursor =
             list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
         let count = if list.topic.is_some() { SCANNED_MESSAGES_MAX } else { size + 1 };
-        let page = |messages: Vec<DelayedMessage>, is_complete: bool| {
-            let after = messages.last().filter(|_| !is_complete).map(Listed::key);
-            let is_listed =
-                |message: &DelayedMessage| list.topic.as_ref().is_none_or(|topic| *topic == message.topic);
-            Page { items: messages.into_iter().filter(is_listed).collect(), after }
-        };
-        let timers = self.next_timers(cursor, count)?;
-        let is_complete = timers.len() < count;
-        let mut pages = vec![page(timers, is_complete)];
-        pages[0].items.retain(|message| !self.is_recalled(message));
+        let mut pages = vec![self.next_timers(cursor, count)?];
         for level in 1..=self.state().topics.get(SCHEDULE_TOPIC).map_or(0, |topic| topic.read_queues) {
-            let messages = self.next_of_level(level, cursor, count)?;
-            let is_complete = messages.len() < count;
-            pages.push(page(messages, is_complete));
+            pages.push(page_of(self.next_of_level(level, cursor, count)?, count));
+        }
+        if let Some(topic) = &list.topic {
+            for page in &mut pages {
+                page.items.retain(|message| message.topic == *topic);
+            }
         }
         Ok(merge_pages(pages, size, Listed::key, |_, _| {}))
     }
@@ -76,8 +76,10 @@ impl LocalMember {
             .collect())
     }
 
-    fn next_timers(&self, cursor: Option<Cursor<'_>>, count: usize) -> Result<Vec<DelayedMessage>, Problem> {
-        let Some(queue) = self.broker().replica.store().queue(TIMER_TOPIC, 0) else { return Ok(Vec::new()) };
+    fn next_timers(&self, cursor: Option<Cursor<'_>>, count: usize) -> Result<Page<DelayedMessage>, Problem> {
+        let Some(queue) = self.broker().replica.store().queue(TIMER_TOPIC, 0) else {
+            return Ok(Page { items: Vec::new(), after: None });
+        };
         let delivered = self.state().delay.timer_progress();
         let mut after = (delivered.due_ms, delivered.offset);
         if let Some(cursor) = cursor {
@@ -96,18 +98,19 @@ impl LocalMember {
         }
         let entries =
             self.broker().views.timers.read_due(after, i64::MAX, u64::MAX, count).map_err(unreadable)?;
-        Ok(entries
+        let messages = entries.iter().filter_map(|entry| {
+            Some(DelayedMessage { due_ms: entry.due_ms, ..self.delayed_message(entry.physical_offset)? })
+        });
+        let recalled: BTreeSet<u64> = entries
             .iter()
-            .filter_map(|entry| {
-                Some(DelayedMessage { due_ms: entry.due_ms, ..self.delayed_message(entry.physical_offset)? })
+            .filter(|entry| {
+                self.state().recalls.has(Recall { due_ms: entry.due_ms, offset: entry.queue_offset })
             })
-            .collect())
-    }
-
-    fn is_recalled(&self, timer: &DelayedMessage) -> bool {
-        let queue = self.broker().replica.store().queue(TIMER_TOPIC, 0);
-        let offset = queue.and_then(|queue| queue.offset_from(timer.physical_offset).ok());
-        offset.is_some_and(|offset| self.state().recalls.has(Recall { due_ms: timer.due_ms, offset }))
+            .map(|entry| entry.physical_offset)
+            .collect();
+        let mut page = page_of(messages.collect(), count);
+        page.items.retain(|message| !recalled.contains(&message.physical_offset));
+        Ok(page)
     }
 
     /// Describes a waiting message, except for its due time.

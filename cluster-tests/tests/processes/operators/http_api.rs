@@ -20,6 +20,17 @@ fn column(items: &Value, field: &str) -> Value {
     items.as_array().unwrap().iter().map(|item| item[field].clone()).collect()
 }
 
+/// Reads a list in pages of `limit` items. `path` has a query.
+fn all_items(shop: &Shop, path: &str, limit: u32) -> Vec<Value> {
+    let (mut items, mut after) = (Vec::new(), String::new());
+    loop {
+        let page = shop.get(&format!("{path}&limit={limit}&after={}", encoded(&after)));
+        items.extend(page["items"].as_array().unwrap().clone());
+        let Some(next) = page["after"].as_str() else { return items };
+        after = next.to_owned();
+    }
+}
+
 /// Returns the operation of the description that serves a request such as `GET /topics/a?limit=1`.
 fn operation_of<'a>(description: &'a Value, request: &str) -> &'a Value {
     let (method, target) = request.split_once(' ').unwrap();
@@ -211,15 +222,7 @@ fn pages_of_a_list_have_every_item_once_and_in_order() {
         0,
         "queue broker-b/",
     );
-    let all = |path: &str, limit: u32| {
-        let (mut items, mut after) = (Vec::new(), String::new());
-        loop {
-            let page = shop.get(&format!("{path}&limit={limit}&after={}", encoded(&after)));
-            items.extend(page["items"].as_array().unwrap().clone());
-            let Some(next) = page["after"].as_str() else { return items };
-            after = next.to_owned();
-        }
-    };
+    let all = |path: &str, limit| all_items(&shop, path, limit);
     wait_until("all messages", || {
         shop.get("/topics/Many")["messages"] == 200 && all("/delayed-messages?topic=Many", 1000).len() == 60
     });
@@ -248,6 +251,24 @@ fn pages_of_a_list_have_every_item_once_and_in_order() {
         };
         assert_eq!(names(1), names(1000), "{path}");
     }
+}
+
+#[test]
+fn list_of_delayed_messages_continues_behind_recalled_ones() {
+    let _shared = share_machine();
+    let mut shop = Shop::start();
+    for number in 0..6 {
+        let properties = format!("UNIQ_KEY\u{1}R{number}\u{2}TIMER_DELAY_SEC\u{1}{}\u{2}", 1000 + number);
+        let fields = json!({ "a": "shop", "b": "Orders", "c": "TBW102", "d": "1", "e": "0", "f": "0", "g": "1000", "h": "0", "i": properties });
+        let sent = shop.call(0, request::SEND_MESSAGE_V2, fields, "later");
+        if (1..5).contains(&number) {
+            let fields = json!({ "topic": "Orders", "recallHandle": sent.get("recallHandle").unwrap() });
+            shop.call(0, request::RECALL_MESSAGE, fields, "");
+        }
+    }
+    let whole = json!(["R0", "R5", "D0", "A1"]);
+    wait_until("the recalls", || column(&shop.get("/delayed-messages")["items"], "id") == whole);
+    assert_eq!(column(&json!(all_items(&shop, "/delayed-messages?topic=", 1)), "id"), whole);
 }
 
 #[test]

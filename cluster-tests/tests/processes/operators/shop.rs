@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use raftmq_cluster_tests::attack::{call_over, encode_request};
 use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, PortKind};
 use raftmq_message::id::OffsetMessageId;
+use raftmq_remoting::Ext;
 use raftmq_remoting::codes::request;
 use serde_json::{Value, json};
 
@@ -99,8 +100,8 @@ impl Shop {
         self.ok(&format!("GET {path}"), Value::Null)
     }
 
-    /// Sends a request to broker-a, and returns the field `msgId` of the answer.
-    pub(super) fn call(&mut self, client: usize, code: i32, fields: Value, body: &str) -> Option<String> {
+    /// Sends a request to broker-a, and returns the fields of the answer.
+    pub(super) fn call(&mut self, client: usize, code: i32, fields: Value, body: &str) -> Ext {
         let mut answer =
             call_over(&mut self.clients[client], &encode_request(code, &fields, body.as_bytes()), TIMEOUT)
                 .unwrap();
@@ -109,7 +110,7 @@ impl Shop {
             answer = call_over(&mut self.clients[client], &[], TIMEOUT).unwrap();
         }
         assert_eq!(answer.code, 0, "{code}: {:?}", answer.remark);
-        answer.ext.get("msgId").map(|id| id.into_owned())
+        answer.ext
     }
 
     /// Stores a message, and returns its physical offset. `properties` has the form `NAME=VALUE;NAME=VALUE;`.
@@ -117,7 +118,7 @@ impl Shop {
         let properties: String =
             properties.split_terminator(';').map(|pair| pair.replacen('=', "\u{1}", 1) + "\u{2}").collect();
         let fields = json!({ "a": "shop", "b": topic, "c": "TBW102", "d": "1", "e": "0", "f": sys_flag.to_string(), "g": "1000", "h": "0", "i": properties });
-        OffsetMessageId::parse(&self.call(0, request::SEND_MESSAGE_V2, fields, body).unwrap())
+        OffsetMessageId::parse(&self.call(0, request::SEND_MESSAGE_V2, fields, body).get("msgId").unwrap())
             .unwrap()
             .physical_offset
     }
