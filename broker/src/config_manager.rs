@@ -313,6 +313,7 @@ impl ConfigManager {
             .iter()
             .map(|group| topic::pop_retry_topic(group, name))
             .filter(|retries| state.topics.has(retries) && !is_shared(retries));
+        // One change could not hold the retry topics of thousands of groups. The topic goes last, so that another call finishes the work.
         for retries in retries.collect::<Vec<_>>() {
             self.replica
                 .propose_freeing_space(term, Change::new::<Removals>(&Removal::Topic(retries))?)
