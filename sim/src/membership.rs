@@ -274,11 +274,9 @@ impl MembershipRun<'_> {
         self.cluster.start_program(|world| later.consume_delayed(world));
         self.cluster.start_program(|world| returned.produce_for_send_back(world));
         self.cluster.start_program(|world| back.run_send_back_consumer(world));
-        if !self.kinds.contains(&FaultKind::ForcedRecovery) {
-            let users = self.users.clone();
-            self.popping =
-                PopPrograms::start(self.cluster, self.random.number(), move |world| users.config(world, 0));
-        }
+        let users = self.users.clone();
+        self.popping =
+            PopPrograms::start(self.cluster, self.random.number(), move |world| users.config(world, 0));
         true
     }
 
@@ -849,12 +847,19 @@ impl MembershipRun<'_> {
             return;
         }
         self.check_stored_messages();
+        let has_recovered = self.done.contains_key(&FaultKind::ForcedRecovery);
         if let Some(popping) = &self.popping {
-            popping.check(self.cluster, |world| self.users.config(world, 0), false, &mut self.breaches);
+            let config = |world| self.users.config(world, 0);
+            // A forced recovery may discard messages and acknowledgements, so the history proves nothing. No lease may be stuck.
+            if has_recovered {
+                popping.drain(self.cluster, config, &mut self.breaches);
+            } else {
+                popping.check(self.cluster, config, false, &mut self.breaches);
+            }
         }
         // These checks do not apply after a forced recovery: the old group can elect leaders of its own, and discarded messages
         // lower a queue's maximum offset, which would look like a stale read.
-        if !self.done.contains_key(&FaultKind::ForcedRecovery) {
+        if !has_recovered {
             for what in [self.cluster.terms_with_two_leaders(), self.cluster.lease_check.overlaps()].concat()
             {
                 self.breaches.add(Promise::OneLeader, what);
@@ -868,7 +873,6 @@ impl MembershipRun<'_> {
         // During a forced recovery, the consumer of delayed messages might have read from the old group. It then continues in the
         // new group at the offsets it had reached, and skips the messages below them. So in such runs a message that is stored in
         // the topic does not have to have been consumed.
-        let has_recovered = self.done.contains_key(&FaultKind::ForcedRecovery);
         let skipped = if has_recovered {
             self.read_topic_texts(DELAYED_TOPIC).unwrap_or_default()
         } else {

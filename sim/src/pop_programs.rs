@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftmq_checks::pop::{PopRule, PopWorkload, check};
+use raftmq_checks::pop::{FinalState, PopRule, PopWorkload, check};
 use raftmq_client::{ClientConfig, World};
 use raftmq_world::Random;
 
@@ -52,6 +52,27 @@ impl PopPrograms {
         self.workload.stop();
     }
 
+    /// Waits until everything is consumed. Records a breach and returns `None` if that does not happen.
+    pub(crate) fn drain(
+        &self,
+        cluster: &mut Cluster,
+        config: impl Fn(World) -> ClientConfig,
+        breaches: &mut Breaches,
+    ) -> Option<FinalState> {
+        cluster.run_until(STEP_TIMEOUT, |cluster| {
+            self.producers.iter().all(|producer| cluster.has_program_ended(*producer))
+        });
+        match cluster
+            .run_to_completion(STEP_TIMEOUT, |world| self.workload.clone().final_state(config(world)))
+        {
+            Some(Ok(end)) => return Some(end),
+            Some(Err(error)) => breaches.add(Promise::Service, format_args!("{error:#}")),
+            None => breaches
+                .add(Promise::Popped, format_args!("messages are still in flight after {STEP_TIMEOUT:?}")),
+        }
+        None
+    }
+
     /// Waits until everything is consumed, and checks the history. Returns the number of operations.
     pub(crate) fn check(
         &self,
@@ -60,23 +81,12 @@ impl PopPrograms {
         may_expire: bool,
         breaches: &mut Breaches,
     ) -> u64 {
-        cluster.run_until(STEP_TIMEOUT, |cluster| {
-            self.producers.iter().all(|producer| cluster.has_program_ended(*producer))
-        });
-        let end =
-            cluster.run_to_completion(STEP_TIMEOUT, |world| self.workload.clone().final_state(config(world)));
+        let end = self.drain(cluster, config, breaches);
         let history = self.workload.history();
-        match end {
-            Some(Ok(end)) => {
-                for (rule, what) in check(&history, &end, may_expire).iter().take(REPORTED_VIOLATIONS_MAX) {
-                    let promise =
-                        if *rule == PopRule::Recalled { Promise::Recalled } else { Promise::Popped };
-                    breaches.add(promise, format_args!("{rule:?}: {what}"));
-                }
-            }
-            Some(Err(error)) => breaches.add(Promise::Service, format_args!("{error:#}")),
-            None => breaches
-                .add(Promise::Popped, format_args!("messages are still in flight after {STEP_TIMEOUT:?}")),
+        let violations = end.map(|end| check(&history, &end, may_expire)).unwrap_or_default();
+        for (rule, what) in violations.iter().take(REPORTED_VIOLATIONS_MAX) {
+            let promise = if *rule == PopRule::Recalled { Promise::Recalled } else { Promise::Popped };
+            breaches.add(promise, format_args!("{rule:?}: {what}"));
         }
         history.operation_count()
     }
