@@ -190,12 +190,14 @@ async fn start(id: u64, members: &[Member], dir: &Path) -> RunningMember {
     try_start(group_config(id, members, dir), 1, World::system()).await.unwrap()
 }
 
-/// Starts all members, in the order of their ids.
+/// Starts all members, in the order of their ids, and waits until each has joined the group. Two of them can elect a leader sooner.
 async fn start_all(members: &[Member], dir: &Path) -> Vec<RunningMember> {
     let mut groups = Vec::new();
     for member in members {
         groups.push(start(member.id, members, dir).await);
     }
+    wait_until("all members in the group", || groups.iter().all(|group| group.status().group_id.is_some()))
+        .await;
     groups
 }
 
