@@ -7,7 +7,7 @@ use raftmq_raft::Role;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::group::group_context::GroupContext;
-use crate::limits::OLD_LEADER_TIMEOUT;
+use crate::limits::{MEMBER_CHECK_INTERVAL, OLD_LEADER_TIMEOUT};
 use crate::network::mux::MuxSession;
 use crate::reply::Refusal;
 
@@ -71,16 +71,16 @@ impl<'a> LeaderReachability<'a> {
         Self { context, unreachable_since: None }
     }
 
-    /// Returns true if this member leads or has a connection to the leader.
+    /// Returns true if this member leads, or hears from the leader and has a connection to it.
     fn reaches_leader(&self) -> bool {
-        let role = self.context.replica.role();
+        let GroupContext { replica, mux_sessions, .. } = self.context;
+        let role = replica.role();
         match role.role {
             Role::Leader => role.ready,
-            _ => self
-                .context
-                .replica
-                .other_leader()
-                .is_some_and(|leader| self.context.mux_sessions.get(leader).is_some()),
+            _ => {
+                replica.group().hears_leader()
+                    && replica.other_leader().is_some_and(|leader| mux_sessions.get(leader).is_some())
+            }
         }
     }
 
@@ -102,6 +102,8 @@ impl<'a> LeaderReachability<'a> {
             tokio::select! {
                 _ = role.changed() => {}
                 _ = mux_changes.changed() => {}
+                // No event tells that the leader has fallen silent.
+                () = self.context.process.wait_for_tick(MEMBER_CHECK_INTERVAL) => {}
                 () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => return,
             }
         }

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use super::handle::Group;
 use crate::api::{GroupStatus, RaftCounters, RoleState};
 use crate::leadership::disk_space::DiskReport;
+use crate::role::HEARTBEAT_TIMEOUT;
 use crate::state::member_identity::node_of;
 use crate::status::StatusParts;
 use crate::tables::members::MemberInfo;
@@ -81,6 +82,12 @@ impl Group {
         self.other_nodes()
             .iter()
             .any(|other| addresses.get(other).is_some_and(|address| address.client == *own))
+    }
+
+    /// Returns true if a leader has recently replicated to this member. A node that was removed, or a learner that is cut off, holds
+    /// no election and so goes on naming its last leader.
+    pub fn hears_leader(&self) -> bool {
+        self.inner.peer_registry.leader_silence() < HEARTBEAT_TIMEOUT
     }
 
     /// Node ids of the other members.

@@ -1,5 +1,7 @@
 //! Tests clients of followers, and of members that stop or hand leadership over.
 
+use raftmq_raft::DesiredRole;
+
 use super::*;
 
 /// Starts three members with topic T and group G. Returns the cluster, and the indexes of its leader and its followers.
@@ -123,6 +125,23 @@ async fn member_that_is_cut_off_ends_its_connections_and_later_accepts_new_ones(
     let route = pb::QueryRouteRequest { topic: named("T"), endpoints: None };
     let client = GrpcClient::connect(&cluster.members[0].0, "c").await;
     assert_eq!(client.code_of(Method::QueryRoute, &route).await, Code::Ok);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removed_member_ends_its_connections() {
+    let (cluster, [leader, follower, _]) = start_cluster().await;
+    let client = GrpcClient::connect(&cluster.members[follower].0, "c").await;
+    let (mut telemetry, _) = client.open_push_consumer().await;
+    let (group, node) = (&cluster.members[leader].1, follower as u64 + 1);
+    // A learner holds no election, so it keeps the name of its last leader.
+    for role in [DesiredRole::Learner, DesiredRole::Removed] {
+        cluster.wait_until(|_| group.status().feature_level > 1).await;
+        group.set_desired_roles(&[(node, role)], false).await.unwrap();
+        cluster.wait_until(|cluster| !cluster.members[follower].1.voting_nodes().contains(&node)).await;
+    }
+    let ended = timeout(3 * TEST_TIMEOUT, telemetry.input.message()).await.unwrap();
+    assert_eq!(ended.unwrap_err().message(), "this member stops, or reaches no leader");
     cluster.stop().await;
 }
 
