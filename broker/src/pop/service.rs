@@ -98,7 +98,8 @@ impl PopService {
             loading_deadline: now + LOADING_WAIT,
             reply,
         }))?;
-        let Ok(answer) = timeout(wait + PROPOSE_TIMEOUT, answer).await else { return Ok(None) };
+        // A round that takes this long may still lease messages, so the caller must not conclude that there are none.
+        let answer = timeout(wait + PROPOSE_TIMEOUT, answer).await.map_err(|_| NotServing::NotReady)?;
         let popped = answer.unwrap_or(Err(NotServing::NoLeader.into()))?;
         for batch in popped.iter().flat_map(|popped| &popped.batches) {
             let got = TrafficCounts {

@@ -39,7 +39,10 @@ impl Failure {
 
     /// Returns the end of a wait for messages that did not last its time. Clients take it for an empty answer, and ask again at once.
     pub(super) fn interrupted() -> Self {
-        Self::new(Code::MessageNotFound, "no new message, as the leader has changed or this member stops")
+        Self::new(
+            Code::MessageNotFound,
+            "no new message, as the leader has changed or is too slow, or this member stops",
+        )
     }
 
     pub(super) fn status(&self) -> Status {

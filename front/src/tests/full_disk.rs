@@ -57,11 +57,29 @@ async fn full_disk_refuses_sends_until_space_is_free() {
 
 /// A disk on which every file sync blocks for as long as the `AtomicBool` is true.
 #[derive(Clone, Debug, Default)]
-struct BlockedSyncDisk(Arc<AtomicBool>);
+pub(super) struct BlockedSyncDisk(pub(super) Arc<AtomicBool>);
 
 /// A file opened through a `BlockedSyncDisk`: the real file, and that disk.
 #[derive(Debug)]
 struct BlockedSyncFile(Arc<dyn DiskFile>, BlockedSyncDisk);
+
+impl BlockedSyncDisk {
+    /// Starts a group of one member that syncs every entry to this disk. It is busy once a send has waited for 100 ms.
+    pub(super) async fn start_broker(&self, dir: &Path) -> (BrokerServer, Group) {
+        let world = World { disk: Arc::new(self.clone()), ..World::system() };
+        let members = [Member { id: 1, raft: free_address().to_string() }];
+        let (config, state) = (group_config(1, &members, dir), State::default());
+        let views = Views::new(&OpenFiles::for_world(&world), &config.dir, DedupWindow::default());
+        let config = GroupConfig { views: views.derived.clone(), ..config };
+        let endpoint = endpoint(&config, world);
+        let group = Group::start(config, state.tables(), &endpoint).await.unwrap();
+        let mut config = broker_config(&group);
+        config.dynamic_config.busy_after = Duration::from_millis(100);
+        let broker = start(config, group.clone(), state.clone(), views, process(Limits::default())).unwrap();
+        wait_until(|| broker.context.leader_term().is_ok() && state.topics.has("C1_REPLY_TOPIC")).await;
+        (broker, group)
+    }
+}
 
 impl DiskLayer for BlockedSyncDisk {
     fn below(&self) -> &dyn Disk {
@@ -93,17 +111,7 @@ fn send_without_key(body: &'static str) -> Command {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sends_are_refused_while_earlier_ones_wait_for_disk() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), BlockedSyncDisk::default());
-    let world = World { disk: Arc::new(disk.clone()), ..World::system() };
-    let members = [Member { id: 1, raft: free_address().to_string() }];
-    let (config, state) = (group_config(1, &members, dir.path()), State::default());
-    let views = Views::new(&OpenFiles::for_world(&world), &config.dir, DedupWindow::default());
-    let config = GroupConfig { views: views.derived.clone(), ..config };
-    let endpoint = endpoint(&config, world);
-    let group = Group::start(config, state.tables(), &endpoint).await.unwrap();
-    let mut config = broker_config(&group);
-    config.dynamic_config.busy_after = Duration::from_millis(100);
-    let broker = start(config, group.clone(), state.clone(), views, process(Limits::default())).unwrap();
-    wait_until(|| broker.context.leader_term().is_ok() && state.topics.has("C1_REPLY_TOPIC")).await;
+    let (broker, group) = disk.start_broker(dir.path()).await;
     let (mut first, mut second) =
         (Client::connect(broker.address).await, Client::connect(broker.address).await);
     first.call_ok(send_without_key("before")).await;

@@ -1,6 +1,9 @@
 //! Tests receives, their acknowledgements, pulls and offsets.
 
+use std::sync::atomic::Ordering;
+
 use super::*;
+use crate::tests::full_disk::BlockedSyncDisk;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_and_new_handle_are_valid_until_the_acknowledgement() {
@@ -104,6 +107,26 @@ async fn only_deliveries_that_may_be_lost_get_a_short_lease() {
     assert_eq!(invisible_times(&fixture.broker), [long, short, short]);
     assert_eq!(third.acknowledge(unconfirmed).await, Code::Ok);
     fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delivery_that_outlasts_its_receive_gets_a_short_lease() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), BlockedSyncDisk::default());
+    let (broker, group) = disk.start_broker(dir.path()).await;
+    create_topic_and_group(&broker, 1, |_| ()).await;
+    let (client, at_once) = (GrpcClient::connect(&broker, "c").await, push_receive_for(Duration::ZERO));
+    client.try_receive(&at_once).await;
+    client.send(message("lost", |_| ())).await;
+    wait_until(|| broker.context.broker.queues.offset_bounds("T", 0) == (0, 1)).await;
+
+    disk.0.store(true, Ordering::Relaxed);
+    let code = client.try_receive(&at_once).await.0;
+    disk.0.store(false, Ordering::Relaxed);
+    assert_eq!(code, Code::MessageNotFound);
+    assert_eq!(client.try_receive(&at_once).await.0, Code::MessageNotFound);
+    assert_eq!(invisible_times(&broker), [Duration::from_secs(20)]);
+    broker.shutdown().await;
+    group.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
