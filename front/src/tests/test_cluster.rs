@@ -1,10 +1,12 @@
 //! A real group of three members in one process, with a broker for each.
 
+use raftmq_raft::DesiredRole;
+
 use super::*;
 
 pub(super) struct TestCluster {
     pub(super) members: Vec<(BrokerServer, Group)>,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl TestCluster {
@@ -44,7 +46,26 @@ impl TestCluster {
             let broker = crate::start(config, group.clone(), state, views, process).unwrap();
             members.push((broker, group));
         }
-        Self { members, _dir: dir }
+        Self { members, dir }
+    }
+
+    /// Starts node 4, which joins the group as a learner, and waits until it is connected to all members.
+    pub(super) async fn add_learner(&mut self) {
+        let leader = &self.members[self.leader().await].1;
+        wait_until(|| leader.status().feature_level > 1).await;
+        leader.set_desired_roles(&[(4, DesiredRole::Learner)], false).await.unwrap();
+        let mut nodes = leader.config().members.clone();
+        nodes.push(Member { id: 4, raft: free_address().to_string() });
+        let config = GroupConfig { bootstrap: false, ..group_config(4, &nodes, self.dir.path()) };
+        let (group, state, views) = start_member_of(config, World::system()).await;
+        let broker =
+            crate::start(broker_config(&group), group.clone(), state, views, process(Limits::default()))
+                .unwrap();
+        wait_until(|| {
+            group.status().ready && (1..=3).all(|node| broker.context.mux_sessions.get(node).is_some())
+        })
+        .await;
+        self.members.push((broker, group));
     }
 
     /// Starts a cluster with a message in topic T, and with a consumer group that reads from a follower. Returns the cluster, the

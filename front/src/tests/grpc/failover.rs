@@ -130,16 +130,13 @@ async fn member_that_is_cut_off_ends_its_connections_and_later_accepts_new_ones(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_member_ends_its_connections() {
-    let (cluster, [leader, follower, _]) = start_cluster().await;
-    let client = GrpcClient::connect(&cluster.members[follower].0, "c").await;
+    // A founder would learn of its removal and stop. The members answer no queries of a node that has joined later and left.
+    let (mut cluster, _) = start_cluster().await;
+    cluster.add_learner().await;
+    let client = GrpcClient::connect(&cluster.members[3].0, "c").await;
     let (mut telemetry, _) = client.open_push_consumer().await;
-    let (group, node) = (&cluster.members[leader].1, follower as u64 + 1);
-    // A learner holds no election, so it keeps the name of its last leader.
-    for role in [DesiredRole::Learner, DesiredRole::Removed] {
-        cluster.wait_until(|_| group.status().feature_level > 1).await;
-        group.set_desired_roles(&[(node, role)], false).await.unwrap();
-        cluster.wait_until(|cluster| !cluster.members[follower].1.voting_nodes().contains(&node)).await;
-    }
+    let leader = &cluster.members[cluster.leader().await].1;
+    leader.set_desired_roles(&[(4, DesiredRole::Removed)], false).await.unwrap();
     let ended = timeout(3 * TEST_TIMEOUT, telemetry.input.message()).await.unwrap();
     assert_eq!(ended.unwrap_err().message(), "this member stops, or reaches no leader");
     cluster.stop().await;
