@@ -137,7 +137,7 @@ impl MessageSearch {
     /// Returns the record at a physical offset if it matches the query and its topic still contains it.
     fn matching_record(&self, query: &KeyQuery, physical_offset: u64) -> Option<LogSlice> {
         let store = self.replica.store();
-        let slice = store.record_at(physical_offset)?;
+        let slice = store.indexed_record(physical_offset).ok()??;
         let record = RecordView::parse(&slice).ok()?;
         // The index keeps the keys of deleted topics, so check that the message is still in its ConsumeQueue. If the queue cannot
         // be read, assume that it is.

@@ -65,6 +65,7 @@ pub use views::consume_queue::{Boundary, ConsumeQueue, DEFAULT_UNITS_PER_FILE, R
 pub use views::consume_queues::{ConsumeQueues, TOPIC_BYTES_MAX, TagsCodeFunction, check_topic};
 pub use views::index_file::IndexShape;
 pub use views::index_files::{IndexFiles, KeyFunction};
+pub use views::queued_record::QueuedRecord;
 pub use views::timer_index::{DueTimeFunction, TimerEntry, TimerIndex};
 pub use views::view::{CommittedRecord, Extractor, PropertyNames, View, ViewCounters};
 pub use views::view_set::ViewSet;

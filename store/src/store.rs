@@ -581,9 +581,9 @@ impl Store {
         self.record(physical_offset, size).map(drop)
     }
 
-    /// Returns the record that starts at a physical offset, if it is dispatched and belongs to a queue. The offset may come from
-    /// a client: all bytes there are verified.
-    pub fn record_at(&self, physical_offset: u64) -> Option<LogSlice> {
+    /// Returns the dispatched bytes at a physical offset if they look like a record of a queue. A part of a
+    /// message's body can look like one too, which only [`record_at`](Self::record_at) rules out.
+    pub(crate) fn unproven_record_at(&self, physical_offset: u64) -> Option<LogSlice> {
         let dispatched = self.dispatched_physical_offset();
         let readable = dispatched.checked_sub(physical_offset)?;
         let segment = self.log.segments.segment_at(physical_offset).ok()?;

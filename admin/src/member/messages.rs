@@ -288,7 +288,7 @@ impl LocalMember {
         let store = self.broker().replica.store();
         let slice = store.record_at(physical_offset)?;
         let record = raftmq_message::RecordView::parse(&slice).ok()?;
-        (record.store_host() == store_host && store.is_in_queue(&record).unwrap_or(true)).then_some(slice)
+        (record.store_host() == store_host).then(|| slice.into_slice())
     }
 
     /// Returns the record at an offset of a queue.

@@ -83,7 +83,7 @@ fn duplicate_at(
     physical_offset: u64,
     since_ms: i64,
 ) -> Result<Option<StoredDuplicate>, StoreError> {
-    let Some(slice) = store.try_record_at(physical_offset)? else { return Ok(None) };
+    let Some(slice) = store.indexed_record(physical_offset)? else { return Ok(None) };
     let Ok(first) = RecordView::parse(slice.as_ref()) else { return Ok(None) };
     let Some(positions) = positions_of(store, records, physical_offset, since_ms) else { return Ok(None) };
     // The stored message does not count if its topic has been deleted since, even if the topic was then created again.
@@ -108,7 +108,7 @@ fn positions_of(store: &Store, records: &[u8], mut at: u64, since_ms: i64) -> Op
     let (mut rest, mut positions) = (records, Vec::new());
     while !rest.is_empty() {
         let own = RecordView::parse(rest).ok()?;
-        let bytes = store.record_at(at)?;
+        let bytes = store.indexed_record(at).ok()??;
         let stored = RecordView::parse(&bytes).ok()?;
         if !is_same_message(&own, &stored) || stored.store_timestamp_ms() < since_ms {
             return None;

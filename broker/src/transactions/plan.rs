@@ -238,11 +238,6 @@ impl PlanBuilder<'_> {
                         "it was decided meanwhile",
                     )));
                 }
-                // The request's physical offset is not that of the half message: bytes in a message's body can look like the
-                // record of a half message.
-                Some(half) if half.physical_offset != physical_offset => {
-                    return EndTransactionOutcome::Answered(Err(NO_HALF_MESSAGE));
-                }
                 // An entry with this half message is in flight, so the request waits for its outcome.
                 Some(half) if half.is_reserved => return later(),
                 Some(_) => {}

@@ -233,7 +233,7 @@ async fn transactions_survive_leadership_transfers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forged_half_message_is_not_committed() {
+async fn record_inside_a_body_is_no_message() {
     // Position of the body in a record whose hosts have IPv4 addresses.
     const BODY_AT: u64 = 88;
     let f = Fixture::start().await;
@@ -255,7 +255,15 @@ async fn forged_half_message_is_not_committed() {
         }
         (last, step) = (stored, stored - last);
     };
-    f.wait_until(|f| f.group.store().record_at(forged).is_some()).await;
+    f.wait_until(|f| f.group.store().record_at(forged - BODY_AT).is_some()).await;
+    for code in [request::VIEW_MESSAGE_BY_ID, request::CONSUMER_SEND_MSG_BACK] {
+        for (offset, expected) in [(forged, response::SYSTEM_ERROR), (forged - BODY_AT, response::SUCCESS)] {
+            let offset = offset.to_string();
+            let fields = [("offset", &*offset), ("group", "G"), ("delayLevel", "1")];
+            let answer = client.call(Command::request(code, fields.into_iter().collect())).await;
+            assert_eq!(answer.code, expected, "request {code}");
+        }
+    }
     let lie = EndTransactionHeader { physical_offset: forged as i64, ..real.clone() };
     assert_eq!(client.call(end_transaction_request(&lie)).await.code, response::SYSTEM_ERROR);
     client.call_ok(end_transaction_request(&real)).await;

@@ -55,18 +55,19 @@ impl Store {
         Ok(found.is_some_and(|found| found.physical_offset() == here))
     }
 
-    /// Like [`record_at`](Store::record_at), but returns an error instead of `None` if the log is corrupt there.
+    /// Returns the record at a position that an index names. The position must not come from a client, for
+    /// which there is [`record_at`](Store::record_at).
     ///
     /// # Errors
     /// The log is corrupt there; it is repaired in the background.
-    pub fn try_record_at(&self, physical_offset: u64) -> Result<Option<LogSlice>, StoreError> {
+    pub fn indexed_record(&self, physical_offset: u64) -> Result<Option<LogSlice>, StoreError> {
         let readable = self.min_physical_offset()..self.dispatched_physical_offset();
         if readable.contains(&physical_offset)
             && let Ok(segment) = self.log().segments.segment_at(physical_offset)
         {
             self.log().verify(&segment, physical_offset, 1)?;
         }
-        Ok(self.record_at(physical_offset))
+        Ok(self.unproven_record_at(physical_offset))
     }
 
     /// Calls `visit` for every message that was stored at `stored_ms` (ms since the epoch) or later, in order. The scan begins at

@@ -12,6 +12,7 @@
 //! | `index_file`, `index_files` | positions of messages by key: one file; all files |
 //! | `timer_index` | messages that are delivered at a set time, by that time |
 //! | `lookup` | search for a message in the log itself, if a view is corrupt |
+//! | `queued_record` | the message at a position that a client names |
 
 pub(crate) mod arrivals;
 pub(crate) mod consume_queue;
@@ -21,6 +22,7 @@ pub(crate) mod index_file;
 pub(crate) mod index_files;
 pub(crate) mod lookup;
 pub(crate) mod max_offsets;
+pub(crate) mod queued_record;
 pub(crate) mod timer_index;
 pub(crate) mod unit_rebuilder;
 pub(crate) mod view;
