@@ -8,11 +8,12 @@ use clap::{Args, Subcommand};
 use raftmq_access::{check_secret, check_user_name, read_acl_file};
 use raftmq_api::{GetUser, ListAudit, ListUsers, PutUser, UserRole, percent_encoded};
 use raftmq_world::{Credentials, World, print_line};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::admin::group_client::AdminClient;
 use crate::admin::users::{UserList, UserView};
 use crate::commands::operator::{CommonArgs, Operator, print_json};
+use crate::commands::terminal::note;
 use crate::secret_file::new_password;
 
 /// The groups whose users a command manages.
@@ -57,7 +58,7 @@ enum UserAction {
         /// Let the user log in, or not
         #[arg(long, value_name = "true|false")]
         enabled: Option<bool>,
-        /// Remove the rules for a resource
+        /// Remove the permissions and the denials for a resource
         #[arg(long, value_name = "RESOURCE")]
         revoke: Vec<String>,
     },
@@ -74,10 +75,10 @@ struct UserValues {
     /// The user's role in the admin API
     #[arg(long, value_enum)]
     role: Option<UserRole>,
-    /// Allow actions on a resource, such as Topic:orders=Pub,Sub. This replaces the earlier rules for that resource
+    /// Allow actions on a resource, such as Topic:orders=Pub,Sub. This replaces its earlier permissions
     #[arg(long, value_name = "RULE")]
     allow: Vec<String>,
-    /// Deny actions on a resource
+    /// Deny actions on a resource. This replaces its earlier permissions, and adds to its denials
     #[arg(long, value_name = "RULE")]
     deny: Vec<String>,
     /// Limit the sends and pulls on each node; 0 for any
@@ -99,18 +100,16 @@ impl GroupSelection {
     }
 
     /// Sends a change to the leader of each group. The node's first group comes last, as its users decide about the login.
-    async fn change(
-        &self,
-        world: &World,
-        method: &str,
-        path: &str,
-        body: &serde_json::Value,
-    ) -> anyhow::Result<()> {
+    async fn change(&self, world: &World, method: &str, path: &str, body: &Value) -> anyhow::Result<()> {
         for (name, group) in self.clients(world).await?.into_iter().rev() {
-            group
+            let answer = group
                 .request_leader(method, path, body)
                 .await
                 .with_context(|| format!("change the users of {name}"))?;
+            let answer: Value = serde_json::from_str(&answer).context("read the answer to the change")?;
+            for warning in answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+                note(&format!("warning: {name}: {warning}"));
+            }
         }
         Ok(())
     }
@@ -213,6 +212,7 @@ pub(crate) async fn import_users(
     let acl = acl.with_context(|| format!("nothing is imported, as {file} has errors in {errors} places"))?;
     ensure!(acl != Default::default(), "{file} has no accounts and no addresses");
     if is_dry_run {
+        note("An import replaces all rules of the users that exist already, also their denials.");
         return Ok(print_line(format_args!("{} users would be imported", acl.accounts.len()))?);
     }
     groups.change(world, "POST", "/users", &json!({ "plain_acl": text })).await?;

@@ -3,7 +3,7 @@
 
 use crate::directory::{Directory, Edit, User};
 use crate::key::AclKey;
-use crate::rule::{ResourcePattern, Rule, Rules};
+use crate::rule::{Action, Actions, ResourcePattern, Rule, Rules};
 use crate::{HIDDEN_SECRET, quoted};
 
 const USERS_MAX: usize = 10_000;
@@ -120,6 +120,51 @@ impl Editor<'_> {
         self.put(user)
     }
 
+    /// Returns the user with further rules. They replace the earlier permissions for their resources.
+    /// A denial stays for the actions that they do not name, so no right arises that nobody has asked for.
+    pub fn with_rules(mut user: User, rules: Vec<Rule>) -> User {
+        let mut added = Rules::default();
+        added.put(rules);
+        let kept = user.rules.as_slice().iter().filter(|old| !old.allows).filter_map(|old| {
+            let successors = rules_like(old, &added);
+            let actions = actions_where(old, |action| {
+                let mut named = successors.iter().filter(|new| new.actions.contains(action));
+                !named.any(|new| new.allows || has_sources_of(new, old))
+            });
+            actions.filter(|_| !successors.is_empty()).map(|actions| Rule { actions, ..old.clone() })
+        });
+        let rules = added.as_slice().iter().cloned().chain(kept).collect();
+        user.rules.put(rules);
+        user
+    }
+
+    /// Returns a sentence for each denial and each limit to addresses that an edit takes from a user.
+    /// Operators are told of them, because the request need not name the rights that the user gains.
+    pub fn lifted_restrictions(&self, edit: &Edit) -> Vec<String> {
+        let Edit::PutUser(user) = edit else { return Vec::new() };
+        let describe = |old: &Rule| {
+            let successors = rules_like(old, &user.rules);
+            let lifted = actions_where(old, |action| {
+                let is_alike = |rule: &&Rule| rule.allows == old.allows && rule.actions.contains(action);
+                let mut alike = successors.iter().filter(is_alike);
+                match old.allows {
+                    true => !successors.contains(old) && alike.any(|new| !has_sources_of(old, new)),
+                    false => !alike.any(|new| has_sources_of(new, old)),
+                }
+            })?;
+            let right = format!("{}={}", old.resource, lifted.names().join(","));
+            let sources = old.sources.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let restriction = match old.allows {
+                true => format!("limited to {sources} for {right}"),
+                false if sources.is_empty() => format!("denied {right}"),
+                false => format!("denied {right} from {sources}"),
+            };
+            Some(format!("The user {} is no longer {restriction}.", user.name))
+        };
+        let earlier = self.directory.user(&user.name).into_iter().flat_map(|old| old.rules.as_slice());
+        earlier.filter_map(describe).collect()
+    }
+
     /// Deletes a user's default or other rules for one resource, or all of its rules.
     pub fn delete_rules(
         &self,
@@ -133,6 +178,26 @@ impl Editor<'_> {
         });
         Ok(Edit::PutUser(user))
     }
+}
+
+/// Returns the rules that have the resource and the policy type of `rule`.
+fn rules_like<'a>(rule: &Rule, rules: &'a Rules) -> &'a [Rule] {
+    let order = |other: &Rule| (&other.resource, other.is_default).cmp(&(&rule.resource, rule.is_default));
+    let rules = rules.as_slice();
+    let start = rules.partition_point(|other| order(other).is_lt());
+    &rules[start..rules.partition_point(|other| order(other).is_le())]
+}
+
+/// Returns those actions of a rule that meet a condition, unless there are none.
+fn actions_where(rule: &Rule, condition: impl Fn(Action) -> bool) -> Option<Actions> {
+    let actions: Vec<_> = rule.actions.iter().filter(|action| condition(*action)).collect();
+    (!actions.is_empty()).then(|| Actions::of(&actions))
+}
+
+/// Returns true if `rule` applies to all addresses, or names every pattern that `other` is limited to.
+fn has_sources_of(rule: &Rule, other: &Rule) -> bool {
+    rule.sources.is_empty()
+        || (!other.sources.is_empty() && other.sources.iter().all(|source| rule.sources.contains(source)))
 }
 
 /// # Errors
@@ -159,4 +224,69 @@ pub fn check_secret(secret: &str) -> Result<(), String> {
         return Err(format!("a secret needs 1 to {SECRET_BYTES_MAX} bytes without control characters"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{AddressPattern, DirectoryChange, Resource, ResourceKind};
+
+    fn rules_for_one_topic() -> Vec<Rule> {
+        let mut rules = Vec::new();
+        for resource in ["Topic:*", "Topic:B"] {
+            for actions in ["Pub", "Sub", "All"] {
+                for sources in ["", "10.0.0.1", "10.0.0.2"] {
+                    rules.extend([true, false].map(|allows| Rule {
+                        resource: ResourcePattern::parse(resource).unwrap(),
+                        actions: Actions::parse([actions]).unwrap(),
+                        sources: AddressPattern::parse_list(sources).unwrap(),
+                        allows,
+                        is_default: false,
+                    }));
+                }
+            }
+        }
+        rules
+    }
+
+    fn gained_actions(old: &User, new: &User) -> Vec<Action> {
+        let topic = Resource { kind: ResourceKind::Topic, name: "B" };
+        let is_gained = |action: &Action| {
+            let may =
+                |user: &User, host| user.rules.allow(topic, Actions::of(&[*action]), [10, 0, 0, host].into());
+            (1..=3).any(|host| may(new, host) && !may(old, host))
+        };
+        Actions::ALL.iter().filter(is_gained).collect()
+    }
+
+    #[test]
+    fn added_rule_gives_no_right_that_it_does_not_name_and_lifted_denials_are_reported() {
+        let key = AclKey::new(&[b'k'; 16]).unwrap();
+        let everything = Rule::allowing(ResourcePattern::parse("*").unwrap(), Actions::ALL);
+        for first in rules_for_one_topic() {
+            let mut directory = Directory::default();
+            let values = UserUpdate { secret: Some("secret"), ..UserUpdate::default() };
+            let blank = Editor { directory: &directory, key: &key, salt: 0 }.updated_or_new("ann", values);
+            let old = Editor::with_rules(blank.unwrap(), vec![everything.clone(), first.clone()]);
+            directory.apply(DirectoryChange {
+                base_version: 0,
+                now_ms: 0,
+                edits: vec![Edit::PutUser(old.clone())],
+            });
+            let editor = Editor { directory: &directory, key: &key, salt: 0 };
+            for second in rules_for_one_topic() {
+                let new = Editor::with_rules(old.clone(), vec![second.clone()]);
+                assert_eq!(Editor::with_rules(new.clone(), vec![second.clone()]), new);
+                let gained = gained_actions(&old, &new);
+                let is_named = |action: &Action| second.allows && second.actions.contains(*action);
+                assert!(gained.iter().all(is_named), "{first:?} {second:?}");
+                let lifted = editor.lifted_restrictions(&Edit::PutUser(new));
+                if !second.allows || first.resource != second.resource {
+                    assert!(lifted.is_empty(), "{lifted:?}");
+                } else if !gained.is_empty() {
+                    assert_eq!(lifted.len(), 1, "{first:?} {second:?}");
+                }
+            }
+        }
+    }
 }

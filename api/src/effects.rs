@@ -264,7 +264,7 @@ fn user_effect(user: &PutUser) -> String {
         user.enabled.map(|on| if on { "enabled" } else { "disabled" }.to_owned()),
         list("allow", &user.allow),
         list("deny", &user.deny),
-        list("no rules for", &user.revoke),
+        list("neither permissions nor denials for", &user.revoke),
         user.requests_per_second.map(|rate| format!("{rate} requests a second")),
         user.bytes_per_second.map(|rate| format!("{rate} bytes a second")),
     ]);

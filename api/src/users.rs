@@ -52,12 +52,13 @@ pub struct PutUser {
     pub role: Option<UserRole>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// Rules such as `Topic:orders=Pub,Sub`. They replace the earlier rules for their resources
+    /// Rules such as `Topic:orders=Pub,Sub`. They replace the earlier permissions for their resources
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<String>,
+    /// Like `allow`. An earlier denial stays until `allow` names its action, or `revoke` its resource
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deny: Vec<String>,
-    /// The resources whose rules are removed
+    /// The resources whose permissions and denials are removed
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub revoke: Vec<String>,
     /// 0 for any

@@ -206,21 +206,22 @@ impl AdminClient<'_> {
 
     /// Posts `json` to `path` on the leader.
     pub(crate) async fn send_to_leader(&self, path: &str, json: &serde_json::Value) -> anyhow::Result<()> {
-        self.request_leader("POST", path, json).await
+        self.request_leader("POST", path, json).await.map(drop)
     }
 
     /// Sends a request to the leader. A 503 answer, as during a change of leader, is retried until `ELECTION_TIMEOUT`.
+    /// Returns the body of the answer.
     pub(crate) async fn request_leader(
         &self,
         method: &str,
         path: &str,
         json: &serde_json::Value,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<String> {
         let (began, json) = (Instant::now(), json.to_string());
         loop {
             let (_, leader) = self.leader().await?;
             match self.send_request(method, &leader, path, &json).await? {
-                (200, _) => return Ok(()),
+                (200, body) => return Ok(body),
                 (503, _) if began.elapsed() < ELECTION_TIMEOUT => sleep(POLL_INTERVAL).await,
                 (status, body) => bail!("{leader} answered {status}: {}", body.trim()),
             }

@@ -97,12 +97,19 @@ async fn list(State(member): State<Arc<Member>>) -> Json<UserList> {
     })
 }
 
+/// Returns a sentence for each restriction that the edits have lifted.
 async fn change(
     member: &Member,
     edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
-) -> Result<(), Response> {
+) -> Result<Vec<String>, Response> {
     let running = member.running().map_err(|reason| NotServed::new(member.name(), &reason))?;
-    running.server.change_users(edit).await.map_err(|error| {
+    let mut lifted = Vec::new();
+    let changed = running.server.change_users(|editor| {
+        let edits = edit(editor)?;
+        lifted.extend(edits.iter().flat_map(|edit| editor.lifted_restrictions(edit)));
+        Ok(edits)
+    });
+    changed.await.map(|()| lifted).map_err(|error| {
         let (code, status) = match error {
             UserChangeError::Edit(EditError::NoUser(_)) => (StatusCode::NOT_FOUND, "not found"),
             UserChangeError::Edit(EditError::Invalid(_)) => (StatusCode::BAD_REQUEST, "bad request"),
@@ -116,8 +123,12 @@ async fn change(
     })
 }
 
-fn noted(changed: Result<(), Response>, note: String) -> Response {
-    (Extension(AuditNote(note)), changed.map(|()| ok_response())).into_response()
+fn noted(changed: Result<Vec<String>, Response>, note: String) -> Response {
+    let answer = |lifted: Vec<String>| match lifted.is_empty() {
+        true => ok_response(),
+        false => Json(json!({ "status": "ok", "warnings": lifted })).into_response(),
+    };
+    (Extension(AuditNote(note)), changed.map(answer)).into_response()
 }
 
 async fn put(
@@ -144,7 +155,7 @@ async fn delete(
 ) -> Result<Response, Response> {
     refuse_web_page(&headers).map_or(Ok(()), Err)?;
     let Path(name) = name.map_err(|error| bad_request(error.body_text()))?;
-    change(&member, |editor| Ok(vec![editor.delete_user(&name)?])).await.map(|()| ok_response())
+    change(&member, |editor| Ok(vec![editor.delete_user(&name)?])).await.map(|_| ok_response())
 }
 
 async fn import(
@@ -164,10 +175,12 @@ async fn import(
         acl.trusted_addresses.as_deref().map(texts),
         names.join(" ")
     );
+    let mut lifted = Vec::new();
     for part in acl.into_parts() {
-        if let Err(failure) = change(&member, |editor| part.edits(editor)).await {
-            return Ok(noted(Err(failure), note));
+        match change(&member, |editor| part.edits(editor)).await {
+            Ok(more) => lifted.extend(more),
+            failed => return Ok(noted(failed, note)),
         }
     }
-    Ok(noted(Ok(()), note))
+    Ok(noted(Ok(lifted), note))
 }

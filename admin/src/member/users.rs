@@ -62,11 +62,18 @@ impl LocalMember {
         }
     }
 
+    /// Returns a sentence for each restriction that the edit has lifted.
     pub(super) async fn change_users(
         &self,
         edit: impl FnOnce(&Editor<'_>) -> Result<Edit, EditError>,
-    ) -> Result<(), Problem> {
-        self.server.change_users(|editor| Ok(vec![edit(editor)?])).await.map_err(|error| match error {
+    ) -> Result<Vec<String>, Problem> {
+        let mut lifted = Vec::new();
+        let changed = self.server.change_users(|editor| {
+            let edit = edit(editor)?;
+            lifted = editor.lifted_restrictions(&edit);
+            Ok(vec![edit])
+        });
+        changed.await.map(|()| lifted).map_err(|error| match error {
             UserChangeError::Edit(EditError::NoUser(_)) => ProblemKind::NotFound.with(error),
             UserChangeError::Edit(EditError::Invalid(_)) => ProblemKind::Invalid.with(error),
             UserChangeError::Edit(_) | UserChangeError::NoKey => ProblemKind::Refused.with(error),
@@ -121,7 +128,7 @@ pub fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> 
         Some(Arc::new(editor.existing(name)?))
     };
     let mut user = editor.updated_or_new(name, update)?;
-    let mut revoked =
+    let revoked =
         put.revoke.iter().map(|text| ResourcePattern::parse(text)).collect::<Result<Vec<_>, _>>()?;
     let given = [(&put.allow, true), (&put.deny, false)].into_iter();
     let mut rules = given
@@ -135,10 +142,10 @@ pub fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> 
             UserRole::None | UserRole::Own => &[],
         };
         rules.extend((!actions.is_empty()).then(|| Rule::allowing(cluster.clone(), Actions::of(actions))));
-        revoked.push(cluster);
+        user.rules.remove(|rule| rule.allows && rule.resource == cluster);
     }
     user.rules.remove(|rule| revoked.contains(&rule.resource));
-    user.rules.put(rules);
+    let mut user = Editor::with_rules(user, rules);
     user.limits.requests_per_second = put.requests_per_second.unwrap_or(user.limits.requests_per_second);
     user.limits.bytes_per_second = put.bytes_per_second.unwrap_or(user.limits.bytes_per_second);
     // A creation may be repeated, as after a lost answer.

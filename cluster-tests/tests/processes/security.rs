@@ -541,3 +541,35 @@ Content-Length: {}",
         "{audit}"
     );
 }
+
+#[test]
+fn denials_add_up_and_a_change_that_lifts_one_says_so() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--segment-size 1MiB --tls permissive");
+    let token = node.manage("user add ann --allow *=All --deny Topic:B=Pub --deny Cluster:*=Update");
+    assert_eq!(node.manage("user set ann --deny Topic:B=Sub --role view"), "the user ann is stored");
+    assert_eq!(node.http("GET /logs", &format!("Authorization: Bearer {token}")).0, 403);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let entries = r#"{"policies": [{"entries": [
+            {"resource": "Topic:B", "actions": ["Delete"], "decision": "Deny"},
+            {"resource": "Topic:C", "actions": ["Pub"], "decision": "Allow", "sourceIps": ["10.0.0.1"]}
+        ]}]}"#;
+        let create = command(request::AUTH_CREATE_ACL, "subject=User:ann").with_body(entries);
+        let admin = node.connect(PortKind::Client, node.folder.token()).await;
+        assert_eq!(code(&admin, create).await, response::SUCCESS);
+        let ann = node.connect(PortKind::Client, &token).await;
+        for denied in [send("B"), pull("G", "B", 0)] {
+            assert_eq!(code(&ann, denied).await, response::NO_PERMISSION);
+        }
+    });
+    fs::write(node.folder.path("acl.yml"), "accounts:\n- accessKey: ann\n  secretKey: 12345678\n").unwrap();
+    for (change, lifted) in [
+        ("user set ann --allow Topic:B=Pub", "no longer denied Topic:B=Pub."),
+        ("user set ann --allow Topic:C=Pub", "no longer limited to 10.0.0.1 for Topic:C=Pub."),
+        ("user set ann --revoke Topic:B", "no longer denied Topic:B=Sub."),
+        ("config import acl.yml", "no longer denied Cluster:*=Update."),
+    ] {
+        let output = node.manage(change);
+        assert!(output.contains(lifted), "{change}: {output}");
+    }
+}

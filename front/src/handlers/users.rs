@@ -2,7 +2,9 @@
 //!
 //! mqadmin sends each change to every member, so a repeated one succeeds without an effect.
 
-use raftmq_access::{Actions, AddressPattern, Edit, HIDDEN_SECRET, ResourcePattern, Rule, User, UserUpdate};
+use raftmq_access::{
+    Actions, AddressPattern, Edit, Editor, HIDDEN_SECRET, ResourcePattern, Rule, User, UserUpdate,
+};
 use raftmq_remoting::body::{AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo};
 use raftmq_remoting::codes::request;
 use raftmq_remoting::{Command, fastjson};
@@ -98,6 +100,7 @@ pub(crate) fn list_users(context: &GroupContext, command: &Command) -> HandlerRe
 }
 
 /// Handles requests 3006 and 3007: adds policy entries, which replace those for the same resources.
+/// Only 3007, the update, also replaces the denials of actions that it does not name.
 pub(crate) async fn put_acl(context: &GroupContext, command: &Command) -> HandlerResult {
     let name = subject(command)?;
     let info: AclInfo =
@@ -118,7 +121,11 @@ pub(crate) async fn put_acl(context: &GroupContext, command: &Command) -> Handle
     if rules.is_empty() {
         return Err(Refusal::invalid_parameter("the body has no policy entry"));
     }
-    context.change_users(|editor| Ok(vec![editor.put_rules(&name, rules)?])).await?;
+    let edit = |editor: &Editor<'_>| match command.code {
+        request::AUTH_CREATE_ACL => editor.put(Editor::with_rules(editor.existing(&name)?, rules)),
+        _ => editor.put_rules(&name, rules),
+    };
+    context.change_users(|editor| Ok(vec![edit(editor)?])).await?;
     Reply::empty()
 }
 

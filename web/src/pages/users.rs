@@ -19,7 +19,7 @@ const ROLES: [(&str, &str); 4] = [
 fn rule_inputs() -> Markup {
     html! {
         (input("Allow", "allow").lines().hint("One rule on each line, such as Topic:orders=Pub,Sub or Group:shop-*=Sub"))
-        (input("Deny", "deny").lines())
+        (input("Deny", "deny").lines().hint("Earlier denials stay"))
         (input("Requests a second", "requests_per_second").number().hint("0 for any"))
         (input("Bytes a second", "bytes_per_second").number().hint("0 for any"))
     }
@@ -51,7 +51,7 @@ pub(super) async fn user(visit: &mut Visit, get: GetUser) -> Result<View, Proble
                 (select("Role", "role", [("", "unchanged")].into_iter().chain(ROLES), None))
                 (switch("Enabled", "enabled", user.is_enabled))
                 (rule_inputs())
-                (input("Remove the rules for", "revoke").lines().hint("One resource on each line, such as Topic:orders"))
+                (input("Remove permissions and denials for", "revoke").lines().hint("One resource on each line, such as Topic:orders"))
             }))
             (visit.button("Delete the user", "", DeleteUser { name: user.name.clone() }))
         }
