@@ -15,6 +15,7 @@ use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
 use raftmq_api::text::quoted;
 
+use super::bucket_settings::check_bucket_settings;
 use crate::config::values::is_plain_name;
 
 /// The time limit for one request to a bucket. It lets a part of the log pass at 1 Mbit/s.
@@ -119,24 +120,7 @@ impl Location {
 fn open_bucket(bucket: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
     ensure!(is_plain_name(bucket), "{} is no name of a bucket: expected s3://BUCKET/PREFIX", quoted(bucket));
     let builder = AmazonS3Builder::from_env();
-    // Without any of these, the library would ask the metadata service of EC2, and report a timeout on any other machine.
-    let logins = [
-        AmazonS3ConfigKey::AccessKeyId,
-        AmazonS3ConfigKey::WebIdentityTokenFile,
-        AmazonS3ConfigKey::ContainerCredentialsRelativeUri,
-        AmazonS3ConfigKey::ContainerCredentialsFullUri,
-        AmazonS3ConfigKey::MetadataEndpoint,
-    ];
-    ensure!(
-        logins.iter().any(|key| builder.get_config_value(key).is_some()),
-        "there is no login for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT for a service other than Amazon's"
-    );
-    let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint).unwrap_or_default();
-    let allows_http = builder.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
-    ensure!(
-        !endpoint.starts_with("http://") || allows_http.is_some_and(|value| value != "false"),
-        "{endpoint} does not encrypt the messages: use https, or set AWS_ALLOW_HTTP=true"
-    );
+    check_bucket_settings(|name| builder.get_config_value(&name.to_ascii_lowercase().parse().ok()?))?;
     raftmq_tls::install_default_provider();
     let builder = builder
         .with_bucket_name(bucket)

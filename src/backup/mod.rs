@@ -3,11 +3,13 @@
 //! | module | content |
 //! |---|---|
 //! | `location` | a directory or a bucket, and the names of the files in it |
+//! | `bucket_settings` | checks the login and the endpoint of a bucket |
 //! | `manifest` | the list of a backup's files, with their checksums |
 //! | `source` | reads the log in a backup |
 //! | `copy` | makes a backup, or brings it up to date |
 //! | `restore` | makes a data directory from a backup |
 
+mod bucket_settings;
 pub(crate) mod copy;
 mod location;
 mod manifest;
