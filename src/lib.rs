@@ -27,6 +27,7 @@
 //! | `init`, `secret_file` | writes the files for real hosts; creates the members' secret |
 //! | `doctor`, `log_file` | checks a host and writes bug reports; reads the end of a log file |
 //! | `security`, `user_command` | TLS and access control of a process; the commands that manage users |
+//! | `private_data` | closes data on disk to the other users of the host |
 //! | `metrics` | the metrics for Prometheus |
 //! | `logging` | the log |
 //! | `causes` | formats errors for people |
@@ -66,6 +67,7 @@ mod migrate_command;
 mod name_server_port;
 mod node;
 mod occupied;
+mod private_data;
 mod receive;
 mod recover;
 mod roles;

@@ -26,6 +26,7 @@ use crate::config::{BrokerArgs, ConfigError, SettingFlags, Sources};
 use crate::logging::{self, LogFormat};
 use crate::node::{Node, requires_restart};
 use crate::occupied::{announce_stop, wait_for_addresses};
+use crate::private_data::{restrict_data, restrict_new_files};
 use crate::receive;
 use crate::recover;
 use crate::security::{self, Security, audit_files, cert_command};
@@ -65,6 +66,12 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
     let world = World::system();
     if !matches!(role, RoleArgs::Broker(_) | RoleArgs::Dev(_) | RoleArgs::Supervise(_)) {
         start_command_log(role)?;
+    }
+    if matches!(
+        role,
+        RoleArgs::Supervise(_) | RoleArgs::Recover(_) | RoleArgs::Backup(_) | RoleArgs::Restore(_)
+    ) {
+        restrict_new_files();
     }
     let logged_in = || security::command_world(&world);
     match role {
@@ -153,6 +160,7 @@ pub async fn run_in(cli: &Cli, world: World) -> anyhow::Result<()> {
 /// Runs a broker until a signal or a failure ends it. With `welcome` it tells a developer how to use it.
 fn run_broker_process(args: &BrokerArgs, welcome: Option<trial::Welcome>) -> anyhow::Result<()> {
     logging::start(&args.log_filter, args.log_format, Some(args.id))?;
+    restrict_data(&args.dir);
     audit_files::start(&args.security, &args.dir)?;
     raise_file_limit();
     let runtime = create_runtime(args.threads)?;
@@ -163,6 +171,7 @@ fn run_broker_process(args: &BrokerArgs, welcome: Option<trial::Welcome>) -> any
 
 /// Runs a name server until a signal ends it.
 fn run_namesrv(args: &NamesrvArgs) -> anyhow::Result<()> {
+    restrict_data(&args.dir());
     audit_files::start(&args.security, &args.dir())?;
     raise_file_limit();
     let runtime = create_runtime(Some(1))?;

@@ -50,7 +50,9 @@ pub(crate) async fn run(args: &BackupArgs, world: &World) -> anyhow::Result<()> 
     // The failure of one group does not keep the others from being backed up.
     let mut failures = Vec::new();
     for (name, client) in &groups {
-        if let Err(error) = back_up_before_expiry(client, &root.of_broker(name)?, args.rate, world).await {
+        let folder = root.of_broker(name)?;
+        folder.restrict();
+        if let Err(error) = back_up_before_expiry(client, &folder, args.rate, world).await {
             failures.push(format!("{name} is not backed up: {}", with_causes(&error)));
         }
     }

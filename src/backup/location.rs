@@ -17,6 +17,7 @@ use raftmq_api::text::quoted;
 
 use super::bucket_settings::check_bucket_settings;
 use crate::config::values::is_plain_name;
+use crate::private_data::restrict;
 
 /// The time limit for one request to a bucket. It lets a part of the log pass at 1 Mbit/s.
 const REQUEST_TIMEOUT: &str = "200s";
@@ -65,6 +66,13 @@ impl Location {
             prefix: self.path_of(broker_name),
             name: self.name_of(broker_name),
         })
+    }
+
+    /// Closes this folder to the other users of the host, if it is a directory.
+    pub(super) fn restrict(&self) {
+        if !self.name.starts_with("s3://") {
+            restrict(self.name.as_ref());
+        }
     }
 
     /// Returns the names of the folders in this one.

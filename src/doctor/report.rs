@@ -93,7 +93,7 @@ fn pack(files: &Files, now_seconds: u64) -> std::io::Result<Vec<u8>> {
     for (name, text) in files {
         let mut header = tar::Header::new_gnu();
         header.set_size(text.len() as u64);
-        header.set_mode(0o644);
+        header.set_mode(0o600);
         header.set_mtime(now_seconds);
         archive.append_data(&mut header, format!("raftmq-report/{name}"), text.as_bytes())?;
     }

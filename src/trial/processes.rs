@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -16,6 +17,7 @@ use rustix::process::{Pid, Signal, kill_process, setsid};
 use tokio::time::{Instant, sleep};
 
 use super::directory::{NODES, TrialDirectory, remove};
+use crate::private_data::restrict;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A node is killed if it has not stopped after this time. It serves clients with old routes for 40 s.
@@ -115,8 +117,9 @@ impl TrialDirectory {
         check_program(node_program)
             .with_context(|| format!("{} is not a program", node_program.display()))?;
         let log_file = self.log_file(node);
-        let open = OpenOptions::new().create(true).append(true).open(&log_file);
+        let open = OpenOptions::new().create(true).append(true).mode(0o600).open(&log_file);
         let mut log = open.with_context(|| format!("open {}", log_file.display()))?;
+        restrict(&log_file);
         writeln!(log, "--- starting node {node}")?;
         let mut command = Command::new(program().context("find the running program")?);
         command.args(["cluster", "detach", "--"]).arg(node_program).args(self.arguments(node));

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Child;
 
@@ -13,7 +14,7 @@ use raftmq_message::id::OffsetMessageId;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{CallError, Command, frame, signature};
 
-use crate::folder::{Folder, addresses, wait_until};
+use crate::folder::{Folder, addresses, stop, wait_until};
 use crate::{TIMEOUT, share_machine};
 
 /// A node of `raftmq dev --secure`.
@@ -571,5 +572,50 @@ fn denials_add_up_and_a_change_that_lifts_one_says_so() {
     ] {
         let output = node.manage(change);
         assert!(output.contains(lifted), "{change}: {output}");
+    }
+}
+
+/// Returns the files below `path` that contain `text`, and that others than the owner can reach.
+fn open_files_with(text: &str, path: &std::path::Path) -> Vec<std::path::PathBuf> {
+    if path.metadata().unwrap().permissions().mode() & 0o077 == 0 {
+        return Vec::new();
+    }
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flat_map(|entry| open_files_with(text, &entry.unwrap().path())).collect();
+    }
+    let mut start = path.as_os_str().as_encoded_bytes().to_vec();
+    fs::File::open(path).unwrap().take(1 << 20).read_to_end(&mut start).unwrap();
+    String::from_utf8_lossy(&start).contains(text).then(|| path.to_owned()).into_iter().collect()
+}
+
+#[test]
+fn new_and_existing_data_is_closed_to_other_users_of_the_host() {
+    let _shared = share_machine();
+    let mut folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let guard = ProcessGroupGuard::new().unwrap();
+    let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let open_all = |dir| {
+        assert!(
+            std::process::Command::new("chmod").args(["-R", "a+rX"]).arg(dir).status().unwrap().success()
+        );
+    };
+    for round in ["new", "existing"] {
+        let node =
+            folder.start(&format!("dev --secure --dir data --segment-size 1MiB --drain 0 {flags}"), &guard);
+        wait_until("the node", || folder.read("output").contains("raftmq receive"));
+        folder.log_in("data/security/admin.env");
+        let send = format!("send Payroll Payroll --namesrv {}", ports.addr(PortKind::NameServer));
+        wait_until("a stored message", || folder.run(&send).0 == 0);
+        fs::create_dir_all(folder.path("copy")).unwrap();
+        folder.expect(&format!("backup copy --addr {}", ports.addr(PortKind::Admin)), 0, "is complete");
+        stop(node);
+        folder.expect(&format!("restore copy --dir {round}"), 0, "is restored");
+        for dir in ["data", "copy", round].map(|name| folder.path(name)) {
+            let open = open_files_with("Payroll", &dir);
+            assert!(open.is_empty(), "{round}: {open:?}");
+            open_all(dir.clone());
+            assert!(!open_files_with("Payroll", &dir).is_empty());
+        }
     }
 }
