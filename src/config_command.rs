@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use raftmq_access::decode_text;
 use raftmq_store::Identity;
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -18,6 +18,7 @@ use crate::config::{
     Assignment, BrokerArgs, Config, ConfigError, Origin, SettingFlags, Sources, document, unknown_variables,
 };
 use crate::member_config::{MemberConfig, read_secret};
+use crate::output::print_line;
 use crate::security::{Security, command_world, read_initial_users, world_of_node};
 use crate::user_command::{GroupSelection, import_users};
 

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use raftmq_world::print_line;
 
 use crate::config::values::{client_address, is_plain_name};
+use crate::output::print_line;
 use crate::secret_file::{new_secret, write_private};
 use crate::security::setup::{NODE_FILES, SecurityFolder, node_settings};
 

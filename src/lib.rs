@@ -30,7 +30,7 @@
 //! | `private_data` | closes data on disk to the other users of the host |
 //! | `metrics` | the metrics for Prometheus |
 //! | `logging` | the log |
-//! | `causes` | formats errors for people |
+//! | `causes`, `output` | formats errors for people; prints text that is safe for a terminal |
 
 #![cfg_attr(
     test,
@@ -67,6 +67,7 @@ mod migrate_command;
 mod name_server_port;
 mod node;
 mod occupied;
+mod output;
 mod private_data;
 mod receive;
 mod recover;

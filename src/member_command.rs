@@ -5,13 +5,14 @@ use std::time::Duration;
 use clap::Subcommand;
 use raftmq_api::text::name_of;
 use raftmq_api::{Broker, GetBroker, Member, MemberState, split_answer};
-use raftmq_world::{Network, World, print_line};
+use raftmq_world::{Network, World};
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::admin::group_client::{AdminClient, ClusterResponse, MemberEntry};
 use crate::commands::operator::{CommonArgs, Operator, print_json};
 use crate::commands::terminal::note;
+use crate::output::print_line;
 
 /// The interval at which the progress of a change is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

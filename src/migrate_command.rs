@@ -7,10 +7,11 @@ use clap::{Args, Subcommand};
 use raftmq_api::text::one_line;
 use raftmq_client::parse_name_servers;
 use raftmq_migrate::{Migration, Options};
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 
 use crate::client_command::DEFAULT_NAME_SERVER;
 use crate::commands::terminal::confirm;
+use crate::output::print_line;
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum MigrateAction {

@@ -9,9 +9,10 @@ use raftmq_api::time::{format_duration, format_time};
 use raftmq_broker::state::{DedupWindow, Views};
 use raftmq_raft::{FlushMode, ForcedRecovery};
 use raftmq_store::{CorruptionPolicy, Identity, OpenFiles, ScrubThrottle, Store, StoreError, StoreOptions};
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 
 use crate::config::values::host_and_port;
+use crate::output::print_line;
 
 /// The time limit for connecting to another member, and for querying it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use raftmq_bench::BenchArgs;
 use raftmq_namesrv::{KvFile, Namesrv};
 use raftmq_raft::StopReason;
 use raftmq_tls::PeerKind;
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::admin;
@@ -26,6 +26,7 @@ use crate::config::{BrokerArgs, ConfigError, SettingFlags, Sources};
 use crate::logging::{self, LogFormat};
 use crate::node::{Node, requires_restart};
 use crate::occupied::{announce_stop, wait_for_addresses};
+use crate::output::print_line;
 use crate::private_data::{restrict_data, restrict_new_files};
 use crate::receive;
 use crate::recover;

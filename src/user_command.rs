@@ -7,13 +7,14 @@ use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use raftmq_access::{check_secret, check_user_name, read_acl_file};
 use raftmq_api::{GetUser, ListAudit, ListUsers, PutUser, UserRole, percent_encoded};
-use raftmq_world::{Credentials, World, print_line};
+use raftmq_world::{Credentials, World};
 use serde_json::{Value, json};
 
 use crate::admin::group_client::AdminClient;
 use crate::admin::users::{UserList, UserView};
 use crate::commands::operator::{CommonArgs, Operator, print_json};
 use crate::commands::terminal::note;
+use crate::output::print_line;
 use crate::secret_file::new_password;
 
 /// The groups whose users a command manages.

@@ -8,9 +8,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use raftmq_api::percent_encoded;
-use raftmq_world::{Network, Stream, print_line};
+use raftmq_api::text::safe_json;
+use raftmq_world::{Network, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
+
+use crate::output::print_line;
 
 /// The time limit for connecting. The same limit then applies separately to sending a query and reading its answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,7 +109,7 @@ pub(crate) async fn run(args: &AdminArgs, network: &dyn Network) -> anyhow::Resu
     if status != 200 {
         bail!("{} answered {status}: {}", args.addr, body.trim());
     }
-    print_line(body.trim_end())?;
+    print_line(safe_json(body.trim_end()))?;
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures_util::future::join_all;
 use raftmq_api::text::format_bytes;
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 
 use super::location::Location;
 use super::manifest::{COMPLETE_FILE, Manifest, Part, UNFINISHED_FILE};
@@ -14,6 +14,7 @@ use crate::causes::with_causes;
 use crate::config::values::size;
 use crate::log_reader::members::{Expired, MembersLog, describe};
 use crate::log_reader::{Extent, Found, Frame, Frames};
+use crate::output::print_line;
 
 /// A part ends with the first frame that reaches this length, or with its segment.
 const PART_BYTES: usize = 16 << 20;

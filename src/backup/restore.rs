@@ -10,11 +10,12 @@ use raftmq_api::text::{counted, format_bytes, one_line};
 use raftmq_api::time::{format_duration, format_time};
 use raftmq_raft::{ForcedRecovery, GroupId};
 use raftmq_store::{CorruptionPolicy, EntryId, Identity, SegmentSnapshot, Store};
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 
 use super::manifest::Manifest;
 use super::source::BackupLog;
 use crate::log_reader::{Found, Frames};
+use crate::output::print_line;
 use crate::recover::{accepts_connections, open_store, raft_address};
 
 /// The reason with which a node refuses to start in the directory until the restore is complete.

@@ -3,10 +3,10 @@
 use raftmq_api::table::{Cell, Table};
 use raftmq_api::text::{hex_dump, many_lines, one_line};
 use raftmq_api::*;
-use raftmq_world::print_line;
 use serde_json::Value;
 
 use super::terminal::{print_facts, print_findings, print_section, print_table};
+use crate::output::print_line;
 
 /// `message show` prints this many bytes of a body.
 const SHOWN_BYTES_MAX: usize = 16 << 10;

@@ -6,12 +6,13 @@ use clap::Args;
 use raftmq_api::table::Table;
 use raftmq_api::text::{many_lines, safe_json};
 use raftmq_api::*;
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 use serde_json::{Value, json};
 
 use super::details;
 use super::remote::RemoteService;
 use super::terminal::{confirm, local_to_utc_ms, note, print_table, with_progress};
+use crate::output::print_line;
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8081";
 const ADDRESS_VARIABLE: &str = "RAFTMQ_CLIENT_ADDR";

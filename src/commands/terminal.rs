@@ -140,7 +140,8 @@ pub(crate) async fn with_progress<T>(work: impl Future<Output = T>, status: impl
     let show = async {
         sleep(PROGRESS_DELAY).await;
         loop {
-            let _ = write!(io::stderr(), "\r\x1b[K{} ({} s)\r", status(), began.elapsed().as_secs());
+            let _ =
+                write!(io::stderr(), "\r\x1b[K{} ({} s)\r", one_line(status()), began.elapsed().as_secs());
             sleep(PROGRESS_INTERVAL).await;
         }
     };

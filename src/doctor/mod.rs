@@ -17,10 +17,11 @@ mod report;
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 
 use crate::config::{Config, ConfigError, SettingFlags, Sources};
 use crate::config_command::check_start;
+use crate::output::print_line;
 use finding::{Finding, Verdict};
 
 #[derive(clap::Args, Clone, Debug)]

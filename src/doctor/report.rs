@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::Context;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use raftmq_api::text::safe_json;
 use raftmq_world::World;
 
 use crate::admin::client::send_request;
@@ -91,6 +92,7 @@ fn journal() -> Option<String> {
 fn pack(files: &Files, now_seconds: u64) -> std::io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     for (name, text) in files {
+        let text = safe_json(text);
         let mut header = tar::Header::new_gnu();
         header.set_size(text.len() as u64);
         header.set_mode(0o600);

@@ -2,9 +2,9 @@
 
 use anyhow::bail;
 use raftmq_api::text::{counted, format_bytes, one_line};
-use raftmq_world::print_line;
 
 use crate::log_reader::{Corruption, Found, Frames, LogSource};
+use crate::output::print_line;
 
 /// The facts about a log that are known before it is read.
 pub(super) struct LogFacts {

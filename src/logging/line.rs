@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Write};
 
+use raftmq_api::text::{one_line, safe_json};
 use raftmq_world::LogScope;
 use serde_json::{Map, Value, json};
 use tracing::field::{Field, Visit};
@@ -89,7 +90,7 @@ impl Line {
         if let Some(event) = self.event {
             text += &format!(" remedy={:?} see={}", event.remedy, event.entry());
         }
-        format!("{time} {level} {}", escape_control_characters(&text))
+        format!("{time} {level} {}", one_line(&text))
     }
 
     pub(super) fn json(&self, time: &str, node_id: Option<u64>) -> String {
@@ -111,20 +112,11 @@ impl Line {
         ];
         // The object is joined here because serde_json would sort its members by name.
         let members = members.iter().filter(|(_, value)| !value.is_null());
-        format!(
+        safe_json(&format!(
             "{{{}}}",
             members.map(|(name, value)| format!("\"{name}\":{value}")).collect::<Vec<_>>().join(",")
-        )
+        ))
     }
-}
-
-/// Keeps a client's text from beginning a new line or sending commands to a terminal.
-fn escape_control_characters(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() { escaped.extend(c.escape_default()) } else { escaped.push(c) }
-    }
-    escaped
 }
 
 impl Visit for Line {
@@ -178,12 +170,17 @@ pub(super) mod tests {
     fn text_names_node_group_and_remedy_on_one_line() {
         let text = line("the disk is full").text("T", Some(2), false);
         assert!(
-            text.starts_with(
-                "T  WARN node 2 broker-b: the disk is full free=7 client=a\\nb\\u{1b} remedy=\""
-            ),
+            text.starts_with("T  WARN node 2 broker-b: the disk is full free=7 client=a\\nb\\x1b remedy=\""),
             "{text}"
         );
         assert!(text.ends_with(" see=docs/monitoring.md#disk-full"), "{text}");
+    }
+
+    #[test]
+    fn marks_that_turn_text_around_are_escaped() {
+        let line = line("a\u{202e}b");
+        assert!(line.text("T", None, false).contains(r"a\u{202e}b"));
+        assert!(line.json("T", None).contains(r"a\u202eb"));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use anyhow::Context;
 use raftmq_access::{AuditEntry, AuditSink, Outcome};
+use raftmq_api::text::safe_json;
 
 use super::args::SecurityArgs;
 
@@ -68,7 +69,7 @@ fn append(dir: &Path, entry: &AuditEntry) -> io::Result<()> {
     let path = dir.join(if is_denial { "denied.log" } else { "changes.log" });
     fs::create_dir_all(dir)?;
     let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
-    file.write_all(format!("{}\n", serde_json::to_string(entry)?).as_bytes())?;
+    file.write_all(format!("{}\n", safe_json(&serde_json::to_string(entry)?)).as_bytes())?;
     if !is_denial {
         file.sync_data()?;
     }

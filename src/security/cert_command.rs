@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use raftmq_tls::{Authority, CertificateRequest, KeyType};
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 
+use crate::output::print_line;
 use crate::secret_file::write_private;
 
 /// The default validity of a certificate: two years.

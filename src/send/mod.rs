@@ -15,11 +15,12 @@ use raftmq_api::text::{counted, one_line, quoted, safe_json};
 use raftmq_api::time::parse_duration;
 use raftmq_client::{BODY_BYTES_MAX, Message, MessageQueue, Producer, SendError, SendOutcome, SendResult};
 use raftmq_message::properties::names;
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 use serde_json::json;
 
 use crate::client_command::NameServerArgs;
 use crate::commands::terminal::{note, with_progress};
+use crate::output::print_line;
 use lines::{Format, Line};
 
 /// This many messages of a file are sent at a time.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Subcommand, value_parser};
-use raftmq_world::{World, print_line, program};
+use raftmq_world::{World, program};
 use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -16,6 +16,7 @@ use super::processes::{POLL_INTERVAL, detach, parse_signal, send_signal};
 use crate::admin::group_client::AdminClient;
 use crate::commands::nouns::ClusterVerb;
 use crate::migrate_command::{self, MigrateAction, MoveArgs, PlanArgs};
+use crate::output::print_line;
 use crate::security::command_world;
 use crate::signals::Signals;
 

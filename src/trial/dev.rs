@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use raftmq_client::{Client, ClientConfig};
 use raftmq_message::topic::AUTO_CREATE_TOPIC;
-use raftmq_world::{World, print_line};
+use raftmq_world::World;
 use tokio::time::{sleep, timeout};
 
 use super::directory::{PORT_OFFSET_MAX, Ports};
 use crate::admin::group_client::AdminClient;
 use crate::client_command::DEFAULT_NAME_SERVER;
 use crate::config::{BrokerArgs, Config, ConfigError, SettingFlags, Sources};
+use crate::output::print_line;
 use crate::security::setup::{NODE_FILES, NODE_SETTINGS, SecurityFolder};
 use crate::security::world_of_node;
 

@@ -619,3 +619,43 @@ fn new_and_existing_data_is_closed_to_other_users_of_the_host() {
         }
     }
 }
+
+#[test]
+fn commands_escape_the_text_of_clients() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--segment-size 1MiB --log debug,openraft=error");
+    let text = "mark\u{202e}\u{9b}";
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = runtime.block_on(node.connect(PortKind::Client, node.folder.token()));
+    node.manage("group create G");
+    let heartbeat = format!(
+        r#"{{"clientID": "{text}", "producerDataSet": [{{"groupName": "g"}}],
+            "consumerDataSet": [{{"groupName": "G"}}]}}"#
+    );
+    runtime.block_on(async {
+        let heartbeat = command(request::HEART_BEAT, "a=b").with_body(heartbeat);
+        assert_eq!(code(&client, heartbeat).await, response::SUCCESS);
+        store(&client, send("T").with_body(text)).await;
+        store(&client, half_message("T")).await;
+    });
+    for command in [
+        "admin group G",
+        "admin transactions",
+        "group show G",
+        "group show G --json",
+        "client list",
+        "client list --csv",
+        "message list T",
+        "log messages",
+        &format!("backup {text}"),
+    ] {
+        wait_until(command, || {
+            let output = node.manage(command);
+            assert!(!output.contains(['\u{202e}', '\u{9b}']), "{command}: {output:?}");
+            output.contains(r"mark\u")
+        });
+    }
+    assert!(!node.folder.read("output").contains('\u{202e}'));
+    let group: serde_json::Value = serde_json::from_str(&node.manage("admin group G")).unwrap();
+    assert!(group.to_string().contains(text), "the JSON keeps its value");
+}
