@@ -114,6 +114,26 @@ impl SecurityArgs {
         }
     }
 
+    /// Returns the scheme of the admin API's URLs.
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.tls_mode() == TlsMode::Disabled { "http" } else { "https" }
+    }
+
+    /// Says which protections are on, as flags and variables can override those of `--secure`.
+    pub(crate) fn summary(&self) -> String {
+        let tls = match self.tls_mode() {
+            TlsMode::Enforcing => "TLS is on",
+            TlsMode::Permissive => "TLS is OPTIONAL",
+            TlsMode::Disabled => "TLS is OFF",
+        };
+        let access = match self.acl {
+            true if self.admin_trust_loopback => "on, EXCEPT for HTTP from this machine",
+            true => "on",
+            false => "OFF",
+        };
+        format!("{tls}, and access control is {access}")
+    }
+
     /// Describes what is open to strangers, if any of a server's addresses is beyond loopback.
     pub(crate) fn exposure(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> Option<String> {
         let exposed = addresses.into_iter().find(|address| !address.ip().is_loopback())?;

@@ -196,6 +196,9 @@ impl Cluster<'_> {
         }
         self.dir.set_founded()?;
         self.print_addresses().await?;
+        if let Some(security) = self.dir.security_settings().filter(|_| self.dir.security.has_node()) {
+            print_line(format_args!("security      {}", security.summary()))?;
+        }
         match secrets.flatten() {
             Some(secrets) => print_line(self.dir.security.client_settings(&secrets).trim_end())?,
             None if self.dir.security.has_node() => {

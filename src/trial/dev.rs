@@ -110,7 +110,9 @@ impl Welcome {
         } else {
             format!(" --namesrv '{name_servers}'")
         };
-        let scheme = if args.security.tls_mode() == raftmq_tls::TlsMode::Disabled { "http" } else { "https" };
+        let scheme = args.security.scheme();
+        let security = self.login.as_ref().map(|_| format!("security     {}\n", args.security.summary()));
+        let security = security.unwrap_or_default();
         let (client_settings, login) =
             (self.client_settings, self.login.map(|command| command + "\n  ").unwrap_or_default());
         // The node serves even if nobody reads its output.
@@ -119,7 +121,7 @@ impl Welcome {
          data         {}\n\
          name server  {name_servers}\n\
          web UI       {scheme}://{admin}/ui\n\
-         admin        {scheme}://{admin}/cluster\n{client_settings}\n\
+         admin        {scheme}://{admin}/cluster\n{security}{client_settings}\n\
          In another terminal:\n\n  \
          {login}raftmq send{flag} Orders \"two coffees\"\n  \
          raftmq receive{flag} Orders",

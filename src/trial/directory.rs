@@ -8,8 +8,11 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use clap::{Args, Command, FromArgMatches};
 
+use crate::config::{SettingFlags, Sources};
 use crate::secret_file::{new_secret, write_private};
+use crate::security::SecurityArgs;
 use crate::security::setup::SecurityFolder;
 
 pub(super) const NODES: [u16; 3] = [1, 2, 3];
@@ -136,7 +139,18 @@ impl TrialDirectory {
 
     /// Returns the scheme of the admin API's URLs.
     pub(super) fn scheme(&self) -> &'static str {
-        if self.security.has_node() { "https" } else { "http" }
+        let usual = if self.security.has_node() { "https" } else { "http" };
+        self.security_settings().map_or(usual, |security| security.scheme())
+    }
+
+    /// Returns the settings that the nodes get from their file, flags and variables together. They are
+    /// unknown if the flags are those of another release.
+    pub(super) fn security_settings(&self) -> Option<SecurityArgs> {
+        // The parser takes the last word before the flags for the program's name.
+        let line = self.arguments(NODES[0]).into_iter().skip(self.is_supervised().into());
+        let matches = SettingFlags::augment_args(Command::new("broker")).try_get_matches_from(line).ok()?;
+        let sources = Sources::read(SettingFlags::from_arg_matches(&matches).ok()?, false).ok()?;
+        Some(sources.resolve().ok()?.args.security)
     }
 
     /// Returns the program with which the group was started.
@@ -227,5 +241,31 @@ pub(super) fn remove(path: PathBuf) -> anyhow::Result<()> {
             Err(error).context(format!("delete {}", path.display()))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_that_weaken_a_secured_group_are_reported() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = TrialDirectory::new(folder.path(), None).unwrap();
+        dir.security.prepare_local(&[], 1_800_000_000_000).unwrap();
+        for (flag, scheme, summary) in [
+            ("--drain=0", "https", "TLS is on, and access control is on"),
+            ("--acl=false", "https", "TLS is on, and access control is OFF"),
+            ("--tls=permissive", "https", "TLS is OPTIONAL, and access control is on"),
+            ("--tls=disabled", "http", "TLS is OFF, and access control is on"),
+        ] {
+            for is_supervised in [true, false] {
+                let flags = &[flag.into()];
+                dir.prepare(&UpOptions { program: "raftmq".as_ref(), is_supervised, groups: 1, flags })
+                    .unwrap();
+                assert_eq!(dir.security_settings().unwrap().summary(), summary);
+                assert_eq!(dir.scheme(), scheme);
+            }
+        }
     }
 }
