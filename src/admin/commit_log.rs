@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
 use axum::http::header::X_CONTENT_TYPE_OPTIONS;
-use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -14,9 +14,7 @@ use raftmq_store::{Store, StoreError};
 use raftmq_world::Threads;
 use serde::{Deserialize, Serialize};
 
-use super::login::host_name;
 use super::response::{NotServed, bad_request, error_response};
-use super::web_host::{is_own_name, unknown_host};
 use crate::member::{Member, RunningMember};
 
 /// An answer has at most this many bytes of the log, so that it arrives within the lifetime of a connection.
@@ -41,26 +39,16 @@ type ReadAt = fn(&Store, u64) -> Result<Option<Vec<u8>>, StoreError>;
 struct LogServer {
     member: Arc<Member>,
     threads: Arc<dyn Threads>,
-    /// The names under which the node answers; `None` if access control protects it instead.
-    host_names: Option<Arc<[String]>>,
 }
 
 /// Returns the routes for a node with these members. Paths without a broker name are about the first of them.
-pub(super) fn routes(
-    members: &[Arc<Member>],
-    threads: &Arc<dyn Threads>,
-    host_names: Option<&[String]>,
-) -> Router {
+pub(super) fn routes(members: &[Arc<Member>], threads: &Arc<dyn Threads>) -> Router {
     let of_group = |prefix: String, member: &Arc<Member>| {
         Router::new()
             .route(&format!("{prefix}/commitlog"), get(describe))
             .route(&format!("{prefix}/commitlog/{{offset}}"), get(read_bytes))
             .route(&format!("{prefix}/snapshots/{{offset}}"), get(read_snapshot))
-            .with_state(LogServer {
-                member: member.clone(),
-                threads: threads.clone(),
-                host_names: host_names.map(Arc::from),
-            })
+            .with_state(LogServer { member: member.clone(), threads: threads.clone() })
     };
     let named =
         members.iter().map(|member| of_group(format!("/brokers/{}", percent_encoded(member.name())), member));
@@ -75,14 +63,9 @@ impl LogServer {
     /// Answers with the bytes that `read` finds at the path's physical offset. It runs on a thread that may block.
     async fn serve(
         &self,
-        headers: &HeaderMap,
         offset: Result<Path<u64>, PathRejection>,
         read: ReadAt,
     ) -> Result<Response, Response> {
-        let host = host_name(headers);
-        if self.host_names.as_ref().is_some_and(|known| !is_own_name(host, known)) {
-            return Err(error_response(StatusCode::FORBIDDEN, "forbidden", unknown_host(host)));
-        }
         let Path(offset) = offset.map_err(|error| bad_request(error.body_text()))?;
         let store = self.running()?.group.store().clone();
         let reading = store.clone();
@@ -117,20 +100,18 @@ async fn describe(State(server): State<LogServer>) -> Result<Json<CommitLogView>
 
 async fn read_bytes(
     State(server): State<LogServer>,
-    headers: HeaderMap,
     offset: Result<Path<u64>, PathRejection>,
 ) -> Result<Response, Response> {
-    server.serve(&headers, offset, |store, at| store.committed_bytes(at, ANSWER_BYTES_MAX)).await
+    server.serve(offset, |store, at| store.committed_bytes(at, ANSWER_BYTES_MAX)).await
 }
 
 async fn read_snapshot(
     State(server): State<LogServer>,
-    headers: HeaderMap,
     offset: Result<Path<u64>, PathRejection>,
 ) -> Result<Response, Response> {
     let read = |store: &Store, start| {
         let snapshot = store.snapshot_starts().contains(&start).then(|| store.snapshot(start)).transpose()?;
         Ok(snapshot.map(|snapshot| snapshot.encode().into()))
     };
-    server.serve(&headers, offset, read).await
+    server.serve(offset, read).await
 }

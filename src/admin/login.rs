@@ -47,10 +47,19 @@ pub(super) struct Gate {
     pub(super) failures: Mutex<HashMap<Option<IpAddr>, (Instant, u32)>>,
 }
 
+/// Returns a path without its prefix `/brokers/NAME`.
+fn without_broker(path: &str) -> &str {
+    path.strip_prefix("/brokers/").map_or(path, |rest| rest.find('/').map_or("/", |at| &rest[at..]))
+}
+
+/// Returns true for a health check of the node or of one of its groups.
+pub(super) fn is_probe(request: &Request) -> bool {
+    request.method().is_safe() && matches!(without_broker(request.uri().path()), "/health" | "/health/ready")
+}
+
 /// Returns the role that a request needs, or `None` if every caller may make it.
 fn required_role(method: &Method, path: &str) -> Option<Role> {
-    let of_group = path.strip_prefix("/brokers/").map(|rest| rest.find('/').map_or("/", |at| &rest[at..]));
-    Some(match (*method == Method::GET || *method == Method::HEAD, of_group.unwrap_or(path)) {
+    Some(match (*method == Method::GET || *method == Method::HEAD, without_broker(path)) {
         (true, "/health" | "/health/ready") | (false, "/logout") => return None,
         (
             true,

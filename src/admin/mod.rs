@@ -71,7 +71,7 @@ use anyhow::Context;
 use axum::extract::rejection::{JsonRejection, PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
-use axum::middleware::from_fn;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
@@ -247,6 +247,8 @@ pub(crate) struct BoundListener {
 #[derive(Default)]
 struct Protection {
     gate: Option<Arc<Gate>>,
+    /// The names that operators have given to the nodes. Without a gate, other public names are refused.
+    host_names: Arc<[String]>,
     /// The routes that check their callers themselves.
     web: Router,
     exposure: Option<String>,
@@ -307,8 +309,9 @@ impl BoundListener {
         });
         let gate = gate.map(Arc::new);
         let (host_names, clock) = (web_host::host_names(args), self.world.clock.clone());
-        let log = commit_log::routes(members, &self.world.threads, gate.is_none().then_some(&host_names[..]));
+        let log = commit_log::routes(members, &self.world.threads);
         let protection = Protection {
+            host_names: host_names.as_slice().into(),
             web: raftmq_web::routes(Arc::new(WebHost { admin, gate: gate.clone(), host_names, clock })),
             gate,
             exposure: args.exposure(),
@@ -342,7 +345,7 @@ impl BoundListener {
         let router = router.fallback(unknown_path).method_not_allowed_fallback(unknown_method);
         let router = match protection.gate {
             Some(gate) => gate.guard(router),
-            None => router,
+            None => router.layer(from_fn_with_state(protection.host_names, web_host::refuse_foreign_hosts)),
         };
         let router = router.merge(protection.web).layer(from_fn(raftmq_web::redirect_browsers));
         let listener = LimitedListener::new(

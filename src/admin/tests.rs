@@ -163,7 +163,7 @@ impl TestServer {
         let admin = bound.serve_sources(
             names.iter().copied().map(shared).collect(),
             Router::new(),
-            Protection::default(),
+            Protection { host_names: ["mq.example.com".to_owned()].into(), ..Protection::default() },
         );
         Self { addr, status, down_reason: down, _admin: admin }
     }
@@ -436,4 +436,21 @@ async fn invalid_requests_are_answered_or_closed() {
     });
     sent.await.unwrap();
     assert_eq!(admin.get("/health").await.0, 200);
+}
+
+#[tokio::test]
+async fn only_probes_and_scrapes_pass_under_a_foreign_host_name() {
+    let admin = TestServer::start().await;
+    let network = World::system().network;
+    let is_refused = async |host: &str, path: &str| {
+        let stream = client::connect(&*network, &admin.addr).await.unwrap();
+        client::exchange(stream, &*network, ("GET", host, path), "").await.unwrap().0 == 403
+    };
+    let (_, list) = admin.get("/").await;
+    let listed = list["items"].as_array().unwrap().iter().map(|item| item["path"].as_str().unwrap());
+    let open = ["/health", "/health/ready", "/brokers/broker-a/health/ready", "/metrics"];
+    for path in listed.chain(open).chain(["/groups/health", "/brokers/broker-a/groups/health"]) {
+        assert_eq!(is_refused("other.example:8081", path).await, !open.contains(&path), "{path}");
+        assert!(!is_refused("mq.example.com:8081", path).await, "{path}");
+    }
 }

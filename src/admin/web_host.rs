@@ -3,8 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::extract::ConnectInfo;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::middleware::Next;
+use axum::response::Response;
 use raftmq_admin::{Admin, Caller, NodeMember, NodeParts};
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind, Service};
@@ -12,7 +15,8 @@ use raftmq_front::BrokerServer;
 use raftmq_world::{Clock, World};
 
 use super::listener::Peer;
-use super::login::{Gate, host_name, logout_cookie};
+use super::login::{Gate, host_name, is_probe, logout_cookie};
+use super::response::error_response;
 use crate::config::BrokerArgs;
 use crate::config::catalog::Catalog;
 use crate::member::Member;
@@ -54,15 +58,16 @@ pub(super) struct WebHost {
 
 /// Returns the host names in a node's settings.
 pub(super) fn host_names(args: &BrokerArgs) -> Vec<String> {
-    let addresses = args.peers.iter().map(|peer| &peer.raft).chain(&args.advertise);
-    let hosts =
-        addresses.map(|address| address.rsplit_once(':').map_or(&**address, |(host, _)| host).to_lowercase());
-    hosts.chain(args.admin_hosts.clone()).collect()
+    let members = args.peers.iter().map(|peer| &peer.raft);
+    let addresses =
+        members.chain(&args.advertise).chain(args.namesrv.iter().flatten()).chain(&args.admin_hosts);
+    let hosts = addresses.map(|address| address.rsplit_once(':').map_or(&**address, |(host, _)| host));
+    hosts.map(|host| host.trim_end_matches('.').to_lowercase()).collect()
 }
 
 /// Returns false for a name that a stranger may own. Such a name can be made to resolve to this node (DNS rebinding), and the
 /// stranger's page in an operator's browser could then read messages.
-pub(super) fn is_own_name(host: &str, known: &[String]) -> bool {
+fn is_own_name(host: &str, known: &[String]) -> bool {
     let host = host.trim_end_matches('.').to_lowercase();
     !host.contains('.')
         || host.parse::<IpAddr>().is_ok()
@@ -71,9 +76,23 @@ pub(super) fn is_own_name(host: &str, known: &[String]) -> bool {
 }
 
 /// Returns the reason for refusing a host name that is not [the node's own](is_own_name).
-pub(super) fn unknown_host(host: &str) -> String {
+fn unknown_host(host: &str) -> String {
     let remedy = "use its IP address, add the name to admin_hosts, or turn on access control";
     format!("this node does not know the host name {}: {remedy}", quoted(host))
+}
+
+/// Guards the paths of a node that has no access control. Probes and scrapes pass under any name, as load
+/// balancers and service discovery choose their own.
+pub(super) async fn refuse_foreign_hosts(
+    State(known): State<Arc<[String]>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let host = host_name(request.headers());
+    if is_own_name(host, &known) || is_probe(&request) || request.uri().path() == "/metrics" {
+        return next.run(request).await;
+    }
+    error_response(StatusCode::FORBIDDEN, "forbidden", unknown_host(host))
 }
 
 fn peer_of(request: &Parts) -> Result<&Peer, Problem> {

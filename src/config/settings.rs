@@ -219,7 +219,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
     Setting::new("initial_acl_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.initial_acl_file = Some(path)))
         .means("A `plain_acl.yml` that a group imports if it has never had users"),
     node!("admin_hosts", "NAME,...", admin_hosts, |text| text.split(',').map(|name| name.trim().to_lowercase()).collect()).list(",")
-        .means("Further host names under which `/api/v1` and the web UI answer while access control is off"),
+        .means("Further host names under which the HTTP port answers while access control is off"),
     node!("admin_trust_loopback", switch, security.admin_trust_loopback)
         .means("Give HTTP requests from this machine all rights without a login"),
     Setting::new("audit_dir", "PATH", Scope::Node, Target::Path(|args, path| args.security.audit_dir = Some(path)))
