@@ -23,6 +23,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::listener::Peer;
+use super::paths::without_broker;
 use super::response::{AuditNote, bad_request, error_response, ok_response};
 use super::view::Page;
 
@@ -45,16 +46,6 @@ pub(super) struct Gate {
     pub(super) trusts_loopback: bool,
     /// The start of each address's window, and its failures since then.
     pub(super) failures: Mutex<HashMap<Option<IpAddr>, (Instant, u32)>>,
-}
-
-/// Returns a path without its prefix `/brokers/NAME`.
-fn without_broker(path: &str) -> &str {
-    path.strip_prefix("/brokers/").map_or(path, |rest| rest.find('/').map_or("/", |at| &rest[at..]))
-}
-
-/// Returns true for a health check of the node or of one of its groups.
-pub(super) fn is_probe(request: &Request) -> bool {
-    request.method().is_safe() && matches!(without_broker(request.uri().path()), "/health" | "/health/ready")
 }
 
 /// Returns the role that a request needs, or `None` if every caller may make it.

@@ -10,6 +10,8 @@
 //! | `web_host` | connects `/api/v1` and the web UI, which `raftmq-web` serves, to this node |
 //! | `response` | the responses that all paths share |
 //! | `listener` | limits the number and the lifetime of connections |
+//! | `shares` | shares connections and turns for requests among callers |
+//! | `paths` | tells probes from other requests |
 //! | `client` | `raftmq admin`, and the HTTP client that it needs |
 //! | `group_client` | finds a group's leader for commands |
 //!
@@ -57,7 +59,9 @@ pub(crate) mod group_client;
 mod listener;
 mod login;
 mod operations;
+mod paths;
 mod response;
+mod shares;
 pub(crate) mod users;
 mod view;
 pub(crate) mod web_host;
@@ -252,7 +256,8 @@ struct Protection {
     /// The routes that check their callers themselves.
     web: Router,
     exposure: Option<String>,
-    is_limited_by_address: bool,
+    /// 0 for any.
+    connections_per_address: usize,
     /// Serves gRPC clients, which are checked like those on the client port.
     grpc: Option<GrpcHandler>,
 }
@@ -315,7 +320,7 @@ impl BoundListener {
             web: raftmq_web::routes(Arc::new(WebHost { admin, gate: gate.clone(), host_names, clock })),
             gate,
             exposure: args.exposure(),
-            is_limited_by_address: args.security.max_connections_per_address > 0,
+            connections_per_address: args.security.max_connections_per_address,
             grpc: Some(grpc_handler(members.into())),
         };
         self.serve_sources(shared, operations.merge(log), protection)
@@ -348,10 +353,11 @@ impl BoundListener {
             None => router.layer(from_fn_with_state(protection.host_names, web_host::refuse_foreign_hosts)),
         };
         let router = router.merge(protection.web).layer(from_fn(raftmq_web::redirect_browsers));
+        let router = router.layer(from_fn(listener::run_in_turn));
         let listener = LimitedListener::new(
             self.listener,
             self.world.network,
-            protection.is_limited_by_address,
+            protection.connections_per_address,
             protection.grpc,
         );
         let task = tokio::spawn(async move {

@@ -1,9 +1,10 @@
 //! The responses that all paths of the admin API share.
 
 use axum::Json;
-use axum::http::header::ORIGIN;
+use axum::http::header::{CONTENT_TYPE, ORIGIN};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use raftmq_api::{ProblemDetails, ProblemKind};
 use raftmq_raft::ProposeError;
 use serde_json::json;
 
@@ -33,6 +34,16 @@ impl From<NotServed> for Response {
 /// Returns the response for an error.
 pub(super) fn error_response(code: StatusCode, status: &str, reason: String) -> Response {
     (code, Json(json!({ "status": status, "reason": reason }))).into_response()
+}
+
+/// Refuses a request that has got no turn, in the form that the errors of its path have.
+pub(super) fn busy_response(path: &str) -> Response {
+    let reason = "too many HTTP requests are in progress: make fewer at a time, and try again";
+    if !path.starts_with("/api/") {
+        return error_response(StatusCode::SERVICE_UNAVAILABLE, "busy", reason.to_owned());
+    }
+    let problem = Json(ProblemDetails::from(ProblemKind::Unavailable.with(reason)));
+    (StatusCode::SERVICE_UNAVAILABLE, [(CONTENT_TYPE, "application/problem+json")], problem).into_response()
 }
 
 pub(super) fn bad_request(reason: String) -> Response {

@@ -8,6 +8,7 @@ use raftmq_broker::Error;
 use raftmq_broker::state::{OffsetCommit, SubscriptionGroup, TimerProgress, Topic};
 use raftmq_raft::{DiskStatus, MemberStatus, Role};
 use serde_json::Value;
+use tokio::io::AsyncWriteExt;
 
 use super::*;
 use raftmq_world::World;
@@ -452,5 +453,27 @@ async fn only_probes_and_scrapes_pass_under_a_foreign_host_name() {
     for path in listed.chain(open).chain(["/groups/health", "/brokers/broker-a/groups/health"]) {
         assert_eq!(is_refused("other.example:8081", path).await, !open.contains(&path), "{path}");
         assert!(!is_refused("mq.example.com:8081", path).await, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn stalled_connections_keep_neither_probes_nor_operators_out() {
+    let admin = TestServer::start().await;
+    let network = World::system().network;
+    let mut stalled = Vec::new();
+    for start in [
+        "",
+        "GET /cluster HT",
+        "GET /cluster HTTP/1.1\r\n\r\n",
+        "POST /leader HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n{",
+    ] {
+        for _ in 0..70 {
+            let mut stream = client::connect(&*network, &admin.addr).await.unwrap();
+            stream.write_all(start.as_bytes()).await.unwrap();
+            stalled.push(stream);
+        }
+        for path in ["/health/ready", "/cluster"] {
+            assert_eq!(admin.get(path).await.0, 200, "{path} beside {start:?}");
+        }
     }
 }

@@ -15,7 +15,8 @@ use raftmq_front::BrokerServer;
 use raftmq_world::{Clock, World};
 
 use super::listener::Peer;
-use super::login::{Gate, host_name, is_probe, logout_cookie};
+use super::login::{Gate, host_name, logout_cookie};
+use super::paths::is_probe;
 use super::response::error_response;
 use crate::config::BrokerArgs;
 use crate::config::catalog::Catalog;
