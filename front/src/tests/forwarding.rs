@@ -6,6 +6,7 @@ use super::test_cluster::TestCluster;
 use super::*;
 use crate::dispatch::forwarding::forward_alone;
 use crate::dispatch::requests::{Handler, REQUESTS};
+use crate::network::mux::MuxEvent;
 
 /// Asks the broker that `client` is connected to for the client ids in a consumer group.
 async fn query_members(client: &mut Client, group: &str) -> Vec<String> {
@@ -260,4 +261,58 @@ async fn writer_waiting_for_send_window_sees_end_of_stream() {
     reader.shut();
     assert!(timeout(TEST_TIMEOUT, writing).await.unwrap().unwrap().is_err());
     drop(far);
+}
+
+/// The test takes the place of the leader's end of a follower's connection, and refuses its requests late.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_that_a_former_leader_refuses_late_do_not_follow_later_ones() {
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    let follower = &cluster.members[(leader + 1) % 3].0;
+    Client::connect(follower.address).await.call_ok(send("T", "zero")).await;
+    let network = World::system().network;
+    let listener = network.listen(free_address()).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (near, far) = tokio::join!(network.connect(&address), listener.accept());
+    let (opened, mut streams) = tokio::sync::mpsc::unbounded_channel();
+    let [near, _far] = [near.unwrap(), far.unwrap().0].map(|stream| {
+        let (mux, mut reader) = follower.context.process.open_mux(stream);
+        let writing = mux.clone();
+        let opened = opened.clone();
+        tokio::spawn(async move { writing.write_loop().await });
+        tokio::spawn(async move {
+            while let Ok(event) = reader.next().await {
+                if let MuxEvent::StreamOpened { stream, .. } = event {
+                    opened.send(stream).unwrap();
+                }
+            }
+        });
+        mux
+    });
+    follower.context.mux_sessions.set_session(leader as u64 + 1, Some(near));
+
+    let mut client = Client::connect(follower.address).await;
+    let fields = [("topic", "T"), ("queueId", "0")].into_iter().collect();
+    client.write([send("T", "early"), Command::request(request::GET_MAX_OFFSET, fields)]).await;
+    let mut stream = timeout(TEST_TIMEOUT, streams.recv()).await.unwrap().unwrap();
+    cluster.transfer_leadership().await;
+    wait_until(|| follower.context.replica.role().leader != Some(leader as u64 + 1)).await;
+    client.write([send("T", "late")]).await;
+    let mut answers = std::collections::BTreeMap::new();
+    while answers.len() < 3 {
+        let answer = client.read_answer().await;
+        if answer.opaque == 3 {
+            let early = Command { opaque: 1, ..send("T", "early") };
+            let mut refusal = BytesMut::new();
+            encode_command(&Command::response_to(&early, response::NOT_LEADER_FOR_QUEUE), &mut refusal)
+                .unwrap();
+            // On a slow machine, the follower has given the stream up, with the same results.
+            let _ = stream.write_all(&refusal).await;
+        }
+        answers.insert(answer.opaque, answer);
+    }
+    assert_eq!(answers[&1].code, response::SERVICE_NOT_AVAILABLE);
+    assert_eq!(answers[&2].ext.get("offset").as_deref(), Some("1"), "the query precedes the later send");
+    assert_eq!(SendResponse::decode(&answers[&3]).unwrap().queue_offset, 1);
+    cluster.stop().await;
 }

@@ -11,7 +11,7 @@ use crate::dispatch::forwarding::request::Request;
 use crate::dispatch::request_dispatcher::{ForwardAlone, RequestDispatcher};
 use crate::group::leader::CurrentLeader;
 use crate::handlers::send_batch::SendBatch;
-use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX, ORDER_WAIT_MAX};
+use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX};
 use crate::network::mux::MuxSession;
 
 /// One client's streams to the current leader and to former leaders, by node id.
@@ -35,7 +35,7 @@ pub(super) async fn forward_requests(queue: Arc<ForwardQueue>, forward_alone: Fo
         let leader = CurrentLeader::find(&queue.context);
         let Some(until) = queue.refuse_expired(now, leader.unknown_reason()) else { continue };
         match leader {
-            _ if could_overtake(&leader, &streams, now) => sleep(FORWARD_RETRY_DELAY).await,
+            _ if !former_leaders_give_way(&queue, &leader, &streams, now) => sleep(FORWARD_RETRY_DELAY).await,
             CurrentLeader::Local => serve_locally(&queue, &mut dispatcher).await,
             CurrentLeader::Remote(member, mux) => send_to_leader(&queue, &mut streams, member, &mux).await,
             CurrentLeader::Unknown(_) => tokio::select! {
@@ -75,23 +75,28 @@ async fn wait_for_request(
     }
 }
 
-/// Returns true if requests to this leader could overtake earlier ones that a former leader may still refuse.
-fn could_overtake(leader: &CurrentLeader, streams: &LeaderStreams, now: Instant) -> bool {
+/// Returns false while requests to this leader must wait for earlier ones that a former leader may refuse.
+fn former_leaders_give_way(
+    queue: &ForwardQueue,
+    leader: &CurrentLeader,
+    streams: &LeaderStreams,
+    now: Instant,
+) -> bool {
     let current = match leader {
         CurrentLeader::Local => None,
         CurrentLeader::Remote(member, _) => Some(member),
-        CurrentLeader::Unknown(_) => return false,
+        CurrentLeader::Unknown(_) => return true,
     };
-    let former = streams.iter().filter(|(member, _)| Some(*member) != current);
-    former.filter_map(|(_, stream)| stream.unanswered_since()).any(|since| now < since + ORDER_WAIT_MAX)
+    let mut former = streams.iter().filter(|(member, _)| Some(*member) != current);
+    former.all(|(_, stream)| stream.give_way(queue, now))
 }
 
 /// Executes the queued requests on this member, which has become the leader.
 async fn serve_locally(queue: &ForwardQueue, dispatcher: &mut RequestDispatcher) {
-    let requests = queue.take_all();
+    let mut requests = queue.take_all();
     let count = requests.len();
     let mut sends = SendBatch::with_capacity(requests.iter().map(|request| request.frame.len()).sum());
-    for mut request in requests {
+    while let Some(mut request) = requests.pop_front() {
         // From here on the dispatcher counts the request as in flight, so the guard must stop counting it.
         request.guard = None;
         let Some(command) = request.command() else { continue };
@@ -99,6 +104,8 @@ async fn serve_locally(queue: &ForwardQueue, dispatcher: &mut RequestDispatcher)
         if dispatcher.handle(&command, &mut sends).await.is_err() {
             let guard = Some(queue.open_request(request.frame.len()));
             queue.requeue(Request { guard, ..request.retry_later() });
+            // This member may serve again in a moment, and the later requests must not be the first then.
+            requests.drain(..).for_each(|later| queue.requeue(later));
         }
     }
     dispatcher.finish(&mut sends);
@@ -119,7 +126,5 @@ async fn send_to_leader(
         return sleep(FORWARD_RETRY_DELAY).await;
     }
     let stream = streams.entry(member).or_insert_with(|| LeaderStream::open(queue, member, mux));
-    if stream.send(queue).await.is_err() {
-        streams.remove(&member);
-    }
+    stream.send(queue).await;
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::dispatch::forwarding::queue::ForwardQueue;
 use crate::dispatch::forwarding::request::{OpenRequestGuard, Request};
 use crate::group::leader::wait_for_successor;
-use crate::limits::{CLIENT_RETRY_DELAY_MIN, LEADER_WAIT_MAX, READ_BYTES_MAX};
+use crate::limits::{CLIENT_RETRY_DELAY_MIN, ORDER_WAIT_MAX, READ_BYTES_MAX};
 use crate::network::buffers;
 use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
@@ -51,15 +51,23 @@ impl LeaderStream {
         self.in_flight.lock().unanswered.values().all(|request| request.is_pull)
     }
 
-    /// Returns the time at which the oldest unanswered request was sent. Pulls do not count.
-    pub(super) fn unanswered_since(&self) -> Option<Instant> {
-        let in_flight = self.in_flight.lock();
-        in_flight
-            .unanswered
-            .values()
-            .filter(|request| !request.is_pull)
-            .map(|request| request.forwarded_at)
-            .min()
+    /// Returns true if later requests may go to the successor of this stream's member. They wait for its
+    /// answers, unless it seems to hang. Then its idempotent requests go first, and the others stay with it.
+    pub(super) fn give_way(&self, queue: &ForwardQueue, now: Instant) -> bool {
+        let mut in_flight = self.in_flight.lock();
+        let ordered = in_flight.unanswered.values().filter(|request| !request.is_pull);
+        let Some(since) = ordered.map(|request| request.forwarded_at).min() else { return true };
+        if in_flight.rejects_requests || now < since + ORDER_WAIT_MAX {
+            return false;
+        }
+        let repeatable =
+            in_flight.unanswered.extract_if(|_, request| request.is_idempotent && !request.is_pull);
+        repeatable.for_each(|(_, request)| queue.requeue(request.for_next_leader()));
+        for request in in_flight.unanswered.values_mut() {
+            // Nobody would learn of the refusal of a one-way request, so it is better late than lost.
+            request.is_overtaken = !request.is_pull && !request.reply_to.is_oneway;
+        }
+        true
     }
 
     /// Returns true once the other member has refused a request on this stream because it is not the leader.
@@ -68,7 +76,7 @@ impl LeaderStream {
     }
 
     /// Sends all queued requests to the leader. If the stream has already closed, they go back into the queue.
-    pub(super) async fn send(&mut self, queue: &ForwardQueue) -> io::Result<()> {
+    pub(super) async fn send(&mut self, queue: &ForwardQueue) {
         let requests = queue.take_all();
         let count = requests.len();
         let (mut out, now) = (buffers::take_buffer(), Instant::now());
@@ -88,10 +96,12 @@ impl LeaderStream {
                 }
             }
         }
-        let written = self.writer.write_all(&out).await;
+        if self.writer.write_all(&out).await.is_err() {
+            // The stream has ended. Later requests wait until its reader has queued the unanswered ones.
+            self.in_flight.lock().rejects_requests = true;
+        }
         buffers::recycle(out);
         queue.count_forwarded(count);
-        written
     }
 }
 
@@ -121,6 +131,17 @@ impl InFlightRequests {
         }
         // This overwrites an unanswered request with the same `opaque`. The client could not tell the two answers apart anyway.
         self.unanswered.insert(request.reply_to.opaque, request);
+    }
+
+    /// Queues the idempotent requests again before a later one can pass them, and returns the others.
+    fn close(&mut self, queue: &ForwardQueue) -> Vec<Request> {
+        self.is_closed = true;
+        let mut lost: Vec<_> = std::mem::take(&mut self.unanswered).into_values().collect();
+        lost.sort_unstable_by_key(|request| request.number);
+        // A pop's second wait could outlast the client's timeout, and lease messages to nobody.
+        lost.extract_if(.., |request| request.is_idempotent && request.reply_to.code != request::POP_MESSAGE)
+            .for_each(|request| queue.requeue(request.for_next_leader()));
+        lost
     }
 
     /// Returns the earliest forwarding time among the sends that are still unanswered or were answered late. Clears `late_since`,
@@ -167,32 +188,21 @@ async fn receive_replies(
             "a client's stream to the leader has failed"
         );
     }
-    let unanswered = {
-        let mut in_flight = in_flight.lock();
-        in_flight.is_closed = true;
-        std::mem::take(&mut in_flight.unanswered)
-    };
+    let lost = in_flight.lock().close(&queue);
     // Wakes any task that is blocked writing to this stream.
     reader.shut();
-    retry_or_refuse(&queue, unanswered.into_values().collect());
+    refuse_lost(&queue, lost);
 }
 
-/// Requeues the requests that a lost leader left unanswered. Non-idempotent ones are refused instead, as they may
-/// have run already.
-fn retry_or_refuse(queue: &ForwardQueue, mut unanswered: Vec<Request>) {
-    unanswered.sort_unstable_by_key(|request| request.number);
-    for request in unanswered {
-        if request.reply_to.code == request::POP_MESSAGE {
-            // A second wait could outlast the client's timeout, and lease messages to nobody.
-            queue.refuse(&request.reply_to, &Refusal::no_popped_message());
-        } else if request.is_idempotent {
-            let until = request.deadline.max(Instant::now() + LEADER_WAIT_MAX);
-            queue.requeue(Request { deadline: until, ..request });
-        } else {
-            let refusal = Refusal::unavailable("the outcome is unknown: the leader is gone")
-                .because(RefusalReason::OutcomeUnknown);
-            queue.refuse(&request.reply_to, &refusal);
-        }
+/// Answers the requests that a lost leader may have executed already.
+fn refuse_lost(queue: &ForwardQueue, lost: Vec<Request>) {
+    for request in lost {
+        let refusal = match request.reply_to.code {
+            request::POP_MESSAGE => Refusal::no_popped_message(),
+            _ => Refusal::unavailable("the outcome is unknown: the leader is gone")
+                .because(RefusalReason::OutcomeUnknown),
+        };
+        queue.refuse(&request.reply_to, &refusal);
     }
     queue.channel.flush();
 }

@@ -91,8 +91,19 @@ impl ForwardQueue {
         self.request_added.notified().await;
     }
 
+    /// Takes the requests that a leader is to get, and refuses those that would be executed out of order.
     pub(super) fn take_all(&self) -> VecDeque<Request> {
-        std::mem::take(&mut self.waiting.lock().requests)
+        let requests = std::mem::take(&mut self.waiting.lock().requests);
+        if !requests.iter().any(|request| request.is_overtaken) {
+            return requests;
+        }
+        let (overtaken, in_order): (VecDeque<_>, _) =
+            requests.into_iter().partition(|request| request.is_overtaken);
+        let refusal = Refusal::unavailable("the former leader has refused it after later requests went on");
+        overtaken.iter().for_each(|request| self.refuse(&request.reply_to, &refusal));
+        self.count_forwarded(overtaken.len());
+        self.channel.flush();
+        in_order
     }
 
     /// Subtracts `requests` from the count of unforwarded requests, after they were passed to a leader or refused.

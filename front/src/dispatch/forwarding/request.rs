@@ -33,6 +33,8 @@ pub(super) struct Request {
     pub(super) forwarded_at: Instant,
     /// Earliest time for the next attempt. Set after a member has refused the request because it is not the leader.
     pub(super) not_before: Option<Instant>,
+    /// True once later requests have gone to another leader, so that this one must not be forwarded again.
+    pub(super) is_overtaken: bool,
     pub(super) guard: Option<OpenRequestGuard>,
     /// Counts the request as unanswered in its queue until it is dropped. A pull has none, as it may be held for long.
     pub(super) _unanswered: Option<Arc<()>>,
@@ -53,6 +55,7 @@ impl Request {
             is_deadline_extended: false,
             forwarded_at: now,
             not_before: None,
+            is_overtaken: false,
             guard: Some(guard),
             _unanswered: None,
         }
@@ -67,6 +70,11 @@ impl Request {
     /// Returns the topic of a send.
     pub(super) fn topic(&self) -> Option<String> {
         Some(SendHeader::decode(&self.command()?).ok()?.topic.into_owned())
+    }
+
+    /// Returns the request with time to wait for the successor of a leader that has not answered it.
+    pub(super) fn for_next_leader(self) -> Self {
+        Self { deadline: self.deadline.max(Instant::now() + LEADER_WAIT_MAX), ..self }
     }
 
     /// Returns the request with a short delay before its next attempt.
