@@ -37,6 +37,10 @@ const RETRY_DELAYS: [i64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
 /// The Node.js client names this as its language. It ignores a policy with a list of delays, and would then make only one attempt.
 const NODE_LANGUAGE: &str = "HTTP";
+/// The Python client reads only lists of delays, and only their whole seconds.
+const PYTHON_LANGUAGE: &str = "PYTHON";
+/// Any exponential policy that grows has reached its longest delay after this many retries.
+const EXPONENTIAL_STEPS_MAX: usize = 64;
 /// After a stream has ended with an error, the Rust client logs that error in an endless loop. So its streams end without one.
 const RUST_LANGUAGE: &str = "RUST";
 
@@ -233,20 +237,52 @@ fn exponential((initial_ms, max_ms, multiplier): (i64, i64, i64)) -> Strategy {
     Strategy::ExponentialBackoff(pb::ExponentialBackoff { initial, max, multiplier: multiplier as f32 })
 }
 
+/// Lists the delays of an exponential policy up to the longest. Clients repeat the last one of a list.
+fn delays_of((initial_ms, max_ms, multiplier): (i64, i64, i64)) -> Vec<i64> {
+    let next = |ms: &i64| Some(ms.saturating_mul(multiplier).min(max_ms)).filter(|next| next > ms);
+    std::iter::successors(Some(initial_ms.min(max_ms)), next).take(EXPONENTIAL_STEPS_MAX).collect()
+}
+
+/// Returns a group's policy in a form that the client of this language reads.
 fn retry_policy_of(group: &SubscriptionGroup, language: &str) -> pb::RetryPolicy {
     let policy = &group.retry_policy;
-    let strategy = if policy.is_exponential {
-        exponential(policy.exponential.unwrap_or(EXPONENTIAL_RETRIES))
-    } else {
-        let own = policy.customized.clone().filter(|delays| !delays.is_empty());
-        let delays_ms = own.unwrap_or_else(|| RETRY_DELAYS.map(|seconds| seconds * 1000).into());
-        if language == NODE_LANGUAGE {
-            exponential((delays_ms[0], delays_ms[delays_ms.len() - 1], 2))
-        } else {
-            Strategy::CustomizedBackoff(pb::CustomizedBackoff {
-                next: delays_ms.into_iter().map(duration_of_ms).collect(),
-            })
-        }
+    let growth = policy.is_exponential.then(|| policy.exponential.unwrap_or(EXPONENTIAL_RETRIES));
+    let own = growth.map(delays_of).or_else(|| policy.customized.clone().filter(|delays| !delays.is_empty()));
+    let delays_ms = own.unwrap_or_else(|| RETRY_DELAYS.map(|seconds| seconds * 1000).into());
+    let list_rounded_to = |unit_ms: i64| {
+        let rounded = delays_ms.iter().map(|ms| ms.saturating_add(unit_ms - 1) / unit_ms * unit_ms);
+        Strategy::CustomizedBackoff(pb::CustomizedBackoff { next: rounded.map(duration_of_ms).collect() })
+    };
+    let strategy = match (language, growth) {
+        (PYTHON_LANGUAGE, _) => list_rounded_to(1000),
+        (_, Some(growth)) => exponential(growth),
+        (NODE_LANGUAGE, None) => exponential((delays_ms[0], delays_ms[delays_ms.len() - 1], 2)),
+        (_, None) => list_rounded_to(1),
     };
     pb::RetryPolicy { max_attempts: group.retry_max_times.max(0).saturating_add(1), strategy: Some(strategy) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn python_client_gets_an_exponential_policy_as_a_list_of_whole_seconds() {
+        let mut group = SubscriptionGroup::new("G");
+        group.retry_policy.is_exponential = true;
+        for (growth, seconds) in [
+            ((8000, 60_000, 2), &[8, 16, 32, 60][..]),
+            ((300, 2500, 3), &[1, 1, 3]),
+            ((5000, 60_000, 1), &[5]),
+            ((9000, 2000, 2), &[2]),
+            ((1000, 5000, i64::MAX), &[1, 5]),
+            ((i64::MIN, 5000, 2), &[0]),
+        ] {
+            group.retry_policy.exponential = Some(growth);
+            let next = seconds.iter().map(|seconds| duration_of_ms(seconds * 1000)).collect();
+            let list = Strategy::CustomizedBackoff(pb::CustomizedBackoff { next });
+            assert_eq!(retry_policy_of(&group, "PYTHON").strategy, Some(list), "{growth:?}");
+            assert_eq!(retry_policy_of(&group, "JAVA").strategy, Some(exponential(growth)));
+        }
+    }
 }
