@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use raftmq_broker::clients::{Client, Connection};
 use raftmq_broker::transactions::{CheckMessage, EndTransaction, PendingTransaction, TransactionCheck};
 use raftmq_message::id::OffsetMessageId;
-use raftmq_message::record::sys_flag;
+use raftmq_message::record::{RecordView, sys_flag};
 use raftmq_message::topic::TRANS_HALF_TOPIC;
-use raftmq_remoting::Command;
 use raftmq_remoting::codes::request;
 use raftmq_remoting::header::{CheckTransactionHeader, EndTransactionHeader};
+use raftmq_remoting::{Command, Ext};
 use serde::Serialize;
 
 use crate::group::group_context::GroupContext;
@@ -55,8 +55,14 @@ pub(crate) async fn run_transaction_checks(context: Arc<GroupContext>) {
     }
 }
 
-/// Selects the producer to ask for the outcome of a half message. Successive checks rotate through the group's producers: `times`
-/// is the number of this check.
+/// The property of a half message that names its gRPC producer.
+const PRODUCER_ID_PROPERTY: &str = "__PRODUCER_ID";
+
+/// Selects the producer to ask for the outcome of a half message. `times` is the number of this check.
+///
+/// A gRPC producer is asked itself while it is connected, as its group has all applications of the topic.
+/// Otherwise odd checks go to the producers nearest to the sender, so that strangers who join the group
+/// cannot use up the checks. Even ones rotate through the whole group, as the sender may hang.
 fn select_producer(
     context: &GroupContext,
     group: &str,
@@ -64,8 +70,27 @@ fn select_producer(
     times: u32,
 ) -> Option<Client<ClientConnection>> {
     let mut producers = context.broker.clients.producer_group(group)?;
-    producers.retain(|producer| !producer.connection.is_closed());
-    let index = (queue_offset as usize).wrapping_add(times as usize).checked_rem(producers.len())?;
+    let store = context.replica.store();
+    let unit = store.queue(TRANS_HALF_TOPIC, 0)?.get(queue_offset)?;
+    let record = store.record(unit.physical_offset, unit.size).ok()??;
+    let check = Command::request(request::CHECK_TRANSACTION_STATE, Ext::new()).with_body(record);
+    let half = RecordView::parse(&check.body).ok()?;
+    // Another member checks its own clients when it passes the request on.
+    producers.retain(|Client { connection, .. }| {
+        !connection.is_closed()
+            && connection.local_channel().is_none_or(|channel| context.may_ask(channel, &check))
+    });
+    let sender_id = half.property(PRODUCER_ID_PROPERTY);
+    let sender = half.born_host();
+    let nearness = |Client { id, connection, .. }: &Client<ClientConnection>| {
+        let is_on_host =
+            times % 2 == 1 && connection.address().ip().to_canonical() == sender.ip().to_canonical();
+        let has_id = connection.is_grpc() && sender_id == Some(&**id);
+        (has_id, is_on_host, is_on_host && connection.address().port() == sender.port())
+    };
+    let nearest = producers.iter().map(nearness).max()?;
+    producers.retain(|producer| nearness(producer) == nearest);
+    let index = (queue_offset as usize).wrapping_add(times as usize / 2) % producers.len();
     Some(producers.swap_remove(index))
 }
 
@@ -93,11 +118,7 @@ fn check_with_producer(context: &GroupContext, check: &TransactionCheck) {
         offset_msg_id: Some(OffsetMessageId { store_host, physical_offset }.format().to_string()),
     };
     let request = request_to_client(request::CHECK_TRANSACTION_STATE, header.to_ext());
-    let request = request.with_body(record.freeze()).oneway();
-    // Another member checks its own clients when it passes the request on.
-    if producer.connection.local_channel().is_none_or(|channel| context.may_ask(channel, &request)) {
-        producer.connection.send_oneway(request);
-    }
+    producer.connection.send_oneway(request.with_body(record.freeze()).oneway());
 }
 
 /// Maximum number of transactions on one page of a [`TransactionReport`].

@@ -307,3 +307,22 @@ async fn transactions_are_decided_after_all_op_messages_have_expired() {
     assert_eq!(pull_messages(&mut client, "T", 1).await, [b"new".to_vec()]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_members_of_a_producer_group_cannot_use_up_the_checks() {
+    let f = Fixture::start_configured(with_frequent_checks).await;
+    let mut producers = Vec::new();
+    for number in 0..5 {
+        producers.push(f.client().await);
+        producers[number].call_ok(producer_heartbeat(&number.to_string())).await;
+    }
+    producers[0].write([send_half_message("own", "").oneway()]).await;
+    let mut numbers = Vec::new();
+    while numbers.last().is_none_or(|last| last != "3") {
+        let check = producers[0].next_request().await;
+        let record = RecordView::parse(&check.body).unwrap();
+        numbers.push(record.property("TRANSACTION_CHECK_TIMES").unwrap().to_owned());
+    }
+    assert_eq!(numbers[0], "1");
+    f.stop().await;
+}
