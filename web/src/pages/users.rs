@@ -51,7 +51,8 @@ pub(super) async fn user(visit: &mut Visit, get: GetUser) -> Result<View, Proble
                 (select("Role", "role", [("", "unchanged")].into_iter().chain(ROLES), None))
                 (switch("Enabled", "enabled", user.is_enabled))
                 (rule_inputs())
-                (input("Remove permissions and denials for", "revoke").lines().hint("One resource on each line, such as Topic:orders"))
+                (input("Remove permissions and denials for", "revoke").lines()
+                    .hint("One resource on each line, such as Topic:orders"))
             }))
             (visit.button("Delete the user", "", DeleteUser { name: user.name.clone() }))
         }
