@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use raftmq_api::*;
 use raftmq_front::{AdminHandler, Refusal};
 use serde::Serialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::brokers::Brokers;
@@ -146,9 +146,13 @@ impl Execution<'_> {
     }
 
     async fn change(&self) -> Result<Done, Problem> {
-        let done = self.fan_out.execute::<IgnoredAny>(self.broker, Call::of(self.request.clone())).await?;
-        let brokers: Vec<_> = done.into_iter().map(|(name, _)| name).collect();
-        Ok(Done { message: self.request.outcome(&brokers.join(", ")), brokers })
+        let done = self.fan_out.execute::<Value>(self.broker, Call::of(self.request.clone())).await?;
+        // A broker's part may be a list of sentences about further consequences.
+        let notes = done.iter().filter_map(|(_, part)| part.as_array()).flatten().filter_map(Value::as_str);
+        let notes: BTreeSet<_> = notes.collect();
+        let brokers: Vec<_> = done.iter().map(|(name, _)| name.clone()).collect();
+        let outcome = self.request.outcome(&brokers.join(", "));
+        Ok(Done { message: notes.into_iter().fold(outcome, |text, note| text + " " + note), brokers })
     }
 
     async fn search(&self, search: &SearchMessages, caller: &Caller) -> Result<Page<Message>, Problem> {
