@@ -56,7 +56,7 @@ pub(super) fn encode_send(
     }
     check_body(settings, config, body)?;
     if config.checks_message_types && group_of_retry_topic(name).is_none() {
-        topic.check_message_type(property_scan::PropertyScan::new(send.properties)?.message_type()?)?;
+        topic.check_message_type(property_scan::PropertyScan::new(send.properties, name)?.message_type()?)?;
     }
     let queue_id = choose_queue(settings, topic, send.queue_id)?;
     let dead_letter_group = match group_of_retry_topic(name) {

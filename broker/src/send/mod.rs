@@ -5,10 +5,12 @@
 //! | `message` | checks of a send request, and its records |
 //! | `send_back` | the copy of a message that a consumer sends back, or pops and does not acknowledge |
 //! | `redirect` | system topics for delayed messages and half messages; dead letter topics |
+//! | `broker_properties` | the properties that clients cannot set |
 //! | `dead_letter` | decides which messages are dead letters |
 //! | `dedup` | search for the stored messages that a retried send duplicates |
 //! | `records` | settings, buffers and errors that the other modules share |
 
+mod broker_properties;
 mod dead_letter;
 mod dedup;
 mod message;
@@ -18,6 +20,7 @@ mod send_back;
 
 use std::sync::Arc;
 
+pub use broker_properties::remove_broker_properties;
 pub use dedup::{SendTimes, StoredDuplicate};
 pub use message::{SendRequest, TopicCache};
 pub use records::{

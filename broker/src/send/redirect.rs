@@ -118,12 +118,28 @@ fn redirect_to_timer_topic(list: &str, due_ms: i64, (topic, queue_id): (&str, i3
     Redirect { topic: TIMER_TOPIC.into(), queue_id: 0, properties }
 }
 
+/// Removes the property for which a delivered timer message has waited, if the client that sends it again
+/// has added another kind of timer. The old one could otherwise take precedence over the new one.
+pub(super) fn remove_replaced_timer(list: &str) -> Cow<'_, str> {
+    let number = |name| properties::get(list, name)?.parse::<i64>().ok();
+    let Some((due_ms, sent_ms)) = number(names::TIMER_OUT_MS).zip(number(names::TIMER_ENQUEUE_MS)) else {
+        return list.into();
+    };
+    let waited_ms = due_ms.saturating_sub(sent_ms);
+    let old_values = [
+        (names::TIMER_DELAY_SEC, (waited_ms % 1000 == 0).then_some(waited_ms / 1000)),
+        (names::TIMER_DELAY_MS, Some(waited_ms)),
+        (names::TIMER_DELIVER_MS, Some(due_ms)),
+    ];
+    let timers: Vec<_> = old_values.into_iter().filter(|(name, _)| number(name).is_some()).collect();
+    match timers.iter().find(|(name, old_value)| number(name) == *old_value) {
+        Some((name, _)) if timers.len() > 1 => properties::remove(list, name).into(),
+        _ => list.into(),
+    }
+}
+
 /// Returns the requested delivery time in ms since the epoch; `None` if it has passed.
 fn due_ms(list: &str, now_ms: i64) -> Result<Option<i64>, Error> {
-    // `TIMER_OUT_MS` shows that a client is resending a timer message that it has consumed. It is not delayed a second time.
-    if properties::get(list, names::TIMER_OUT_MS).is_some() {
-        return Ok(None);
-    }
     if properties::get(list, names::TIMER_DEL_UNIQKEY).is_some() {
         return Err(Error::Unsupported("deleting a delayed message (TIMER_DEL_UNIQKEY) is not supported"));
     }
@@ -144,8 +160,10 @@ fn due_ms(list: &str, now_ms: i64) -> Result<Option<i64>, Error> {
 }
 
 /// Redirects to the half message topic. Delay properties are removed, because transactional messages cannot be delayed.
+/// So is `RETRY_TOPIC`, with which the producers of another topic would be asked about the transaction.
 pub(super) fn redirect_to_half_topic(list: &str, (topic, queue_id): (&str, i32)) -> Redirect {
-    const REPLACED_PROPERTIES: [&str; 6] = [
+    const REPLACED_PROPERTIES: [&str; 7] = [
+        names::RETRY_TOPIC,
         names::REAL_TOPIC,
         names::REAL_QID,
         names::DELAY,
@@ -262,11 +280,6 @@ mod tests {
         ] {
             assert_eq!(redirect_of(&property_list(&[requested])), Ok(None), "{requested:?}");
         }
-        assert_eq!(
-            redirect_of(&property_list(&[("TIMER_DELAY_SEC", "9"), ("TIMER_OUT_MS", "1")])),
-            Ok(None),
-            "it has waited"
-        );
         let late = (NOW_MS + THREE_DAYS_MS + 1).to_string();
         for requested in [
             ("TIMER_DELAY_SEC", "259201"),

@@ -75,7 +75,9 @@ pub(super) fn encode_send_back(
     let encoded =
         append_message_copy(settings, &redirect, (&record, record.reconsume_times().saturating_add(1)), out)?;
     let one = TrafficCounts { messages: 1, operations: 1, ..TrafficCounts::default() };
-    let from = (origin_topic(&record), record.queue_id().cast_unsigned());
+    // A consumer can give its retry any origin, and each name would get a counter.
+    let topic = Some(origin_topic(&record)).filter(|topic| state.topics.has(topic)).unwrap_or(record.topic());
+    let from = (topic, record.queue_id().cast_unsigned());
     settings.traffic.add(from, TrafficKind::SentBack(&group.name), one);
     Ok(Some(encoded))
 }

@@ -82,7 +82,7 @@ impl MessageEncoder<'_> {
 
     fn encode_single(&self, out: &mut RecordBuffer) -> Result<EncodedRecords, Error> {
         let SendRequest { flag, body, born_timestamp_ms, .. } = *self.send;
-        let scanned = PropertyScan::new(self.send.properties)?;
+        let scanned = PropertyScan::new(self.send.properties, self.send.topic)?;
         let list = scanned.own_properties();
         let redirect = self.redirect(&scanned, &list)?;
         let (target, list) = match &redirect {
@@ -180,8 +180,8 @@ impl MessageEncoder<'_> {
     }
 
     /// Scans the properties of a batch or of one of its messages. Fails if they ask for a delay or a transaction.
-    fn scan_batched_properties<'l>(&self, list: &'l str) -> Result<PropertyScan<'l>, Error> {
-        let scanned = PropertyScan::new(list)?;
+    fn scan_batched_properties<'l>(&'l self, list: &'l str) -> Result<PropertyScan<'l>, Error> {
+        let scanned = PropertyScan::new(list, self.send.topic)?;
         if scanned.timing.is_delayed() {
             return Err(illegal_message(self.settings, "the messages of a batch cannot be delayed"));
         }

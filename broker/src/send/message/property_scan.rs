@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use raftmq_message::properties::{self, names};
 
 use crate::error::Error;
-use crate::send::redirect::DeliveryTiming;
+use crate::send::broker_properties::{is_broker_property, remove_broker_properties};
+use crate::send::redirect::{DeliveryTiming, remove_replaced_timer};
 use crate::state::MessageType;
 
 /// Properties that decide how a message is stored.
@@ -13,6 +14,7 @@ use crate::state::MessageType;
 pub(super) struct PropertyScan<'a> {
     /// All properties, as they were received.
     list: &'a str,
+    topic: &'a str,
     pub(super) unique_key: Option<&'a str>,
     /// True if the message has a property that only the broker may set.
     has_broker_properties: bool,
@@ -23,17 +25,15 @@ pub(super) struct PropertyScan<'a> {
 }
 
 impl<'a> PropertyScan<'a> {
-    /// Scans the encoded properties `list` in one pass. Fails if `DELAY` is not a number.
-    pub(super) fn new(list: &'a str) -> Result<Self, Error> {
-        let mut scanned = Self { list, ..Self::default() };
+    /// Scans the encoded properties of a message to `topic` in one pass. Fails if `DELAY` is not a number.
+    pub(super) fn new(list: &'a str, topic: &'a str) -> Result<Self, Error> {
+        let mut scanned = Self { list, topic, ..Self::default() };
         for (key, value) in properties::iter(list) {
             match key {
                 names::UNIQ_KEY => scanned.unique_key = Some(value),
-                names::MSG_REGION | names::TRACE_ON | names::CLUSTER | names::POP_CK => {
-                    scanned.has_broker_properties = true
-                }
                 names::TRAN_MSG => scanned.is_transactional = value.eq_ignore_ascii_case("true"),
                 names::PGROUP => scanned.producer_group = Some(value),
+                _ if is_broker_property(key, topic) => scanned.has_broker_properties = true,
                 _ => scanned.timing.add_property(key, value)?,
             }
         }
@@ -46,12 +46,7 @@ impl<'a> PropertyScan<'a> {
         if !self.has_broker_properties {
             return Cow::Borrowed(self.list);
         }
-        // A consumer would acknowledge with an old `POP_CK` instead of the receipt that it gets.
-        properties::remove_all(
-            self.list,
-            &[names::MSG_REGION, names::TRACE_ON, names::CLUSTER, names::POP_CK],
-        )
-        .into()
+        remove_broker_properties(&remove_replaced_timer(self.list), self.topic).into()
     }
 
     /// Returns the message's type, by the rules of RocketMQ's proxy.

@@ -149,6 +149,50 @@ fn resent_message_does_not_accumulate_broker_properties() {
 }
 
 #[test]
+fn client_cannot_set_the_properties_of_the_broker() {
+    let mut f = SendFixture::new();
+    let forged = ["ORIGIN_GROUP", "RESENT_FROM", "REAL_TOPIC", "TIMER_OUT_MS", "POP_CK", "RETRY_TOPIC"];
+    for (topic, more, is_batch, kept) in [
+        ("T", "", false, None),
+        ("T", "", true, None),
+        ("T", "DELAY\u{1}1", false, None),
+        ("T", "TIMER_DELAY_MS\u{1}9", false, None),
+        ("%RETRY%G", "TRAN_MSG\u{1}true\u{2}PGROUP\u{1}P", false, None),
+        ("%RETRY%G", "DELAY\u{1}3", false, Some("RETRY_TOPIC")),
+    ] {
+        for name in forged {
+            let list = properties::from_pairs([(name, "forged"), ("own", "1"), (name, "forged")]) + more;
+            let mut batch = BytesMut::new();
+            BatchMessage { flag: 0, body: b"m", properties: &list }.encode_into(&mut batch).unwrap();
+            let header = SendRequest { is_batch, properties: &list, ..send_request(topic) };
+            f.send(&header, if is_batch { &batch } else { b"m" }).unwrap();
+            let record = f.last_record();
+            assert_eq!(record.properties().contains("forged"), kept == Some(name), "{header:?}");
+            assert_eq!(record.property("own"), Some("1"));
+        }
+    }
+}
+
+#[test]
+fn delivered_timer_message_that_is_sent_again_waits_for_its_new_time() {
+    let mut f = SendFixture::new();
+    let mut list = String::new();
+    for (name, value, delay_ms) in [
+        ("TIMER_DELAY_SEC", 2, 2000),
+        ("TIMER_DELAY_SEC", 2, 2000),
+        ("TIMER_DELAY_SEC", 5, 5000),
+        ("TIMER_DELAY_MS", 700, 700),
+        ("TIMER_DELIVER_MS", NOW_MS + 1500, 1500),
+        ("TIMER_DELAY_SEC", 1, 1000),
+    ] {
+        list = properties::set(&list, name, &value.to_string());
+        assert!(f.send(&SendRequest { properties: &list, ..send_request("T") }, b"x").unwrap().is_timer);
+        list = f.last_record().properties().to_owned();
+        assert_eq!(raftmq_message::timer::due_ms(&list), NOW_MS + delay_ms, "{list:?}");
+    }
+}
+
+#[test]
 fn invalid_send_is_refused_with_its_own_error() {
     let mut f = SendFixture::new();
     fn send_with_properties(list: &str) -> SendRequest<'_> {

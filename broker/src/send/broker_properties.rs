@@ -1,0 +1,36 @@
+//! The table of the properties that only the broker sets, and on which brokers and consumers therefore rely.
+//!
+//! A sent message loses them. It is not refused, because applications send messages that they have received.
+
+use raftmq_message::properties::{self, names};
+use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX};
+
+/// Returns true if a client cannot set this property in a message to `topic`.
+#[inline]
+pub(super) fn is_broker_property(name: &str, topic: &str) -> bool {
+    match name {
+        // The broker adds these to every message.
+        names::MSG_REGION | names::TRACE_ON | names::CLUSTER => true,
+        // These say where and when a waiting message is delivered.
+        names::REAL_TOPIC | names::REAL_QID | names::TIMER_OUT_MS | names::TIMER_ENQUEUE_MS => true,
+        // These select the group that gets a retry, and the deliveries that count as attempts.
+        names::ORIGIN_GROUP | "INTERRUPTED_DELIVERIES" => true,
+        // A consumer would acknowledge with this receipt instead of the one that it gets.
+        names::POP_CK => true,
+        // This marks a dead letter as resent, so that an operator's next resend skips it.
+        names::RESENT_FROM => true,
+        // These report what the broker has done with a half message or a reply.
+        names::TRANSACTION_CHECK_TIMES | names::TRAN_PREPARED_QUEUE_OFFSET | names::PUSH_REPLY_TIME => true,
+        // A consumer takes a retry or dead letter for a message of the topic that these name. It sets them
+        // itself when it sends a failed message to its group's topics.
+        names::RETRY_TOPIC | names::DLQ_ORIGIN_TOPIC | names::DLQ_ORIGIN_MESSAGE_ID => {
+            !topic.starts_with(RETRY_PREFIX) && !topic.starts_with(DLQ_PREFIX)
+        }
+        _ => false,
+    }
+}
+
+/// Returns the properties of a client's message to `topic` without those that only the broker sets.
+pub fn remove_broker_properties(list: &str, topic: &str) -> String {
+    properties::from_pairs(properties::iter(list).filter(|(name, _)| !is_broker_property(name, topic)))
+}
