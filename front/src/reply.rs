@@ -221,7 +221,6 @@ impl From<Error> for Refusal {
             }
             Error::Setting { .. }
             | Error::NoQueue { .. }
-            | Error::NoSendQueue { .. }
             | Error::TopicTooLong(_)
             | Error::NoReadQueue { .. }
             | Error::Name(_)
@@ -230,6 +229,8 @@ impl From<Error> for Refusal {
             | Error::ClientId(_)
             | Error::InvalidPop(_)
             | Error::TooManyQueuesInRequest { .. } => Self::invalid_parameter(remark),
+            // A producer's route may be from before the topic shrank. This code makes it try another queue.
+            Error::NoSendQueue { .. } => Self::error(remark).because(RefusalReason::Invalid),
             Error::EndTransactionRejected(_)
             | Error::ChangeRejected(_)
             | Error::OffsetOutOfRange { .. }

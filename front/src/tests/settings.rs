@@ -177,10 +177,7 @@ async fn missing_queues_and_groups_are_answered_as_in_rocketmq() {
         (pulls("T", "a b"), response::SUBSCRIPTION_GROUP_NOT_EXIST),
         (request_with_fields(request::UPDATE_CONSUMER_OFFSET, group), response::SUBSCRIPTION_GROUP_NOT_EXIST),
         (request_with_fields(request::QUERY_CONSUMER_OFFSET, query), response::QUERY_NOT_FOUND),
-        (
-            Command::request(request::SEND_MESSAGE_V2, far.to_ext()).with_body("x"),
-            response::INVALID_PARAMETER,
-        ),
+        (Command::request(request::SEND_MESSAGE_V2, far.to_ext()).with_body("x"), response::SYSTEM_ERROR),
         (request_with_fields(request::DELETE_TOPIC_IN_BROKER, [("topic", "a b")]), response::SUCCESS),
         (request_with_fields(request::DELETE_TOPIC_IN_BROKER, [("topic", " ")]), response::INVALID_PARAMETER),
     ] {
