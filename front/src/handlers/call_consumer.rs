@@ -59,8 +59,10 @@ pub(crate) async fn consume_directly(context: Arc<GroupContext>, command: Comman
 async fn call_consumer(
     context: &GroupContext,
     header: &ConsumerClientHeader,
-    request: Command,
+    mut request: Command,
 ) -> HandlerResult {
+    // A signature is valid for any request code, so the consumer could use the operator's rights with it.
+    request.ext.remove("AccessKey").remove("Signature").remove("SecurityToken");
     let (group, id) = (&header.consumer_group, &header.client_id);
     let client = context
         .broker
