@@ -55,14 +55,24 @@ impl MessageSearch {
     /// # Errors
     /// The index cannot be read.
     pub fn find(&self, query: &KeyQuery) -> Result<Vec<LogSlice>, Error> {
+        self.find_where(query, |_| true)
+    }
+
+    /// Like [`Self::find`], but only wanted messages count towards the query's maximum.
+    pub(crate) fn find_where(
+        &self,
+        query: &KeyQuery,
+        is_wanted: impl Fn(&RecordView<'_>) -> bool,
+    ) -> Result<Vec<LogSlice>, Error> {
+        let is_wanted = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|record| is_wanted(&record));
         let KeyQuery { topic, key, stored_ms, max } = query;
         let mut hits_max = *max;
         loop {
             let hits = self.index.query_with_repair(self.replica.store(), (topic, key), *stored_ms, hits_max);
             let hits = hits.map_err(|error| Error::Store(error.to_string()))?;
             let count = hits.len();
-            let found: Vec<_> =
-                hits.into_iter().filter_map(|at| self.matching_record(query, at)).take(*max).collect();
+            let records = hits.into_iter().filter_map(|at| self.matching_record(query, at));
+            let found: Vec<_> = records.filter(is_wanted).take(*max).collect();
             // If false hits (hash collisions, or messages just outside the time range) left too few results and the index may
             // have more entries, query it again with a higher limit.
             if found.len() < *max && count == hits_max && hits_max < QUERY_INDEX_ENTRIES_MAX {

@@ -10,9 +10,6 @@ use tokio::sync::oneshot;
 use crate::error::Error;
 use crate::message_search::{KeyQuery, MessageSearch};
 
-/// A search by unique key looks at this many half messages. Those of other topics can have the same key.
-const HALVES_WITH_ONE_KEY_MAX: usize = 16;
-
 /// A request to commit or roll back a half message.
 #[derive(Clone, Debug)]
 pub struct EndTransaction {
@@ -33,17 +30,13 @@ impl EndTransaction {
         (topic, key): (&str, String),
         is_commit: bool,
     ) -> Result<Option<Self>, Error> {
-        let query = KeyQuery {
-            topic: TRANS_HALF_TOPIC.to_owned(),
-            key,
-            stored_ms: (0, i64::MAX),
-            max: HALVES_WITH_ONE_KEY_MAX,
-        };
-        let found = search.find(&query)?;
-        let half = found.iter().rev().filter_map(|record| RecordView::parse(record).ok()).find(|half| {
+        let query = KeyQuery { topic: TRANS_HALF_TOPIC.to_owned(), key, stored_ms: (0, i64::MAX), max: 1 };
+        // Any producer can give the same key to half messages of its own topics.
+        let found = search.find_where(&query, |half| {
             half.property(names::REAL_TOPIC) == Some(topic)
                 && half.property(names::UNIQ_KEY) == Some(&query.key)
-        });
+        })?;
+        let half = found.first().and_then(|record| RecordView::parse(record).ok());
         Ok(half.map(|half| Self {
             group: half.property(names::PGROUP).map(str::to_owned),
             queue_offset: half.queue_offset(),
