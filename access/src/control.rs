@@ -40,6 +40,8 @@ pub enum Need<'a> {
     /// At least one of the actions on the resource.
     Any(Resource<'a>, Actions),
     SuperUser,
+    /// The right to answer request messages through this reply topic. Every consumer has it.
+    Reply(&'a str),
 }
 
 impl<'a> Need<'a> {
@@ -66,6 +68,7 @@ impl fmt::Display for Need<'_> {
         match self {
             Self::Any(resource, actions) => write!(f, "{} on {resource}", actions.names().join(" or ")),
             Self::SuperUser => f.write_str("of a super user"),
+            Self::Reply(topic) => write!(f, "Sub on some topic, or Pub on Topic:{topic}"),
         }
     }
 }
@@ -92,6 +95,11 @@ impl Principal {
         self.restricted_user().is_none_or(|user| match need {
             Need::Any(resource, actions) => user.rules.allow(resource, actions, source),
             Need::SuperUser => false,
+            Need::Reply(name) => {
+                let topic = Resource { kind: ResourceKind::Topic, name };
+                user.rules.allow_some_subscription(source)
+                    || user.rules.allow(topic, Actions::of(&[Action::Pub]), source)
+            }
         })
     }
 
@@ -204,6 +212,13 @@ impl AccessControl {
                 self.rate_limiter.admit(user, bytes(), self.clock.monotonic())
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Counts bytes that an admitted request has caused. The user's next requests wait for them.
+    pub fn charge(&self, user: &User, bytes: u64) {
+        if user.limits.bytes_per_second != 0 {
+            self.rate_limiter.charge(user, bytes, self.clock.monotonic());
         }
     }
 

@@ -20,6 +20,8 @@ const SUBSCRIBE: Actions = Actions::of(&[Action::Sub]);
 pub struct Grants {
     /// True once the connection has made a pull, which may still be waiting.
     pub has_pulled: bool,
+    /// The user who last sent or asked for messages. The connection's output counts towards its rate limit.
+    pub payer: Option<Arc<User>>,
     uses_trusted_address: bool,
     users: BTreeMap<String, UserGrants>,
 }

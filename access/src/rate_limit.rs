@@ -21,9 +21,13 @@ pub(crate) struct Bucket {
 impl Bucket {
     /// Returns true if more may be used now. A rate of 0 is no limit.
     pub(crate) fn has_room(&mut self, rate: u64, now: Duration) -> bool {
+        self.pay_off(rate, now);
+        rate == 0 || self.used + 1.0 <= rate as f64
+    }
+
+    fn pay_off(&mut self, rate: u64, now: Duration) {
         let paid = now.saturating_sub(self.updated).as_secs_f64() * rate as f64;
         *self = Self { used: if rate == 0 { 0.0 } else { (self.used - paid).max(0.0) }, updated: now };
-        rate == 0 || self.used + 1.0 <= rate as f64
     }
 
     pub(crate) fn take(&mut self, amount: u64) {
@@ -38,6 +42,14 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
+    pub(crate) fn charge(&self, user: &User, bytes: u64, now: Duration) {
+        if let Some([_, volume]) = self.buckets.lock().get_mut(&user.name) {
+            // The time for which the request has waited must not pay for its bytes.
+            volume.pay_off(user.limits.bytes_per_second, now);
+            volume.take(bytes);
+        }
+    }
+
     pub(crate) fn admit(&self, user: &User, bytes: u64, now: Duration) -> Result<(), String> {
         let mut all = self.buckets.lock();
         if all.len() >= USERS_MAX {

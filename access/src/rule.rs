@@ -192,6 +192,12 @@ impl Rule {
         Self { resource, actions, sources: Vec::new(), allows: true, is_default: false }
     }
 
+    /// Returns true if the rule names one of the actions, and holds for a caller at `source`.
+    fn applies_to(&self, actions: Actions, source: IpAddr) -> bool {
+        self.actions.0 & actions.0 != 0
+            && (self.sources.is_empty() || AddressPattern::any_contains(&self.sources, source))
+    }
+
     /// Of the rules that match, the one with the highest precedence decides.
     fn precedence(&self) -> impl Ord {
         let ResourcePattern { is_prefix, kind, name } = &self.resource;
@@ -223,7 +229,19 @@ impl Rules {
         self.0.retain(|rule| !is_removed(rule));
     }
 
-    /// Returns true if a caller at `source` may do at least one of the actions.
+    /// Returns true if a rule lets a caller at `source` subscribe to some topic.
+    pub(crate) fn allow_some_subscription(&self, source: IpAddr) -> bool {
+        self.0.iter().any(|rule| {
+            let is_for_topics = rule.resource.kind.is_none_or(|kind| kind == ResourceKind::Topic);
+            rule.allows && is_for_topics && rule.applies_to(Actions::of(&[Action::Sub]), source)
+        })
+    }
+
+    /// Returns true if a caller at `source` may make a request for which any of the actions suffices.
+    ///
+    /// As in RocketMQ, one rule decides for all the actions, so a wide `Get` does not undo the denial of
+    /// `Sub` on one topic. `Pub` and `Sub` also count alone, because a consumer that is denied `Pub` still
+    /// needs routes and offsets.
     pub(crate) fn allow(&self, resource: Resource<'_>, actions: Actions, source: IpAddr) -> bool {
         let (literals, prefixes) = self.0.split_at(self.0.partition_point(|rule| !rule.resource.is_prefix));
         let wanted = (Some(resource.kind), resource.name);
@@ -233,16 +251,15 @@ impl Rules {
             rule.resource.kind.is_none_or(|kind| kind == resource.kind)
                 && resource.name.starts_with(&rule.resource.name)
         };
-        actions.iter().any(|action| {
+        let allows = |actions| {
             let for_resource = literals
                 .iter()
                 .take_while(|rule| order(rule).is_eq())
                 .chain(prefixes.iter().filter(has_prefix));
-            let matching = for_resource.filter(|rule| {
-                rule.actions.contains(action)
-                    && (rule.sources.is_empty() || AddressPattern::any_contains(&rule.sources, source))
-            });
+            let matching = for_resource.filter(|rule| rule.applies_to(actions, source));
             matching.max_by_key(|rule| rule.precedence()).is_some_and(|rule| rule.allows)
-        })
+        };
+        let allows_alone = |action| actions.contains(action) && allows(Actions::of(&[action]));
+        allows(actions) || allows_alone(Action::Pub) || allows_alone(Action::Sub)
     }
 }

@@ -113,6 +113,42 @@ fn retry_topic_belongs_to_its_group_and_internal_topics_to_super_users() {
 }
 
 #[test]
+fn denial_of_one_action_is_not_undone_by_a_wider_rule_for_another() {
+    for (rules, actions, allowed) in [
+        (["allow Topic:* All", "deny Topic:b Pub,Sub"], &[Sub, Get][..], false),
+        (["allow Topic:* All", "deny Topic:b Pub,Sub"], &[Pub, Sub, Get], false),
+        (["allow Topic:* All", "deny Topic:b Sub"], &[Sub, Update], false),
+        (["allow Topic:b All", "deny Topic:b Sub"], &[Sub, Get], false),
+        (["allow Topic:* All", "deny Topic:b Pub,Sub"], &[Get], true),
+        (["allow Topic:b Get", "deny Topic:* Sub"], &[Sub, Get], true),
+        (["allow Topic:* All", "deny Topic:b Pub"], &[Pub, Sub, Get], true),
+        (["allow Topic:* All", "deny Topic:b Sub"], &[Pub, Sub, Get], true),
+        (["allow Topic:* All", "deny Topic:b Update"], &[Sub, Update], true),
+    ] {
+        let mut scene = Scene::new();
+        scene.put_rules(&rules);
+        let need = Need::topic("b", Actions::of(actions));
+        assert_eq!(scene.ann().has(need, HERE), allowed, "{rules:?} {actions:?}");
+    }
+}
+
+#[test]
+fn only_consumers_and_producers_of_the_reply_topic_may_reply() {
+    for (rule, allowed) in [
+        ("allow Topic:orders Sub", true),
+        ("allow Topic:replies Pub", true),
+        ("allow Topic:orders Pub", false),
+        ("allow Cluster:* All", false),
+        ("deny Topic:orders Sub", false),
+        ("allow Topic:orders Sub 10.9.*", false),
+    ] {
+        let mut scene = Scene::new();
+        scene.put_rules(&[rule]);
+        assert_eq!(scene.ann().has(Need::Reply("replies"), HERE), allowed, "{rule}");
+    }
+}
+
+#[test]
 fn plain_account_has_its_permissions_and_reads_back() {
     let mut scene = Scene::new();
     let named =
@@ -263,6 +299,9 @@ fn rate_limits_refuse_until_time_has_paid_for_earlier_requests() {
     assert!(admit(1).unwrap_err().contains("1000 bytes per second"));
     scene.clock.0.store(5100, Ordering::Relaxed);
     admit(1).unwrap();
+    scene.clock.0.store(60_000, Ordering::Relaxed);
+    scene.control.charge(scene.directory.user("ann").unwrap(), 2000);
+    admit(1).expect_err("the bytes of a late answer count from the time of that answer");
 }
 
 #[test]

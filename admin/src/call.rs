@@ -1,6 +1,6 @@
 //! The requests and answers by which a node has a member execute its part of an operation. Both are JSON.
 
-use raftmq_api::{Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Throughput};
+use raftmq_api::{Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};
 use serde::{Deserialize, Serialize};
@@ -96,6 +96,16 @@ pub(crate) struct Found {
     pub(crate) messages: Vec<Message>,
     /// False if a limit may have left older messages out.
     pub(crate) is_complete: bool,
+}
+
+/// One broker's part of a resend of dead letters.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct ResentPart {
+    #[serde(flatten)]
+    pub(crate) report: Resent,
+    /// The size of the copies. A member of an earlier release does not report it.
+    #[serde(default)]
+    pub(crate) bytes: usize,
 }
 
 /// A broker as one of its members sees it.

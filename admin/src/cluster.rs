@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::brokers::Brokers;
-use crate::call::{Call, Found};
+use crate::call::{Call, Found, ResentPart};
 use crate::cursor::{Direction, compare_brokers};
 use crate::fan_out::FanOut;
 use crate::findings;
@@ -106,7 +106,7 @@ impl Admin {
             Request::GetMessage(_) => json!(operation.message().await?),
             Request::ResetOffsets(_) => json!(operation.merged::<Reset>().await?),
             Request::SendMessage(send) => json!(Box::pin(self.sender.send(&fan_out, send)).await?),
-            Request::ResendDeadLetters(resend) => json!(operation.resend(resend).await?),
+            Request::ResendDeadLetters(resend) => json!(operation.resend(resend, caller).await?),
             _ => json!(operation.change().await?),
         };
         let warnings = fan_out.into_warnings();
@@ -215,7 +215,7 @@ impl Execution<'_> {
     }
 
     /// Resends on one broker after the other, so that one position says where to go on.
-    async fn resend(&self, resend: &ResendDeadLetters) -> Result<Resent, Problem> {
+    async fn resend(&self, resend: &ResendDeadLetters, caller: &Caller) -> Result<Resent, Problem> {
         if resend.all != resend.positions.is_empty() || resend.positions.len() > PAGE_ITEMS_MAX as usize {
             return Err(
                 ProblemKind::Invalid.with(format!("choose 1 to {PAGE_ITEMS_MAX} dead letters, or all"))
@@ -233,11 +233,14 @@ impl Execution<'_> {
         for broker in brokers {
             match self
                 .fan_out
-                .execute::<Resent>(Some(broker), Call::of(resend.clone()))
+                .execute::<ResentPart>(Some(broker), Call::of(resend.clone()))
                 .await
                 .map(|mut parts| parts.remove(0).1)
             {
-                Ok(part) => total.add(part),
+                Ok(ResentPart { report, bytes }) => {
+                    caller.charge(self.fan_out.brokers.members.node.access.as_deref(), bytes);
+                    total.add(report);
+                }
                 Err(problem) if resend.all && problem.kind == ProblemKind::NotFound => missing.push(problem),
                 Err(problem) if total.resent == 0 => return Err(problem),
                 Err(problem) => {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use raftmq_access::{Actions, Denial, Need, Principal, Role};
+use raftmq_access::{AccessControl, Actions, Denial, Need, Principal, Role};
 use raftmq_api::text::name_of;
 use raftmq_api::{Permission, Request, UserRole};
 use raftmq_message::topic::dlq_topic;
@@ -34,6 +34,13 @@ impl Caller {
     pub(crate) fn may_read(&self, topic: &str) -> bool {
         let need = Need::topic(topic, Actions::of(Permission::READ));
         self.principal.as_ref().is_none_or(|principal| principal.has(need, self.address.ip()))
+    }
+
+    /// Counts bytes that an admitted operation has stored towards the caller's rate limit.
+    pub(crate) fn charge(&self, access: Option<&AccessControl>, bytes: usize) {
+        if let (Some(access), Some(Principal::User(user))) = (access, &self.principal) {
+            access.charge(user, bytes as u64);
+        }
     }
 
     pub(crate) fn check(&self, cluster: &str, request: &Request) -> Result<(), Denial> {

@@ -63,8 +63,11 @@ impl CallerSession {
                 limited.map_or(Ok(()), |(access, principal)| access.admit(principal, || bytes() as u64));
             admitted.map_err(|limit| ProblemKind::TooManyRequests.with(limit))
         };
-        if let Request::SendMessage(send) = &request {
-            admit(&|| send.body.len())?;
+        match &request {
+            Request::SendMessage(send) => admit(&|| json!(send).to_string().len())?,
+            // The copies are counted when the brokers have reported their size.
+            Request::ResendDeadLetters(_) => admit(&|| 0)?,
+            _ => {}
         }
         let reads_messages = matches!(
             request,

@@ -14,6 +14,7 @@ use raftmq_message::topic::{dlq_topic, retry_topic};
 
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
+use crate::call::ResentPart;
 use crate::cursor::{first_offset_after, offset_key};
 
 /// One action with `all` looks at this many dead letters of a broker, and its caller then goes on.
@@ -97,7 +98,7 @@ impl LocalMember {
         (!matches!(self.resent_ms(group, &record), Ok(Some(_)))).then(|| record.store_timestamp_ms())
     }
 
-    pub(super) async fn resend_dead_letters(&self, resend: ResendDeadLetters) -> Result<Resent, Problem> {
+    pub(super) async fn resend_dead_letters(&self, resend: ResendDeadLetters) -> Result<ResentPart, Problem> {
         let (group, broker) = (self.existing_group(&resend.group)?, self.broker());
         broker.config_manager.create_retry_topic(&group.name).await.map_err(problem_of)?;
         // An action has to find the copies of all earlier ones in the index.
@@ -105,7 +106,7 @@ impl LocalMember {
         if !broker.replica.wait_until_visible().await {
             return Err(ProblemKind::Unavailable.with("the broker is behind with its index"));
         }
-        let Copies { entries, report, .. } =
+        let Copies { entries, report, bytes } =
             self.on_thread(move |member| member.copy_dead_letters(&resend)).await?;
         for (done, (records, count)) in entries.into_iter().filter(|(_, count)| *count > 0).enumerate() {
             broker.replica.store_messages(records.bytes, count).await.map_err(|error| match done {
@@ -115,7 +116,7 @@ impl LocalMember {
             })?;
         }
         broker.replica.wait_until_visible().await;
-        Ok(report)
+        Ok(ResentPart { report, bytes })
     }
 
     fn copy_dead_letters(&self, resend: &ResendDeadLetters) -> Result<Copies, Problem> {

@@ -103,9 +103,10 @@ impl Authorization<'_> {
             ProtectedResource::Topic => require(Need::topic(&ext.get("topic").unwrap_or_default(), actions))?,
             ProtectedResource::SentTopic => {
                 let topic = SendHeader::topic(command).unwrap_or_default();
-                // Any consumer may answer a request message.
-                if matches!(spec.handler, Handler::Send) || topic != reply_topic(&self.context.config.cluster)
-                {
+                let is_reply = !matches!(spec.handler, Handler::Send);
+                if is_reply && topic == reply_topic(&self.context.config.cluster) {
+                    require(Need::Reply(&topic))?;
+                } else {
                     require(Need::topic(&topic, actions))?;
                 }
             }
@@ -140,22 +141,17 @@ impl Authorization<'_> {
             // Consumers pause after this code, and producers try again after the other.
             Handler::Pull => response::FLOW_CONTROL,
             _ if matches!(spec.code, request::POP_MESSAGE | request::PEEK_MESSAGE) => response::FLOW_CONTROL,
-            Handler::Send => response::SERVICE_NOT_AVAILABLE,
-            _ if matches!(spec.code, request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID) => {
-                response::SERVICE_NOT_AVAILABLE
-            }
+            _ if spec.stores_messages() || spec.looks_up_messages() => response::SERVICE_NOT_AVAILABLE,
             _ => return Ok(()),
         };
-        let mut output = 0;
-        let bytes = || {
-            output = self.channel.uncharged_output();
-            self.command.body.len() as u64 + output
-        };
-        let admitted = self.access.admit(principal, bytes);
+        let admitted = self.access.admit(principal, || self.command.body.len() as u64);
         admitted.map_err(|limit| {
             Refusal::new(code, format!("[RATE_LIMIT]{limit}")).because(RefusalReason::Busy)
         })?;
-        self.channel.charge_output(output);
+        if let Principal::User(user) = principal {
+            self.context.charge_output(self.channel);
+            self.channel.grants.lock().payer = Some(user.clone());
+        }
         Ok(())
     }
 

@@ -117,13 +117,18 @@ impl RequestSpec {
         /// Requests that could undo the effect of a newer request if they ran again.
         const OVERWRITING_CODES: [i32; 4] =
             [UNLOCK_BATCH_MQ, UPDATE_CONSUMER_OFFSET, INVOKE_BROKER_TO_RESET_OFFSET, CLONE_GROUP_OFFSET];
-        /// Requests besides sends that could store a message twice if they ran again.
-        const STORING_CODES: [i32; 2] = [SEND_REPLY_MESSAGE, SEND_REPLY_MESSAGE_V2];
         let changes_users = self.permission.0 == Users && self.is_change();
-        !matches!(self.handler, Handler::Send | Handler::SendBack)
-            && !changes_users
-            && !OVERWRITING_CODES.contains(&self.code)
-            && !STORING_CODES.contains(&self.code)
+        !self.stores_messages() && !changes_users && !OVERWRITING_CODES.contains(&self.code)
+    }
+
+    /// Returns true if the request adds messages to the log each time that it runs.
+    pub(crate) fn stores_messages(&self) -> bool {
+        self.permission.0 == SentTopic || matches!(self.handler, Handler::SendBack)
+    }
+
+    /// Returns true if the request reads messages by their id or key.
+    pub(crate) fn looks_up_messages(&self) -> bool {
+        matches!(self.code, QUERY_MESSAGE | VIEW_MESSAGE_BY_ID | CONSUME_MESSAGE_DIRECTLY)
     }
 
     /// Returns true if the request may wait for messages, so that its answer takes long on purpose.

@@ -1,4 +1,4 @@
-//! Changes a group's users, and takes lost rights away from open connections.
+//! Changes a group's users, charges their traffic, and takes lost rights away from open connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use raftmq_message::properties::names;
 use raftmq_message::record::RecordView;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
 use raftmq_raft::Change;
-use raftmq_remoting::Command;
 use raftmq_remoting::codes::{request, response};
+use raftmq_remoting::{Command, signature};
 
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
@@ -55,6 +55,33 @@ impl GroupContext {
     /// Returns the access control, if requests have to be checked.
     pub(crate) fn enforced_access(&self) -> Option<&AccessControl> {
         self.config.access.as_deref().filter(|access| access.is_enforced)
+    }
+
+    /// Counts bytes that an admitted request has caused towards the rate limit of the user who signed it.
+    pub(crate) fn charge(&self, access_key: Option<&str>, bytes: usize) {
+        if let Some((access, name)) = self.enforced_access().zip(access_key)
+            && let Some(user) = self.state.users.directory().user(name)
+        {
+            access.charge(user, bytes as u64);
+        }
+    }
+
+    /// Counts the records that a request adds to the log. Its body was counted when it was admitted.
+    pub(crate) fn charge_records(&self, request: &Command, record_bytes: usize) {
+        if self.enforced_access().is_some() {
+            let surplus = record_bytes.saturating_sub(request.body.len());
+            self.charge(signature::access_key(request).as_deref(), surplus);
+        }
+    }
+
+    /// Counts a connection's new output towards the rate limit of the user who has caused it.
+    pub(crate) fn charge_output(&self, channel: &Channel) {
+        let grants = channel.grants.lock();
+        if let Some((access, payer)) = self.enforced_access().zip(grants.payer.as_ref()) {
+            let bytes = channel.uncharged_output();
+            channel.charge_output(bytes);
+            access.charge(payer, bytes);
+        }
     }
 
     /// Replicates the edits that `edit` makes for the present users. On return, no connection to this member can use a right that the

@@ -7,9 +7,9 @@ use raftmq_broker::Error;
 use raftmq_broker::delay::TimerMessage;
 use raftmq_broker::send::{RecordBuffer, SendError, SendRequest, TopicCache};
 use raftmq_broker::state::{MessageType, RecallOutcome, Topic};
-use raftmq_grpc::name_of;
 use raftmq_grpc::pb::{self, Code, TransactionResolution};
 use raftmq_grpc::records::{SentRecord, queue_of_message_group};
+use raftmq_grpc::{ProtoMessage, name_of};
 use raftmq_message::topic::validate_topic;
 use raftmq_raft::{BatchCompletion, MessageBatch, MessagePosition, ProposeError};
 use raftmq_remoting::header::RecallHandle;
@@ -41,7 +41,7 @@ pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallR
         .then(|| (context.process.world.random.number() % u64::from(topic.write_queues.max(1))) as u32);
     let storing = records.iter().zip(&request.messages).map(|(record, message)| {
         let own_queue = record.message_group.map(|group| queue_of_message_group(group, topic.write_queues));
-        store(call, (name, own_queue.or(shared_queue)), record, &message.body)
+        store(call, (name, own_queue.or(shared_queue)), record, message)
     });
     let results = join_all(storing).await;
     if let Some(failure) = results
@@ -96,7 +96,7 @@ async fn store(
     call: &Call,
     (topic, queue_id): (&str, Option<u32>),
     record: &SentRecord<'_>,
-    body: &[u8],
+    message: &pb::Message,
 ) -> Result<pb::SendResultEntry, Failure> {
     let context = &call.context;
     let send = SendRequest {
@@ -109,7 +109,7 @@ async fn store(
         reconsume_times: 0,
         max_reconsume_times: None,
         is_batch: false,
-        body,
+        body: &message.body,
         born_host: call.peer,
     };
     // The send is in flight before its key is recorded, so that another attempt that finds the key waits for it.
@@ -150,6 +150,8 @@ async fn store(
         }
         in_flight = context.open_sends.begin();
     }
+    // The message itself was counted when its call was admitted.
+    context.charge(call.metadata.access_key(), records.bytes.len().saturating_sub(message.encoded_len()));
     let outcome = submit(context, records, in_flight);
     drop(key_lock);
     let position = outcome.await.unwrap_or_else(|_| Err((&ProposeError::OutcomeUnknown).into()))?;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftmq_broker::send::{REGION_NAME, RecordBuffer, SendError, TopicCache};
+use raftmq_broker::send::{REGION_NAME, RecordBuffer, SendError, TopicCache, remove_broker_properties};
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, names};
 use raftmq_raft::MessagePosition;
@@ -42,6 +42,7 @@ pub(crate) fn reply(
 async fn deliver_and_store(context: &GroupContext, channel: &Channel, command: &Command) -> HandlerResult {
     let header = SendHeader::decode(command)?;
     let (records, queue_id) = encode_reply(context, channel, command, &header).await?;
+    context.charge_records(command, records.bytes.len());
     let pushed = push_to_requester(context, channel, &header, &command.body).await;
     let RecordBuffer { bytes, keys } = records;
     let position = if context.broker.dynamic_config.current().stores_replies {
@@ -113,6 +114,7 @@ async fn push_to_requester(
         return Err(Refusal::error(remark));
     };
     let now_ms = context.message_time_ms();
+    let list = remove_broker_properties(&header.properties, &header.topic);
     let pushed = PushReplyHeader {
         producer_group: header.producer_group.to_string(),
         topic: header.topic.to_string(),
@@ -122,7 +124,7 @@ async fn push_to_requester(
         sys_flag: header.sys_flag,
         born_timestamp_ms: header.born_timestamp_ms,
         flag: header.flag,
-        properties: properties::set(&header.properties, names::PUSH_REPLY_TIME, &now_ms.to_string()),
+        properties: properties::set(&list, names::PUSH_REPLY_TIME, &now_ms.to_string()),
         reconsume_times: header.reconsume_times,
         unit_mode: header.unit_mode,
         born_host: channel.peer.to_string(),

@@ -95,6 +95,7 @@ impl SendBatch {
         encoded: &EncodedSend,
         start: BufferPosition,
     ) {
+        context.charge_records(request, self.records.bytes.len() - start.bytes);
         if start.bytes > 0 && self.records.bytes.len() > context.broker.submit_bytes {
             let own_records = self.records.split_off(start);
             let in_flight_guard = context.open_sends.begin();
