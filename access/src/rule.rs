@@ -75,7 +75,7 @@ impl Actions {
     }
 
     /// Returns these actions with `Sub` in place of `Pub`.
-    pub(crate) fn sub_for_pub(self) -> Self {
+    pub fn sub_for_pub(self) -> Self {
         let (publish, subscribe) = (Self::of(&[Action::Pub]).0, Self::of(&[Action::Sub]).0);
         if self.0 & publish == 0 { self } else { Self(self.0 & !publish | subscribe) }
     }

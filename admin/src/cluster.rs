@@ -91,7 +91,11 @@ impl Admin {
                 operation.page(*limit, DelayedMessage::key, |_, _| {}).await?
             }
             Request::ListMessages(list) => {
-                operation.page(list.limit, |one| message_key(one, direction_of(list)), |_, _| {}).await?
+                let size = page_size(list.limit)?;
+                let key = |one: &Message| message_key(one, direction_of(list));
+                let mut page = merge_pages(operation.parts().await?, size, key, |_, _| {});
+                page.items.retain(|message| caller.may_see(message));
+                json!(page)
             }
             Request::ListDeadLetters(list) => {
                 operation.page(list.limit, |one| message_key(one, Direction::NewestFirst), |_, _| {}).await?
@@ -103,7 +107,12 @@ impl Admin {
             Request::GetGroup(_) => {
                 json!(findings::diagnosed(operation.merged().await?, self.node().world.clock.now_ms()))
             }
-            Request::GetMessage(_) => json!(operation.message().await?),
+            Request::GetMessage(_) => match operation.message().await? {
+                Some(details) if !caller.may_see(&details.message) => {
+                    return Err(ProblemKind::Forbidden.with("this retry needs rights to its group and topic"));
+                }
+                details => json!(details),
+            },
             Request::ResetOffsets(_) => json!(operation.merged::<Reset>().await?),
             Request::SendMessage(send) => json!(Box::pin(self.sender.send(&fan_out, send)).await?),
             Request::ResendDeadLetters(resend) => json!(operation.resend(resend, caller).await?),
@@ -163,10 +172,8 @@ impl Execution<'_> {
         let parts =
             self.fan_out.execute::<Found>(None, Call::of(SearchMessages { limit, ..search.clone() })).await?;
         let is_complete = parts.iter().all(|(_, part)| part.is_complete);
-        let readable = parts
-            .into_iter()
-            .flat_map(|(_, part)| part.messages)
-            .filter(|message| caller.may_read(&message.topic));
+        let readable =
+            parts.into_iter().flat_map(|(_, part)| part.messages).filter(|message| caller.may_see(message));
         let mut sorted =
             combined(readable, |message| message_key(message, Direction::NewestFirst), |_, _| {});
         if !is_complete || sorted.len() > size {
@@ -191,7 +198,9 @@ impl Execution<'_> {
         traced.sort_by_key(|trace| trace.consumed_ms);
         for trace in traced {
             if let Some(known) = details.consumption.iter_mut().find(|known| known.group == trace.group) {
-                let state = if known.state == ConsumptionState::Waiting { known.state } else { trace.state };
+                let is_guess = matches!(known.state, ConsumptionState::Filtered | ConsumptionState::Unknown);
+                let state =
+                    if is_guess && trace.succeeded != Some(false) { trace.state } else { known.state };
                 *known = Consumption { state, ..trace };
             }
         }

@@ -4,8 +4,12 @@ use std::net::SocketAddr;
 
 use raftmq_access::{AccessControl, Actions, Denial, Need, Principal, Role};
 use raftmq_api::text::name_of;
-use raftmq_api::{Permission, Request, UserRole};
+use raftmq_api::{Message, Permission, Request, UserRole};
+use raftmq_broker::retry_queues::{Pair, is_retry_queue, require_topic};
+use raftmq_message::properties::names;
 use raftmq_message::topic::dlq_topic;
+
+use crate::node::NodeParts;
 
 /// The sender of an operation.
 #[derive(Clone, Debug)]
@@ -43,11 +47,22 @@ impl Caller {
         }
     }
 
-    pub(crate) fn check(&self, cluster: &str, request: &Request) -> Result<(), Denial> {
+    /// Returns true if the caller may see a message. This node may not know the owners of another broker's
+    /// retry queues, so a pop retry is checked by itself.
+    pub(crate) fn may_see(&self, message: &Message) -> bool {
+        let group = message.properties.get(names::ORIGIN_GROUP);
+        let pair = group.and_then(|group| Pair::of_queue(group, &message.topic));
+        let Some((pair, principal)) = pair.zip(self.principal.as_ref()) else {
+            return self.may_read(&message.topic);
+        };
+        pair.needs(Actions::of(Permission::READ)).iter().all(|need| principal.has(*need, self.address.ip()))
+    }
+
+    pub(crate) fn check(&self, node: &NodeParts, request: &Request) -> Result<(), Denial> {
         let Some(principal) = &self.principal else { return Ok(()) };
         let permission = request.spec().permission;
         let role = if let Permission::Role(role) = permission { role } else { Role::View };
-        if self.role(cluster) < Some(role) {
+        if self.role(&node.cluster) < Some(role) {
             return Err(Denial::Forbidden {
                 user: principal.name().to_owned(),
                 need: format!("of the role {}", name_of(&role)),
@@ -55,21 +70,31 @@ impl Caller {
         }
         let parameters = request.parameters();
         let named = |name: &str| parameters.get(name).and_then(|value| value.as_str());
-        let require = |need| principal.require(need, self.address.ip());
+        let require = |need: Need<'_>| principal.require(need, self.address.ip());
+        let require_named_topic = |name: &str, actions| {
+            let members = node.members.iter().filter(|_| is_retry_queue(name));
+            let mut servers: Vec<_> = members.filter_map(|member| member.server().ok()).collect();
+            servers.retain(|server| server.state().topics.has(name));
+            if servers.is_empty() {
+                return require(Need::topic(name, actions));
+            }
+            servers.iter().try_for_each(|own| require_topic(own.state(), (name, None), actions, require))
+        };
         // A name that is missing stands for all topics or groups.
         let (topic, group) = (named("topic").unwrap_or_default(), named("group").unwrap_or_default());
         let dead_letters = dlq_topic(group);
         match permission {
             Permission::Role(_) | Permission::ReadableTopics => Ok(()),
-            Permission::Topic(actions) => require(Need::topic(topic, Actions::of(actions))),
+            Permission::Topic(actions) => require_named_topic(topic, Actions::of(actions)),
             Permission::DeadLetters => require(Need::topic(&dead_letters, Actions::of(Permission::READ))),
             Permission::Group(actions) => {
                 let actions = Actions::of(actions);
-                let groups = [Some(group), named("source")]
+                let mut groups = [Some(group), named("source")]
                     .into_iter()
                     .flatten()
                     .map(|group| Need::group(group, actions));
-                groups.chain(named("topic").map(|topic| Need::topic(topic, actions))).try_for_each(require)
+                groups.try_for_each(require)?;
+                named("topic").map_or(Ok(()), |topic| require_named_topic(topic, actions))
             }
         }
     }

@@ -28,7 +28,7 @@ impl CallerSession {
         let (effect, audit) =
             (request.effect(), node.access.as_ref().map(|access| &access.audit).zip(principal.as_ref()));
         let description = format!("{}: {}", request.spec().name, effect.as_deref().unwrap_or("a query"));
-        if let Err(denial) = self.caller.check(&node.cluster, &request) {
+        if let Err(denial) = self.caller.check(node, &request) {
             audit.inspect(|(audit, principal)| {
                 audit.record_denial(principal.name(), *address, &description, &denial)
             });
@@ -95,8 +95,6 @@ impl Service for CallerSession {
     }
 
     fn check(&self, request: &Request) -> Result<(), Problem> {
-        self.caller
-            .check(&self.admin.node().cluster, request)
-            .map_err(|denial| ProblemKind::Forbidden.with(denial))
+        self.caller.check(self.admin.node(), request).map_err(|denial| ProblemKind::Forbidden.with(denial))
     }
 }

@@ -66,8 +66,8 @@ impl Request {
                 ])
             ),
             Self::DeleteGroup(old) => format!(
-                "Delete the consumer group {}{} with its offsets. Running consumers may create it again, and then skip or \
-                 repeat messages.",
+                "Delete the consumer group {}{} with its offsets and retries. Running consumers may create \
+                 it again, and then skip or repeat messages.",
                 old.group,
                 on(&old.broker)
             ),
@@ -79,6 +79,7 @@ impl Request {
                 on(&reset.broker),
                 match reset.to.as_str() {
                     "first" => "the first message",
+                    "last" if reset.queue.is_none() => "the end, and drop its retries of that topic",
                     "last" => "the end",
                     position => position,
                 }

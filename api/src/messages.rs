@@ -283,9 +283,15 @@ pub enum ConsumptionState {
     /// The group's present subscription excludes the message.
     Filtered,
     Waiting,
-    /// The group broadcasts, so its consumers keep their offsets themselves.
+    /// The group broadcasts, or the search for the message's retries could not be completed.
     #[default]
     Unknown,
+    /// A consumer has popped the message, and has not acknowledged it.
+    InFlight,
+    /// A delivery has failed, and the group gets the message again.
+    Retrying,
+    /// The message is a dead letter of the group.
+    Dead,
 }
 
 #[cfg(test)]

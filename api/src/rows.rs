@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use raftmq_message::properties::names;
-use raftmq_message::topic::group_of_retry_topic;
 
 use crate::clients::Client;
 use crate::cluster::{Broker, Disk, Member, MemberState, Rejection, Severity};
@@ -129,7 +128,11 @@ rows! {
     }
     Consumption, consumption {
         "Group": link(&consumption.group, Link::Group),
-        "State": State(name_of(&consumption.state), (consumption.state != ConsumptionState::Consumed).then_some(Severity::Info)),
+        "State": State(name_of(&consumption.state), match consumption.state {
+            ConsumptionState::Consumed => None,
+            ConsumptionState::Dead => Some(Severity::Warning),
+            _ => Some(Severity::Info),
+        }),
         "Consumer": Cell::text(consumption.consumer.as_deref().unwrap_or("unknown")),
         "Time": consumption.consumed_ms.map_or(Cell::text("unknown"), Time),
         "Result": Cell::text(consumption.succeeded.map_or("unknown", |is_success| if is_success { "success" } else { "failure" })),
@@ -181,10 +184,7 @@ rows! {
     }
     DelayedMessage, message {
         "Due": Time(message.due_ms),
-        "Topic": match group_of_retry_topic(&message.topic) {
-            Some(group) => Cell::Link(message.topic.clone(), Link::Group(group.to_owned())),
-            None => link(&message.topic, Link::Topic),
-        },
+        "Topic": link(&message.topic, Link::Topic),
         "Id": Cell::text(&message.id),
         "Broker": link(&message.broker, Link::Broker),
         "Stored": Time(message.stored_ms),

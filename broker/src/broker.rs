@@ -23,6 +23,7 @@ use crate::limits::{Limits, SUBMIT_BATCH_BYTES};
 use crate::locks::QueueLockManager;
 use crate::message_search::MessageSearch;
 use crate::offsets::PendingOffsets;
+use crate::owed::Retries;
 use crate::pop::PopService;
 use crate::pull::PullService;
 use crate::queues::QueueLookup;
@@ -58,7 +59,8 @@ pub struct BrokerSettings {
 /// The broker of one Raft group. A process can run several.
 pub struct Broker<C: Connection> {
     pub replica: Arc<Replica>,
-    pub config_manager: ConfigManager,
+    pub config_manager: Arc<ConfigManager>,
+    pub retries: Arc<Retries>,
     pub dynamic_config: Arc<DynamicConfigStore>,
     pub send_encoder: Arc<SendEncoder>,
     /// The broker batches sends until their records reach this many bytes, and submits each batch to the Raft log at once. A
@@ -122,12 +124,6 @@ impl<C: Connection> Broker<C> {
             traffic.clone(),
             (&limits, env.threads.clone()),
         ));
-        let pop_service = Arc::new(PopService::new(
-            (replica.clone(), dynamic_config.clone()),
-            (queues.clone(), offsets.clone(), traffic.clone()),
-            (&limits, entry_bytes),
-            env,
-        ));
         let half_message_limit = Arc::new(HalfMessageLimit::new(limits.pending_half_messages));
         let bytes = (dynamic_config.clone(), entry_bytes);
         let counts = (half_message_limit.clone(), traffic.clone());
@@ -136,14 +132,30 @@ impl<C: Connection> Broker<C> {
         let send_settings = SendSettings::new(&cluster, store_host, bytes, levels, counts, &group_env);
         let consume_progress =
             ConsumeProgress::new(replica.clone(), queues.clone(), offsets.clone(), clients.clone());
+        let config_manager = Arc::new(ConfigManager::new(
+            replica.clone(),
+            levels,
+            (dynamic_config.clone(), initial_settings),
+            &limits,
+        ));
+        let send_encoder = Arc::new(SendEncoder::new(replica.clone(), locks.clone(), send_settings, &views));
+        let retries = Arc::new(Retries::new(
+            replica.clone(),
+            config_manager.clone(),
+            offsets.clone(),
+            send_encoder.clone(),
+            env.threads.clone(),
+            entry_bytes,
+        ));
+        let pop_service = Arc::new(PopService::new(
+            (replica.clone(), dynamic_config.clone(), retries.clone()),
+            (queues.clone(), offsets.clone(), traffic.clone()),
+            (&limits, entry_bytes),
+            env,
+        ));
         Self {
-            config_manager: ConfigManager::new(
-                replica.clone(),
-                levels,
-                (dynamic_config.clone(), initial_settings),
-                &limits,
-            ),
-            send_encoder: Arc::new(SendEncoder::new(replica.clone(), locks.clone(), send_settings, &views)),
+            config_manager,
+            send_encoder,
             submit_bytes: SUBMIT_BATCH_BYTES.min(entry_bytes),
             resets: OffsetResetter::new(
                 replica.clone(),
@@ -151,6 +163,7 @@ impl<C: Connection> Broker<C> {
                 offsets.clone(),
                 pull_service.clone(),
                 pop_service.clone(),
+                retries.clone(),
             ),
             delay: DelayDelivery::new(
                 replica.clone(),
@@ -184,6 +197,7 @@ impl<C: Connection> Broker<C> {
             replica,
             pull_service,
             pop_service,
+            retries,
             offsets,
             locks,
             queues,
@@ -234,6 +248,7 @@ impl<C: Connection> Broker<C> {
         vec![
             broker_task(broker(), |broker| Box::pin(broker.pull_service.run())),
             broker_task(broker(), |broker| Box::pin(broker.serve_pops())),
+            broker_task(broker(), |broker| Box::pin(broker.retries.run())),
             broker_task(broker(), |broker| Box::pin(broker.offsets.run(&broker.replica))),
             broker_task(broker(), |broker| Box::pin(broker.delay.run())),
             broker_task(broker(), |broker| Box::pin(broker.transactions.run())),
@@ -247,7 +262,7 @@ impl<C: Connection> Broker<C> {
 
     async fn serve_pops(&self) {
         let members_of = |group: &str| self.clients.consumer_ids(group);
-        self.pop_service.run(&self.send_encoder, &self.config_manager, &members_of).await;
+        self.pop_service.run(&members_of).await;
     }
 
     /// Periodically drops the timer entries of delivered messages.

@@ -12,12 +12,16 @@ use crate::limits::{Limits, REGISTRATION_BYTES_MAX, TableLimits};
 use crate::names::check_group_name;
 use crate::perm;
 use crate::replica::Replica;
+use crate::retry_queues::is_retry_queue;
 use crate::state::{
-    AddOutcome, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand, Offsets,
-    POP_FEATURE_LEVEL, Removal, Removals, RequestMode, RequestModes, SubscriptionGroup, Topic, TopicCommand,
-    Topics, UnusedGroupCommand, UnusedGroups,
+    AddOutcome, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand, OffsetCommit, Offsets,
+    POP_FEATURE_LEVEL, PopCommand, Pops, Removal, Removals, RequestMode, RequestModes, SubscriptionGroup,
+    Topic, TopicCommand, Topics, UnusedGroupCommand, UnusedGroups,
 };
 
+/// Topics for retries and dead letters are created until there are this many times `max_topics`, because
+/// their messages were acknowledged long ago and have no other place.
+const TOPICS_FOR_COPIES_FACTOR: usize = 2;
 const READ_WRITE: u32 = perm::READ | perm::WRITE;
 /// The default topic `TBW102` has this many queues, as in RocketMQ. An automatically created topic has at most as many.
 pub const AUTO_CREATED_TOPIC_QUEUES_MAX: u32 = 8;
@@ -144,22 +148,39 @@ impl ConfigManager {
     }
 
     pub async fn create_dead_letter_topic(&self, group: &str) -> Result<(), Error> {
-        self.create_topic_for_copies(&dlq_topic(group)).await
+        self.create_topic_for_copies(&dlq_topic(group), None).await
     }
 
-    /// Creates a topic with one queue for the dead letters or the pop retries of a group, unless it exists.
-    pub(crate) async fn create_topic_for_copies(&self, name: &str) -> Result<(), Error> {
-        self.add_topic_if_missing(Topic::new(name, 1, READ_WRITE)).await
+    /// Creates a topic with one queue for the dead letters or the retries of a group, unless it exists.
+    /// `start` is stored in the same change.
+    pub(crate) async fn create_topic_for_copies(
+        &self,
+        name: &str,
+        start: Option<PopCommand>,
+    ) -> Result<(), Error> {
+        let topics = &self.replica.state().topics;
+        if topics.has(name) && start.is_none() {
+            return Ok(());
+        }
+        let value = Topic::new(name, 1, READ_WRITE);
+        self.check_topic(&value)?;
+        let max = self.limits().topics.saturating_mul(TOPICS_FOR_COPIES_FACTOR);
+        if topics.has(name) || topics.count() < max {
+            let add = TopicCommand::Add { value, max: max.try_into().unwrap_or(u32::MAX) };
+            let change = start.iter().try_fold(Change::new::<Topics>(&add)?, Change::with_command::<Pops>)?;
+            self.replica.propose_in_term(self.replica.leader_term()?, change).await?;
+        }
+        if topics.has(name) { Ok(()) } else { Err(LimitReached::Topics(self.limits().topics).into()) }
     }
 
     /// Returns the mode in which a group's consumers read a topic if the broker assigns their queues.
     pub fn request_mode(&self, group: &str, topic: &str) -> RequestMode {
-        let is_pop = self.dynamic_config.current().pops_by_default && !topic.starts_with(topic::RETRY_PREFIX);
+        let is_pop = self.dynamic_config.current().pops_by_default && !is_retry_queue(topic);
         let own = self.replica.state().request_modes.get(&RequestMode::name_of(group, topic));
         own.map_or_else(|| RequestMode::new(group, topic, is_pop, -1), |own| (*own).clone())
     }
 
-    pub async fn set_request_mode(&self, mode: RequestMode) -> Result<(), Error> {
+    pub(crate) async fn set_request_mode(&self, mode: RequestMode) -> Result<(), Error> {
         let (group, topic) = mode.group_and_topic();
         // Groups that pull need no entry, so this also works before an upgrade is finished.
         if !mode.is_pop && !self.request_mode(group, topic).is_pop {
@@ -212,12 +233,19 @@ impl ConfigManager {
         self.put_entry(&self.replica.state().groups, group, self.limits().groups, LimitReached::Groups).await
     }
 
-    /// Deletes a consumer group, and its committed offsets if `with_offsets` is set. Does nothing unless this member still
-    /// leads in `term`.
-    pub async fn delete_group(&self, term: u64, name: &str, with_offsets: bool) -> Result<(), Error> {
+    /// Deletes a consumer group, and all its offsets but `kept` if that is given. Does nothing unless this
+    /// member still leads in `term`.
+    pub(crate) async fn delete_group(
+        &self,
+        term: u64,
+        name: &str,
+        kept: Option<Vec<OffsetCommit>>,
+    ) -> Result<(), Error> {
         let mut change = Change::new::<Groups>(&GroupCommand::Delete { name: name.to_owned() })?;
-        if with_offsets {
-            change = change.with_command::<Offsets>(&OffsetCommand::ForgetGroup(name.to_owned()))?;
+        if let Some(kept) = kept {
+            change = change
+                .with_command::<Offsets>(&OffsetCommand::ForgetGroup(name.to_owned()))?
+                .with_command::<Offsets>(&OffsetCommand::Commit(kept))?;
         }
         if self.replica.state().unused_groups.has(name) {
             change =
@@ -229,7 +257,7 @@ impl ConfigManager {
             change = change
                 .with_command::<RequestModes>(&NamedCommand::Delete { name: mode.name().to_owned() })?;
         }
-        self.replica.propose_in_term(term, change).await.map(drop)
+        self.replica.propose_freeing_space(term, change).await.map(drop)
     }
 
     async fn add_topic_if_missing(&self, topic: Topic) -> Result<(), Error> {
@@ -298,27 +326,8 @@ impl ConfigManager {
         Ok(())
     }
 
-    /// Deletes a topic with its messages, its consumer offsets and its pop retries. Succeeds if the topic does not exist.
-    pub async fn delete_topic(&self, term: u64, name: &str) -> Result<(), Error> {
-        let state = self.replica.state();
-        let mut groups = state.offsets.groups_with_offsets(name);
-        groups.sort_unstable();
-        // The name of a retry topic is ambiguous, so one is kept if another group may need it.
-        let is_shared = |retries: &str| {
-            let has_popped = |(group, topic)| state.offsets.get(group, topic, 0).is_some() && topic != name;
-            topic::group_of_retry_topic(retries).is_some_and(|group| state.groups.has(group))
-                || topic::pop_retry_origins(retries).any(has_popped)
-        };
-        let retries = groups
-            .iter()
-            .map(|group| topic::pop_retry_topic(group, name))
-            .filter(|retries| state.topics.has(retries) && !is_shared(retries));
-        // One change could not hold the retry topics of thousands of groups. The topic goes last, so that another call finishes the work.
-        for retries in retries.collect::<Vec<_>>() {
-            self.replica
-                .propose_freeing_space(term, Change::new::<Removals>(&Removal::Topic(retries))?)
-                .await?;
-        }
+    /// Deletes a topic with its messages and its consumer offsets. Succeeds if the topic does not exist.
+    pub(crate) async fn delete_topic(&self, term: u64, name: &str) -> Result<(), Error> {
         let change = Change::new::<Removals>(&Removal::Topic(name.to_owned()))?;
         self.replica.propose_freeing_space(term, change).await.map(drop)
     }

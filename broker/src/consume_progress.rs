@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use raftmq_message::topic::pop_retry_topic;
-
 use crate::clients::{ClientRegistry, Connection};
 use crate::offsets::PendingOffsets;
+use crate::owed::{self, Backlog};
 use crate::queues::QueueLookup;
 use crate::replica::Replica;
+use crate::retry_queues::{Pair, is_retry_queue_of};
 use crate::state::Topic;
 
 /// Computes the lag of consumer groups.
@@ -24,17 +24,13 @@ pub struct ConsumeProgress<C: Connection> {
 pub struct QueueProgress {
     /// The offset of the next message that will be stored.
     pub max_offset: u64,
-    /// The offset that the group has committed; 0 before its first commit.
-    pub committed: u64,
+    /// The committed offset, plus the later messages that the group is not owed. RocketMQ's tools take its
+    /// distance from the end as the lag.
+    pub consumed: u64,
+    /// The number of messages that are popped and not acknowledged.
+    pub in_flight: u64,
     /// The store timestamp of the last consumed message, in ms since the epoch.
     pub consumed_stored_ms: Option<i64>,
-}
-
-impl QueueProgress {
-    /// Returns the number of messages that are not consumed yet.
-    pub fn lag(&self) -> u64 {
-        self.max_offset.saturating_sub(self.committed)
-    }
 }
 
 /// Store timestamps of the messages at both ends of a queue and around a consumer group's offset, in ms since the epoch. A
@@ -71,20 +67,28 @@ impl<C: Connection> ConsumeProgress<C> {
     /// Returns the topics that the connected members of a group subscribe to, including its retry topics. If no member is
     /// connected, returns the topics for which the group has committed offsets.
     pub fn consumed_topics(&self, group: &str) -> Vec<Arc<Topic>> {
-        let subscribed: BTreeSet<String> = self.clients.subscribed_topics(group).into_iter().collect();
-        let mut names = if subscribed.is_empty() { self.committed_topics(group) } else { subscribed };
-        let pop_retries: Vec<_> = names.iter().map(|topic| pop_retry_topic(group, topic)).collect();
-        names.extend(pop_retries.into_iter().filter(|topic| self.offsets.get(group, topic, 0).is_some()));
+        let subscribed = self.clients.subscribed_topics(group);
+        let mut names = owed::topics_of(&self.replica, group);
+        names.retain(|name| subscribed.is_empty() || is_retry_queue_of(group, name));
+        // A client may subscribe to the usual name of a pair's queue, although that is another group's.
+        names.extend(subscribed.into_iter().filter(|name| Pair::of_queue(group, name).is_none()));
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
+    }
+
+    /// Returns a group's unconsumed messages in a queue. May block on the disk.
+    pub fn backlog(&self, group: &str, topic: &str, queue_id: u32) -> Backlog {
+        Backlog::new(&self.replica, (group, topic, queue_id), self.offsets.get(group, topic, queue_id))
     }
 
     /// Returns how far `group` has consumed a queue. A missing consumer offset counts as 0.
     pub fn queue_progress(&self, group: &str, topic: &str, queue_id: u32) -> QueueProgress {
-        let committed = self.offsets.get(group, topic, queue_id).unwrap_or(0);
+        let backlog = self.backlog(group, topic, queue_id);
+        let committed = backlog.committed.unwrap_or(0);
         let last = committed.checked_sub(1);
         QueueProgress {
-            max_offset: self.queues.offset_bounds(topic, queue_id).1,
-            committed,
+            max_offset: backlog.max_offset,
+            consumed: committed + (backlog.max_offset - backlog.first).saturating_sub(backlog.lag()),
+            in_flight: backlog.in_flight(),
             consumed_stored_ms: last.and_then(|last| self.queues.store_time_at(topic, queue_id, last)),
         }
     }

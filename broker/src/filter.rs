@@ -11,6 +11,7 @@ use raftmq_message::hash::tags_code;
 use raftmq_message::properties::{self, names::TAGS};
 
 use crate::limits::{EXPRESSION_BYTES_MAX, SQL_EXPRESSION_OPERATIONS_MAX, SQL_OPERATIONS_PER_GROUP_MAX};
+use crate::retry_queues::{addressee, is_retry_queue_of};
 
 /// The estimated CPU cost of parsing a record, not including its properties, in units of about 4 ns.
 const RECORD_PARSE_COST: usize = 64;
@@ -24,6 +25,8 @@ pub enum Filter {
     All,
     Tags(Arc<TagFilter>),
     Sql(Arc<SqlFilter>),
+    /// Matches the retries that are meant for this group and match the other filter.
+    Retries(Arc<(String, Filter)>),
 }
 
 /// The tags of a filter. A message matches if it has one of them.
@@ -162,20 +165,29 @@ impl Filter {
         Self::Tags(Arc::new(TagFilter { codes: sorted_distinct(codes), tags: Box::default() }))
     }
 
+    /// Returns the filter with which a group reads a topic. A retry queue may hold other groups' retries too.
+    pub(crate) fn for_reader(self, group: &str, topic: &str) -> Self {
+        if is_retry_queue_of(group, topic) && !matches!(self, Self::Retries(_)) {
+            return Self::Retries(Arc::new((group.to_owned(), self)));
+        }
+        self
+    }
+
     /// Compares the filter with the tags code in a message's ConsumeQueue unit.
     pub fn match_tags_code(&self, tags_code: i64) -> TagsCodeMatch {
         match self {
             Self::All => TagsCodeMatch::Yes,
             Self::Tags(filter) if filter.codes.binary_search(&tags_code).is_err() => TagsCodeMatch::No,
             Self::Tags(filter) if filter.tags.is_empty() => TagsCodeMatch::Yes,
-            Self::Tags(_) | Self::Sql(_) => TagsCodeMatch::Maybe,
+            Self::Retries(own) if own.1.match_tags_code(tags_code) == TagsCodeMatch::No => TagsCodeMatch::No,
+            Self::Tags(_) | Self::Sql(_) | Self::Retries(_) => TagsCodeMatch::Maybe,
         }
     }
 
     /// Returns true if the filter matches a record. Adds the estimated CPU cost to `work`, in units of about 4 ns.
-    pub fn matches(&self, record: &[u8], work: &mut usize) -> bool {
+    pub fn matches(&self, bytes: &[u8], work: &mut usize) -> bool {
         *work += RECORD_PARSE_COST;
-        let Ok(record) = RecordView::parse(record) else { return false };
+        let Ok(record) = RecordView::parse(bytes) else { return false };
         let list = record.properties();
         match self {
             Self::All => true,
@@ -186,6 +198,11 @@ impl Filter {
                 filter.tags.binary_search_by(|known| (**known).cmp(tag)).is_ok()
             }
             Self::Sql(filter) => filter.matches(list, work),
+            Self::Retries(own) => {
+                *work += list.len() / 4;
+                let is_by_code = matches!(&own.1, Self::Tags(filter) if filter.tags.is_empty());
+                addressee(&record) == Some(&own.0) && (is_by_code || own.1.matches(bytes, work))
+            }
         }
     }
 
@@ -194,6 +211,7 @@ impl Filter {
         match self {
             Self::All | Self::Tags(_) => 0,
             Self::Sql(sql) => sql.compiled.operations(),
+            Self::Retries(own) => own.1.sql_operations(),
         }
     }
 
@@ -206,6 +224,7 @@ impl Filter {
                 size_of::<TagFilter>() + size_of_val(&*filter.codes) + tags
             }
             Self::Sql(sql) => sql.memory_bytes(),
+            Self::Retries(own) => own.0.len() + own.1.memory_bytes(),
         }
     }
 }

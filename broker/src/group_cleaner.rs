@@ -8,10 +8,11 @@
 //! * it must have the default settings, and `autoCreateSubscriptionGroup` must be on, so that the next consumer recreates the
 //!   same group.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_message::topic::{dlq_topic, is_system_group, pop_retry_topic, retry_topic};
+use raftmq_message::topic::{dlq_topic, is_system_group, retry_topic};
 use raftmq_raft::{Change, GroupTime};
 use raftmq_world::hash::HashSet;
 use raftmq_world::{Clock, Threads};
@@ -21,9 +22,11 @@ use crate::dynamic_config::DynamicConfigStore;
 use crate::env::BrokerEnv;
 use crate::error::Error;
 use crate::offsets::PendingOffsets;
+use crate::owed;
 use crate::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::retention::scan_interval;
+use crate::retry_queues::{is_retry_queue_of, is_shared};
 use crate::state::{
     GroupCommand, Groups, OffsetCommand, OffsetCommit, Offsets, Removal, Removals, SubscriptionGroup,
     UnusedGroupCommand, UnusedGroups,
@@ -32,6 +35,8 @@ use crate::state::{
 /// One log entry marks at most this many groups as unused. Even with names of the maximum length, they take up only half of the
 /// size limit for a [`Change`].
 const UNUSED_GROUPS_PER_CHANGE_MAX: usize = 512;
+/// The deletion of a group removes at most this many of its empty topics, so that it fits into a change.
+const TOPICS_PER_CHANGE_MAX: usize = 512;
 
 /// Deletes unused consumer groups while this member leads.
 pub(crate) struct GroupCleaner<C: Connection> {
@@ -133,9 +138,12 @@ impl<C: Connection> GroupCleaner<C> {
 
     /// Deletes a consumer group with its offsets, retry topic and dead-letter topic, provided this member still leads in `term`.
     async fn delete_group(&self, term: u64, group: &str) -> Result<(), Error> {
-        let topics = &self.replica.state().topics;
+        let state = self.replica.state();
+        let is_removed = |topic: &String| state.topics.has(topic) && !is_shared(state, group, topic);
         let mut change = Change::new::<Offsets>(&OffsetCommand::ForgetGroup(group.to_owned()))?;
-        for topic in [retry_topic(group), dlq_topic(group)].into_iter().filter(|topic| topics.has(topic)) {
+        for topic in
+            own_topics(&self.replica, group).into_iter().filter(is_removed).take(TOPICS_PER_CHANGE_MAX)
+        {
             change = change.with_command::<Removals>(&Removal::Topic(topic))?;
         }
         let change = change
@@ -151,6 +159,12 @@ impl<C: Connection> GroupCleaner<C> {
         tracing::info!(group, "an unused consumer group is deleted");
         Ok(())
     }
+}
+
+/// Returns the topics for a group's retries and dead letters.
+fn own_topics(replica: &Replica, group: &str) -> BTreeSet<String> {
+    let retries = owed::topics_of(replica, group).into_iter().filter(|name| is_retry_queue_of(group, name));
+    retries.chain([retry_topic(group), dlq_topic(group)]).collect()
 }
 
 impl UnusedGroupSearch {
@@ -183,9 +197,7 @@ impl UnusedGroupSearch {
         let commits = self.replica.state().offsets.of_group(name);
         *group == SubscriptionGroup::new(name.as_str())
             && commits.iter().all(|commit| commit.offset <= first(commit))
-            && commits.iter().all(|commit| self.is_topic_empty(&pop_retry_topic(name, &commit.topic)))
-            && self.is_topic_empty(&retry_topic(name))
-            && self.is_topic_empty(&dlq_topic(name))
+            && own_topics(&self.replica, name).iter().all(|topic| self.is_topic_empty(topic))
     }
 
     /// Returns true if a topic has no messages or does not exist.

@@ -15,6 +15,8 @@
 //! | [`locks`] | queue locks of orderly consumers |
 //! | [`clients`] | connected producers and consumers by group, with their subscriptions |
 //! | [`queues`], [`message_search`] | reads from queues, and search for messages by key or tag |
+//! | [`owed`] | the backlog and the retries of each consumer group |
+//! | [`retry_queues`], `readers` | names and owners of retry queues; the topics that groups pull and pop |
 //! | [`consume_progress`], [`report`] | consumer lag, and a report on a consumer group |
 //! | [`lag`] | the lag of all consumer groups at once |
 //! | [`delay`] | delivery of delayed messages |
@@ -53,14 +55,17 @@ pub mod locks;
 pub mod message_search;
 pub mod names;
 pub mod offsets;
+pub mod owed;
 pub mod perm;
 pub mod pop;
 pub mod pull;
 pub mod queues;
+mod readers;
 pub mod replica;
 pub mod report;
 pub mod resets;
 pub mod retention;
+pub mod retry_queues;
 pub mod send;
 pub mod state;
 mod table_usage;

@@ -20,8 +20,12 @@ use tokio::time::Instant;
 use crate::dynamic_config::DynamicConfigStore;
 use crate::error::{Error, LimitReached};
 use crate::limits::{Limits, OFFSETS_BATCH_DELAY, OFFSETS_COMMAND_BYTES};
+use crate::readers::{Protocol, Readers};
 use crate::replica::Replica;
-use crate::state::{AppliedReset, OffsetCommand, OffsetCommit, Offsets, PendingReset};
+use crate::retry_queues::is_retry_queue_of;
+use crate::state::{
+    AppliedReset, OffsetCommand, OffsetCommit, Offsets, PendingReset, PopCommand, Pops, RETRIES_FEATURE_LEVEL,
+};
 
 /// In a replicated command, a consumer offset takes at most this many bytes besides its group and topic names. These are four
 /// varints: the lengths of the two names, the queue id and the offset.
@@ -43,6 +47,7 @@ pub struct PendingOffsets {
     committed: Arc<Offsets>,
     dynamic_config: Arc<DynamicConfigStore>,
     max: usize,
+    pub(crate) readers: Readers,
 }
 
 /// Consumer offsets that the leader has accepted but not yet replicated.
@@ -120,6 +125,7 @@ impl PendingOffsets {
             committed,
             dynamic_config,
             max: limits.pending_offsets,
+            readers: Readers::default(),
         }
     }
 
@@ -133,6 +139,13 @@ impl PendingOffsets {
         table
     }
 
+    /// Records that a group pulls a topic, with a request that may wait this long.
+    pub(crate) fn record_pull(&self, group: &str, topic: &str, wait: Duration) {
+        if self.committed.has_begun(group, topic) || is_retry_queue_of(group, topic) {
+            self.readers.record(Protocol::Pull, group, topic, wait);
+        }
+    }
+
     /// Adds an offset to the next round of proposals, unless it is committed already.
     pub fn commit_offset(
         &self,
@@ -141,6 +154,8 @@ impl PendingOffsets {
         queue_id: u32,
         offset: u64,
     ) -> Result<CommitOutcome, Error> {
+        // The leader sees only the commits of a group that pulls from a follower.
+        self.record_pull(group, topic, Duration::ZERO);
         let mut table = self.table();
         if table.unapplied_reset(&self.committed, group, topic, queue_id).is_some() {
             return Ok(CommitOutcome::Ignored);
@@ -228,10 +243,12 @@ impl PendingOffsets {
     /// Fails if storing all of `commits` would exceed `maxConsumerOffsetCount`.
     pub fn check_offset_limit(&self, commits: &[OffsetCommit]) -> Result<(), Error> {
         let mut table = self.table();
-        for commit in commits {
-            if self.committed.get(&commit.group, &commit.topic, commit.queue_id).is_none() {
-                self.count_new_offset(&mut table)?;
-            }
+        let is_new = |own: &&OffsetCommit| self.committed.get(&own.group, &own.topic, own.queue_id).is_none();
+        for (counted, _) in commits.iter().filter(is_new).enumerate() {
+            self.count_new_offset(&mut table).inspect_err(|_| {
+                // A refused request must not keep the room from others.
+                table.committed_count.iter_mut().for_each(|(_, all)| *all = all.saturating_sub(counted));
+            })?;
         }
         Ok(())
     }
@@ -369,10 +386,7 @@ impl PendingOffsets {
         let mut outcome = Ok(());
         for batch in commits {
             self.check_leading(replica, term)?;
-            let command = OffsetCommand::Commit(batch);
-            let change = Change::new::<Offsets>(&command);
-            let OffsetCommand::Commit(batch) = command else { continue };
-            match change {
+            match commit_change(replica, batch.clone()) {
                 Err(error) => {
                     tracing::warn!(%error, offsets = batch.len(), "too large consumer offsets are dropped");
                     self.remove_pending(&batch);
@@ -407,6 +421,17 @@ impl PendingOffsets {
             return Ok(());
         }
         Err(Error::TermChanged { of: term, now })
+    }
+}
+
+/// Returns the change that stores offsets. It ends the leases below them, which would set them back later.
+fn commit_change(replica: &Replica, commits: Vec<OffsetCommit>) -> Result<Change, raftmq_raft::ChangeError> {
+    let pops = &replica.state().pops;
+    let has_leases = commits.iter().any(|own| pops.get(&own.group, &own.topic, own.queue_id).is_some());
+    if has_leases && replica.group().feature_level() >= RETRIES_FEATURE_LEVEL {
+        Change::new::<Pops>(&PopCommand::Commit(commits))
+    } else {
+        Change::new::<Offsets>(&OffsetCommand::Commit(commits))
     }
 }
 

@@ -1,12 +1,14 @@
 //! The admin API's report on a consumer group: its members, subscriptions and lag.
 
-use raftmq_message::topic::{dlq_topic, retry_topic};
+use raftmq_message::topic::dlq_topic;
 use raftmq_world::hash::HashMap;
 use serde::Serialize;
 
 use crate::broker::Broker;
 use crate::clients::{ClientRegistry, Connection};
 use crate::limits::REPORTED_QUEUES_MAX;
+use crate::owed;
+use crate::retry_queues::is_retry_queue_of;
 use crate::state::Topic;
 
 /// State of a consumer group.
@@ -28,7 +30,7 @@ pub struct GroupReport {
     queues: Vec<QueueReport>,
     /// Number of queues that are left out, because `queues` lists at most [`REPORTED_QUEUES_MAX`].
     queues_omitted: usize,
-    /// Messages in the group's retry topic.
+    /// Messages in the group's retry topics.
     retry_messages: u64,
     /// Messages in the group's dead letter topic.
     dead_letters: u64,
@@ -109,7 +111,11 @@ pub fn report_group<C: Connection>(broker: &Broker<C>, name: &str) -> Option<Gro
         lag,
         queues,
         queues_omitted,
-        retry_messages: message_count(broker, &retry_topic(name)),
+        retry_messages: owed::topics_of(&broker.replica, name)
+            .iter()
+            .filter(|topic| is_retry_queue_of(name, topic))
+            .map(|topic| message_count(broker, topic))
+            .sum(),
         dead_letters: message_count(broker, &dlq_topic(name)),
     })
 }
@@ -147,14 +153,14 @@ fn queue_report<C: Connection>(
 ) -> QueueReport {
     let state = broker.replica.state();
     let (min_offset, max_offset) = broker.queues.offset_bounds(&topic.name, queue_id);
-    let committed = broker.offsets.get(group, &topic.name, queue_id);
+    let backlog = broker.consume_progress.backlog(group, &topic.name, queue_id);
     QueueReport {
         topic: topic.name.clone(),
         queue_id,
         min_offset,
         max_offset,
-        committed,
-        lag: max_offset.saturating_sub(committed.unwrap_or(0).max(min_offset)),
+        committed: backlog.committed,
+        lag: backlog.lag(),
         pending_reset: state.offsets.pending_reset(group, &topic.name, queue_id).map(|reset| reset.offset),
         locked_by: locks.get(&(topic.name.clone(), queue_id)).cloned(),
     }

@@ -10,11 +10,16 @@ use raftmq_store::Boundary;
 
 use crate::error::Error;
 use crate::offsets::{PendingOffsets, split_into_batches};
+use crate::owed::Retries;
 use crate::pop::PopService;
 use crate::pull::PullService;
 use crate::queues::QueueLookup;
 use crate::replica::Replica;
+use crate::retry_queues::{Pair, is_retry_queue};
 use crate::state::{OffsetCommand, OffsetCommit, Offsets, Topic};
+
+/// Tools send "now" as a time, which is at most this old when it arrives.
+const NOW_AGE_MAX_MS: i64 = 60_000;
 
 /// Position to which a group's offsets are reset.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +39,7 @@ pub struct OffsetResetter {
     offsets: Arc<PendingOffsets>,
     pulls: Arc<PullService>,
     pops: Arc<PopService>,
+    retries: Arc<Retries>,
 }
 
 impl OffsetResetter {
@@ -43,8 +49,9 @@ impl OffsetResetter {
         offsets: Arc<PendingOffsets>,
         pulls: Arc<PullService>,
         pops: Arc<PopService>,
+        retries: Arc<Retries>,
     ) -> Self {
-        Self { replica, queues, offsets, pulls, pops }
+        Self { replica, queues, offsets, pulls, pops, retries }
     }
 
     /// Resets a group's offset in the queue `queue_id` of a topic, or in all its queues if that is `None`. Unless `is_force` is
@@ -60,6 +67,7 @@ impl OffsetResetter {
         // A reset to the end must skip every message acknowledged so far, so wait until they are all in their ConsumeQueues.
         self.replica.wait_until_visible().await;
         let term = self.replica.leader_term()?;
+        let _copying = self.retries.copying.lock().await;
         let queues = match queue_id {
             None => 0..topic.read_queues,
             Some(id) => {
@@ -81,8 +89,27 @@ impl OffsetResetter {
             new_offsets.push((queue_id, offset));
         }
         tracing::info!(group, topic = topic.name, ?target, queues = resets.len(), "consumer offsets reset");
-        self.reset_offsets(term, resets).await?;
+        self.offsets.check_offset_limit(&resets)?;
+        self.reset_offsets(term, group, resets).await?;
+        if is_force && queue_id.is_none() && self.skips_retries(topic, target) {
+            let resets = Box::pin(self.retries.skip(term, Pair { group, topic: &topic.name })).await?;
+            self.reset_offsets(term, group, resets).await?;
+        }
         Ok(new_offsets)
+    }
+
+    /// Returns true if a reset of all queues to `target` skips the whole backlog, and so the retries too.
+    pub fn skips_retries(&self, topic: &Topic, target: OffsetTarget) -> bool {
+        let now_ms = self.replica.group().clock().now_ms();
+        let is_end = |queue_id| {
+            let end = self.queues.offset_bounds(&topic.name, queue_id).1;
+            self.target_offset(&topic.name, queue_id, target).is_ok_and(|offset| offset >= end)
+        };
+        match target {
+            OffsetTarget::End => true,
+            OffsetTarget::Time(ms) => ms >= now_ms - NOW_AGE_MAX_MS && (0..topic.read_queues).all(is_end),
+            OffsetTarget::Offset(_) => false,
+        }
     }
 
     /// Returns the offset in a queue that corresponds to `target`.
@@ -115,19 +142,20 @@ impl OffsetResetter {
         // Writes the source group's pending offset commits to the log first, so that the replicated table contains them.
         self.offsets.flush(&self.replica).await;
         let commits = self.replica.state().offsets.of_group(source).into_iter();
-        let selected = commits.filter(|commit| is_selected(&commit.topic));
+        let selected = commits.filter(|commit| !is_retry_queue(&commit.topic) && is_selected(&commit.topic));
         let resets: Vec<_> =
             selected.map(|commit| OffsetCommit { group: destination.to_owned(), ..commit }).collect();
         tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
-        self.reset_offsets(term, resets).await
+        self.offsets.check_offset_limit(&resets)?;
+        self.reset_offsets(term, destination, resets).await
     }
 
     /// Proposes resets. Fails if `term` has ended, as newer offsets may have been committed in the next term.
-    async fn reset_offsets(&self, term: u64, resets: Vec<OffsetCommit>) -> Result<(), Error> {
-        self.offsets.check_offset_limit(&resets)?;
+    async fn reset_offsets(&self, term: u64, group: &str, resets: Vec<OffsetCommit>) -> Result<(), Error> {
         for batch in split_into_batches(resets.into_iter()) {
             self.replica.change_table_in_term::<Offsets>(term, &OffsetCommand::Reset(batch.clone())).await?;
             self.offsets.discard(&batch);
+            self.retries.forget_void_leases(term, group).await?;
             let reset = batch.iter().map(|reset| (reset.group.as_str(), reset.topic.as_str()));
             let reset = reset.collect();
             self.pulls.offsets_reset(&reset);

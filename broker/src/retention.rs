@@ -261,10 +261,7 @@ impl Retention {
     /// Returns the replicated change that expires all messages below the physical offset `log`, and those of each topic in
     /// `topics` below that topic's offset; `None` if there is nothing to change.
     fn expiry_change(&self, log: Option<u64>, topics: Vec<(String, u64)>) -> Option<Change> {
-        // While a disk is full, only changes that free space are accepted. Expiring a topic's messages frees none, because
-        // they stay on disk until their segment is deleted.
-        let accepts_topics = !topics.is_empty() && self.replica.group().check_disk_space().is_ok();
-        let topics = accepts_topics.then_some(ExpiryCommand::Topics(topics));
+        let topics = (!topics.is_empty()).then_some(ExpiryCommand::Topics(topics));
         let expiry = log.map(ExpiryCommand::Log).into_iter().chain(topics);
         match Change::from_commands::<ExpiryOffsets>(expiry) {
             Ok(change) => change,

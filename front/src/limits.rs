@@ -248,8 +248,6 @@ pub(crate) const GRPC_POLL_TIME: Duration = Duration::from_secs(20);
 pub(crate) const GRPC_ANSWER_TIME: Duration = Duration::from_millis(1500);
 /// A wait for a leader ends this long before its client's timeout.
 pub(crate) const GRPC_REFUSAL_TIME: Duration = Duration::from_millis(100);
-/// A live push consumer keeps a message for at most this time, as with RocketMQ's proxy.
-pub(crate) const GRPC_PUSH_LEASE_TIME: Duration = Duration::from_secs(3 * 3600);
 /// A consumer's calls renew its registration at most this often.
 pub(crate) const GRPC_REGISTRATION_INTERVAL: Duration = Duration::from_secs(5);
 /// A push consumer's last receive is remembered for this many assignments.

@@ -104,11 +104,15 @@ impl Cluster {
         struct Members {
             message_model: String,
         }
-        if let Some(group) = group_of_retry_topic(topic) {
-            return Ok([group.to_owned()].into());
-        }
         let listed: GroupList =
             self.ask(broker, command(request::QUERY_TOPIC_CONSUME_BY_WHO, [("topic", topic)])).await?;
+        if let Some(named) = group_of_retry_topic(topic) {
+            // The retries of pops belong to the group with an offset there, whose name is not the topic's.
+            let mut owners = BTreeSet::from_iter(listed.group_list);
+            // A spare name shortens a long group.
+            owners.retain(|group| named.starts_with(&format!("{group:.100}")));
+            return Ok(if owners.is_empty() { [named.to_owned()].into() } else { owners });
+        }
         let mut readers = BTreeSet::new();
         for group in listed.group_list.into_iter().filter(|group| !is_system_group(group)) {
             let request = command(request::GET_CONSUMER_CONNECTION_LIST, [("consumerGroup", &group)]);
@@ -153,6 +157,16 @@ impl Cluster {
         let stats: ConsumeStats = self
             .ask(broker, command(request::GET_CONSUME_STATS, [("consumerGroup", group), ("topic", topic)]))
             .await?;
+        // RocketMQ leaves out a topic to which no member subscribes, as with the retries of pops.
+        if stats.offset_table.is_empty() && group_of_retry_topic(topic).is_some() {
+            let mut backlog = 0;
+            for (&queue_id, ends) in ends {
+                let queue = MessageQueue { broker_name: broker.into(), queue_id, topic: topic.into() };
+                let first = self.offset(group, &queue).await?.max(ends.min_offset);
+                backlog += u64::try_from(ends.max_offset.saturating_sub(first)).unwrap_or(0);
+            }
+            return Ok(backlog);
+        }
         let backlogs = stats.offset_table.iter().map(|(queue, offsets)| {
             let first = ends.get(&queue.queue_id).map_or(0, |ends| ends.min_offset);
             u64::try_from(offsets.broker_offset.saturating_sub(offsets.consumer_offset.max(first)))

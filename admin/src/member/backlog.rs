@@ -1,31 +1,12 @@
 //! The unconsumed messages of a consumer group in one queue.
 
-use std::sync::Arc;
-
 use raftmq_broker::clients::MessageModel;
+pub(super) use raftmq_broker::owed::Backlog;
+use raftmq_broker::retry_queues::Pair;
 use raftmq_broker::state::Topic;
-use raftmq_store::{ConsumeQueue, Unit};
+use raftmq_store::Unit;
 
 use super::local::LocalMember;
-
-pub(super) struct Backlog {
-    pub(super) queue_id: u32,
-    pub(super) committed: Option<u64>,
-    /// The offset of the first unconsumed message.
-    pub(super) first: u64,
-    pub(super) max_offset: u64,
-    queue: Option<Arc<ConsumeQueue>>,
-}
-
-impl Backlog {
-    pub(super) fn lag(&self) -> u64 {
-        self.max_offset.saturating_sub(self.first)
-    }
-
-    pub(super) fn first_unit(&self) -> Option<Unit> {
-        self.queue.as_ref().filter(|_| self.lag() > 0)?.get(self.first)
-    }
-}
 
 impl LocalMember {
     pub(super) fn is_broadcasting(&self, group: &str) -> bool {
@@ -42,17 +23,12 @@ impl LocalMember {
     }
 
     pub(super) fn backlog(&self, group: &str, topic: &str, queue_id: u32) -> Backlog {
-        let queue = self.broker().replica.store().queue(topic, queue_id);
-        let (min_offset, max_offset) =
-            queue.as_ref().map_or((0, 0), |queue| (queue.min_offset(), queue.max_offset()));
-        let committed = self.broker().offsets.get(group, topic, queue_id);
-        Backlog {
-            queue_id,
-            committed,
-            first: committed.unwrap_or(0).max(min_offset).min(max_offset),
-            max_offset,
-            queue,
-        }
+        self.broker().consume_progress.backlog(group, topic, queue_id)
+    }
+
+    /// Returns the number of a group's retries of a topic that it pops.
+    pub(super) fn pop_retry_count(&self, group: &str, topic: &str) -> u64 {
+        Pair { group, topic }.queues(self.state()).map(|name| self.backlog(group, &name, 0).lag()).sum()
     }
 
     /// Returns the age of a message, or 0 if it cannot be read.

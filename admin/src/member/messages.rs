@@ -12,6 +12,7 @@ use raftmq_broker::Error;
 use raftmq_broker::filter::Filter;
 use raftmq_broker::limits::QUERY_BYTES_MAX;
 use raftmq_broker::message_search::KeyQuery;
+use raftmq_broker::owed::{Fate, fate_of};
 use raftmq_client::MessageExt;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, split_keys};
@@ -314,7 +315,13 @@ impl LocalMember {
         let consumption = |group: String| {
             let filter =
                 self.broker().clients.topic_filter(&group, topic).and_then(|known| known.subscription);
-            let state = match self.broker().offsets.get(&group, topic, get.queue) {
+            let fate = raftmq_message::RecordView::parse(&record).ok().and_then(|message| {
+                fate_of(&self.broker().replica, &self.broker().views.index, &group, &message)
+            });
+            let state = match fate {
+                Some(Fate::InFlight) => ConsumptionState::InFlight,
+                Some(Fate::Retrying) => ConsumptionState::Retrying,
+                Some(Fate::Dead) => ConsumptionState::Dead,
                 _ if filter.is_some_and(|(_, filter)| {
                     filter.is_ok_and(|filter| !filter.matches(&record, &mut 0))
                 }) =>
@@ -322,8 +329,9 @@ impl LocalMember {
                     ConsumptionState::Filtered
                 }
                 _ if self.is_broadcasting(&group) => ConsumptionState::Unknown,
-                Some(committed) if committed > get.offset => ConsumptionState::Consumed,
-                _ => ConsumptionState::Waiting,
+                Some(Fate::Passed) => ConsumptionState::Consumed,
+                Some(Fate::Ready) => ConsumptionState::Waiting,
+                None => ConsumptionState::Unknown,
             };
             Consumption { group, state, ..Consumption::default() }
         };

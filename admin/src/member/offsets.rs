@@ -4,7 +4,6 @@ use raftmq_api::time::Position;
 use raftmq_api::*;
 use raftmq_broker::resets::OffsetTarget;
 use raftmq_broker::state::SubscriptionGroup;
-use raftmq_message::topic::retry_topic;
 
 use super::local::{LocalMember, not_found, problem_of};
 
@@ -36,10 +35,15 @@ impl LocalMember {
         for queue in (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue)) {
             let backlog = self.backlog(&reset.group, &topic.name, queue);
             let after = self.broker().resets.target_offset(&topic.name, queue, target).map_err(problem_of)?;
-            effect.repeated += backlog.first.saturating_sub(after);
-            effect.skipped += after.saturating_sub(backlog.first);
+            let skipped = backlog.lag_below(after);
+            effect.repeated +=
+                backlog.max_offset.saturating_sub(after).saturating_sub(backlog.lag() - skipped);
+            effect.skipped += skipped;
             let (broker, lag_after) = (self.name().to_owned(), backlog.max_offset.saturating_sub(after));
             effect.queues.push(QueueReset { broker, queue, before: backlog.committed, after, lag_after });
+        }
+        if reset.queue.is_none() && self.broker().resets.skips_retries(&topic, target) {
+            effect.skipped += self.pop_retry_count(&reset.group, &topic.name);
         }
         match reset.queue.filter(|_| effect.queues.is_empty()) {
             Some(queue) => Err(not_found("queue", &format!("{}/{queue}", self.name()))),
@@ -78,9 +82,7 @@ impl LocalMember {
                 .await
                 .map_err(problem_of)?;
         }
-        let retries = retry_topic(&source.name);
-        let is_selected =
-            |topic: &str| topic != retries && copy.topic.as_deref().is_none_or(|only| only == topic);
+        let is_selected = |topic: &str| copy.topic.as_deref().is_none_or(|only| only == topic);
         self.broker()
             .resets
             .copy_offsets(term, &source.name, &copy.group, is_selected)

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use raftmq_api::*;
+use raftmq_broker::retry_queues::{is_retry_queue, is_retry_queue_of};
 use raftmq_broker::state::Recall;
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
@@ -29,7 +30,23 @@ impl LocalMember {
         ListRetries { group, limit, after }: ListRetries,
     ) -> Result<Page<DelayedMessage>, Problem> {
         self.existing_group(&group)?;
-        self.list_delayed(&ListDelayed { topic: Some(retry_topic(&group)), limit, after })
+        let size = page_size(limit)?;
+        let cursor =
+            after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
+        let topics = self.broker().consume_progress.consumed_topics(&group);
+        let mut pages = Vec::new();
+        for topic in topics.iter().filter(|topic| is_retry_queue_of(&group, &topic.name)) {
+            for backlog in self.backlogs(&group, topic) {
+                let first = cursor.map_or(Ok(0), |cursor| {
+                    self.offset_of_cursor(&topic.name, backlog.queue_id, cursor, Direction::OldestFirst)
+                })?;
+                let units = backlog.ready_offsets(first).take(size + 1).filter_map(|at| backlog.unit_at(at));
+                let due = units.filter_map(|unit| self.delayed_message(unit.physical_offset));
+                pages.push(page_of(due.collect(), size + 1));
+            }
+        }
+        pages.push(self.list_delayed(&ListDelayed { topic: Some(retry_topic(&group)), limit, after })?);
+        Ok(merge_pages(pages, size, Listed::key, |_, _| {}))
     }
 
     pub(super) fn list_delayed(&self, list: &ListDelayed) -> Result<Page<DelayedMessage>, Problem> {
@@ -39,7 +56,9 @@ impl LocalMember {
         let count = if list.topic.is_some() { SCANNED_MESSAGES_MAX } else { size + 1 };
         let mut pages = vec![self.next_timers(cursor, count)?];
         for level in 1..=self.state().topics.get(SCHEDULE_TOPIC).map_or(0, |topic| topic.read_queues) {
-            pages.push(page_of(self.next_of_level(level, cursor, count)?, count));
+            let mut page = page_of(self.next_of_level(level, cursor, count)?, count);
+            page.items.retain(|message| !self.is_cancelled(message));
+            pages.push(page);
         }
         if let Some(topic) = &list.topic {
             for page in &mut pages {
@@ -47,6 +66,13 @@ impl LocalMember {
             }
         }
         Ok(merge_pages(pages, size, Listed::key, |_, _| {}))
+    }
+
+    fn is_cancelled(&self, message: &DelayedMessage) -> bool {
+        let cutoffs = &self.state().retry_cutoffs;
+        let read = || self.broker().replica.store().record_at(message.physical_offset);
+        let slice = (cutoffs.count() > 0 && is_retry_queue(&message.topic)).then(read).flatten();
+        slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(|record| cutoffs.cancel(&record)))
     }
 
     fn next_of_level(
@@ -113,14 +139,16 @@ impl LocalMember {
         Ok(page)
     }
 
-    /// Describes a waiting message, except for its due time.
+    /// Describes a waiting message as one that was due when it was stored.
     fn delayed_message(&self, physical_offset: u64) -> Option<DelayedMessage> {
         let slice = self.broker().replica.store().record_at(physical_offset)?;
         let record = RecordView::parse(&slice).ok()?;
         let offset_id =
             || OffsetMessageId { store_host: record.store_host(), physical_offset }.format().to_string();
+        let retry_queue = Some(record.topic()).filter(|topic| is_retry_queue(topic));
         Some(DelayedMessage {
-            topic: record.property(names::REAL_TOPIC)?.to_owned(),
+            topic: retry_queue.or(record.property(names::REAL_TOPIC))?.to_owned(),
+            due_ms: record.store_timestamp_ms(),
             id: record.property(names::UNIQ_KEY).map_or_else(offset_id, |id| text::shortened(id, 256)),
             broker: self.name().to_owned(),
             physical_offset,

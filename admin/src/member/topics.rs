@@ -72,7 +72,8 @@ impl LocalMember {
             Queue { broker: self.name().to_owned(), queue, min_offset, max_offset, last_stored_ms }
         };
         let consumer = |group: String| TopicConsumer {
-            lag: self.backlogs(&group, &topic).iter().map(Backlog::lag).sum(),
+            lag: self.backlogs(&group, &topic).iter().map(Backlog::lag).sum::<u64>()
+                + self.pop_retry_count(&group, name),
             group,
         };
         let bits = topic.perm & (perm::READ | perm::WRITE);

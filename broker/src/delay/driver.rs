@@ -161,8 +161,7 @@ async fn plan_blocking<L: DeliverySchedule + Send + 'static>(
 ) -> Option<(L, Result<DeliveryAction, StoreError>)> {
     let DeliveryDriver { replica, timers, redelivery, .. } = driver.clone();
     let planning = driver.threads.run(move || {
-        let stored =
-            StoreSource { store: replica.store(), timers: &timers, recalls: &replica.state().recalls };
+        let stored = StoreSource { store: replica.store(), timers: &timers, state: replica.state() };
         let action = schedule.plan_delivery(&stored, &redelivery, &now, limit);
         (schedule, action)
     });

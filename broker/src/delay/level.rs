@@ -128,7 +128,11 @@ impl DeliverySchedule for LevelSchedule {
                 wait = WaitCondition { until_ms: Some(until_ms), for_arrivals: false };
                 break;
             }
-            if !batch.push_message(offset, || Ok(message))? {
+            let fits = match record {
+                Some(record) if source.is_cancelled(&record) => batch.pass_message(),
+                _ => batch.push_message(offset, || Ok(message))?,
+            };
+            if !fits {
                 full = true;
                 break;
             }

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use crate::state::{DelayProgress, Recall, Recalls};
+use crate::state::{DelayProgress, Recall, State};
 use bytes::BytesMut;
 use raftmq_message::RecordView;
 use raftmq_message::topic::TIMER_TOPIC;
@@ -101,13 +101,17 @@ pub(super) trait DelayedMessageSource {
     /// see [`TimerIndex::next_slot_ms`].
     fn next_timer_slot_ms(&self, due_ms: i64) -> Option<i64>;
     fn is_recalled(&self, message: Recall) -> bool;
+    /// Returns true for a retry that an operator has skipped.
+    fn is_cancelled(&self, _message: &raftmq_message::RecordView<'_>) -> bool {
+        false
+    }
 }
 
 /// Reads from this member's store and timer index.
 pub(super) struct StoreSource<'a> {
     pub(super) store: &'a Store,
     pub(super) timers: &'a TimerIndex,
-    pub(super) recalls: &'a Recalls,
+    pub(super) state: &'a State,
 }
 
 impl DelayedMessageSource for StoreSource<'_> {
@@ -158,7 +162,11 @@ impl DelayedMessageSource for StoreSource<'_> {
     }
 
     fn is_recalled(&self, message: Recall) -> bool {
-        self.recalls.has(message)
+        self.state.recalls.has(message)
+    }
+
+    fn is_cancelled(&self, message: &raftmq_message::RecordView<'_>) -> bool {
+        self.state.retry_cutoffs.cancel(message)
     }
 }
 

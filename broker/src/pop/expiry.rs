@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use raftmq_raft::Change;
 use raftmq_world::Mutation;
-use tokio::sync::{Mutex, Notify, mpsc};
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
-use super::expiry_scan::{Ended, MessageCopy, Scan};
-use super::inbox::DeadLetterRequest;
+use super::expiry_scan::{Ended, Scan};
+use super::inbox::{DeadLetterRequest, TermsChange};
 use super::parts::RoundParts;
-use crate::config_manager::ConfigManager;
 use crate::error::{Error, LimitReached};
-use crate::limits::{LEASE_END_BYTES_MAX, SUBMIT_BATCH_BYTES};
+use crate::limits::LEASE_END_BYTES_MAX;
 use crate::replica::TermEntry;
-use crate::send::SendEncoder;
+use crate::send::MessageCopy;
 use crate::state::{PopCommand, PopQueue, Pops, Receipt, short_id};
 use crate::term_entry::{TermEntryOutcome, append_in_term};
 
@@ -36,8 +36,6 @@ const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(30);
 
 /// The state that the rounds and the expiry of one term share.
 pub(super) struct ExpirySchedule {
-    /// Held from the planning of an entry until its outcome is known.
-    pub(super) turn: Mutex<()>,
     /// No lease ends before this time.
     next_ms: AtomicI64,
     has_moved: Notify,
@@ -48,7 +46,6 @@ pub(super) struct ExpirySchedule {
 impl ExpirySchedule {
     pub(super) fn new() -> Self {
         Self {
-            turn: Mutex::new(()),
             next_ms: AtomicI64::new(0),
             has_moved: Notify::new(),
             is_outcome_unknown: AtomicBool::new(false),
@@ -70,20 +67,12 @@ impl ExpirySchedule {
     }
 }
 
-/// The parts of the broker that only the expiry needs.
-#[derive(Clone, Copy)]
-pub(crate) struct ExpiryParts<'a> {
-    pub(crate) encoder: &'a Arc<SendEncoder>,
-    pub(crate) config_manager: &'a ConfigManager,
-    /// Returns the client ids of a group's members.
-    pub(crate) members_of: &'a (dyn Fn(&str) -> Vec<String> + Sync),
-    /// The largest payload of a log entry.
-    pub(crate) entry_bytes: usize,
-}
+/// Returns the client ids of a group's members.
+pub(crate) type MembersOf<'a> = &'a (dyn Fn(&str) -> Vec<String> + Sync);
 
 pub(super) struct Expiry<'a> {
     rounds: &'a RoundParts,
-    parts: ExpiryParts<'a>,
+    members_of: MembersOf<'a>,
     schedule: &'a ExpirySchedule,
     term: u64,
     began: Instant,
@@ -96,13 +85,13 @@ pub(super) struct Expiry<'a> {
 impl<'a> Expiry<'a> {
     pub(super) fn new(
         rounds: &'a RoundParts,
-        parts: ExpiryParts<'a>,
+        members_of: MembersOf<'a>,
         schedule: &'a ExpirySchedule,
         term: u64,
     ) -> Self {
         Self {
             rounds,
-            parts,
+            members_of,
             schedule,
             term,
             began: Instant::now(),
@@ -124,14 +113,17 @@ impl<'a> Expiry<'a> {
             if replica.state().pops.count() == 0 {
                 continue;
             }
+            let confirmations = self.rounds.sources.confirmations.clone();
             let scan = self
                 .rounds
                 .threads
-                .run(move || Scan::of(&replica, now.time.now_ms()))
+                .run(move || Scan::of(&replica, &confirmations, now.time.now_ms()))
                 .await
                 .unwrap_or_default();
             self.schedule.scan_by(scan.next_ms.unwrap_or(i64::MAX));
             self.rounds.inbox.wake(|| scan.unblocked.into_iter().map(Arc::from).collect());
+            // The next scan finds the proofs again that cannot be stored now.
+            join_all(scan.proven.iter().map(|group| self.store_proofs(group))).await;
             self.release_absent_owners(scan.owners).await;
             let mut ended = VecDeque::from(scan.ended);
             while !ended.is_empty() && self.end_next_leases(&mut ended).await.is_some() {}
@@ -152,10 +144,7 @@ impl<'a> Expiry<'a> {
     /// Returns false if the message is not in flight from that delivery.
     async fn make_dead_letter(&mut self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
         let replica = self.rounds.sources.replica.clone();
-        let present_terms = || {
-            let leases = replica.state().pops.get(&queue.group, &queue.topic, queue.queue_id)?;
-            leases.get(receipt.offset).filter(|terms| terms.popped_ms == receipt.popped_ms)
-        };
+        let present_terms = || replica.state().pops.terms_of(&queue, receipt);
         // The lease may change while the message is copied.
         while let terms @ Some(_) = present_terms() {
             let ended = Ended { queue: queue.clone(), offset: receipt.offset, terms, is_last: true };
@@ -202,12 +191,32 @@ impl<'a> Expiry<'a> {
         }
     }
 
-    async fn release_absent_owners(&mut self, owners: BTreeMap<String, BTreeSet<u32>>) {
+    async fn store_proofs(&self, group: &str) -> Result<(), Error> {
+        let confirmations = self.rounds.sources.confirmations.clone();
+        let confirm: TermsChange = Box::new(move |(queue, _), terms, now_ms| {
+            confirmations.has_new_proof(&queue.group, terms).then(|| terms.confirmed(now_ms))
+        });
+        self.rounds.inbox.revise(group, confirm).await
+    }
+
+    /// Ends the leases of a client that has left with `count` messages. If it had several, nobody knows which
+    /// of them a listener has seen, so their delivery counts as interrupted and not as an attempt.
+    async fn release(&self, group: String, owner: u32, count: usize) -> Result<(), Error> {
+        let inbox = &self.rounds.inbox;
+        if count == 1 {
+            return inbox.settle(move |now_ms| PopCommand::Release { group, owner, now_ms }).await.map(drop);
+        }
+        let interrupt: TermsChange = Box::new(move |_, terms, now_ms| {
+            (terms.owner == Some(owner) && !terms.has_ended(now_ms)).then(|| terms.interrupted(now_ms))
+        });
+        inbox.revise(&group, interrupt).await
+    }
+
+    async fn release_absent_owners(&mut self, owners: BTreeMap<String, BTreeMap<u32, usize>>) {
         let (mut earlier, now) = (std::mem::take(&mut self.release_at), Instant::now());
-        for (group, owners) in owners {
-            let members: BTreeSet<_> =
-                (self.parts.members_of)(&group).iter().map(|id| short_id(id)).collect();
-            for owner in owners {
+        for (group, owners) in owners.into_iter().filter(|(_, owners)| !owners.is_empty()) {
+            let members: BTreeSet<_> = (self.members_of)(&group).iter().map(|id| short_id(id)).collect();
+            for (owner, count) in owners {
                 let key = (group.clone(), owner);
                 let release_at = match earlier.remove(&key) {
                     _ if members.contains(&owner) => now + OWNER_ABSENCE_MAX,
@@ -215,13 +224,8 @@ impl<'a> Expiry<'a> {
                     None => now.max(self.began + FIRST_HEARTBEAT_WAIT) + OWNER_ABSENCE_MAX,
                 };
                 if release_at <= now {
-                    let group = group.clone();
                     // The next scan repeats a release that fails.
-                    let _ = self
-                        .rounds
-                        .inbox
-                        .settle(move |now_ms| PopCommand::Release { group, owner, now_ms })
-                        .await;
+                    let _ = self.release(group.clone(), owner, count).await;
                 }
                 self.release_at.insert(key, release_at);
             }
@@ -231,13 +235,15 @@ impl<'a> Expiry<'a> {
     /// Ends the first leases of `ended` with one entry, and takes them out. Returns how many it has ended, or `None` if the
     /// others have to wait for the next scan.
     async fn end_next_leases(&mut self, ended: &mut VecDeque<Ended>) -> Option<usize> {
-        let (replica, encoder) = (self.rounds.sources.replica.clone(), self.parts.encoder.clone());
-        let mut bytes_left = SUBMIT_BATCH_BYTES.min(self.parts.entry_bytes);
+        let _copying = self.rounds.retries.copying.lock().await;
+        let replica = self.rounds.sources.replica.clone();
+        let retries = self.rounds.retries.clone();
+        let mut bytes_left = retries.entry_bytes;
         let next: Vec<_> = ended.iter().take(ENDED_PER_ENTRY_MAX).cloned().collect();
         let copying = self.rounds.threads.run(move || {
             let mut copies = Vec::new();
             for ended in next {
-                let copy = ended.copy(&replica, &encoder);
+                let copy = ended.copy(&replica, &retries);
                 let bytes =
                     LEASE_END_BYTES_MAX + copy.iter().flatten().map(|copy| copy.record.len()).sum::<usize>();
                 if bytes > bytes_left && !copies.is_empty() {
@@ -251,12 +257,16 @@ impl<'a> Expiry<'a> {
         let copies = copying.await?;
         let mut ready = Vec::new();
         for (copy, ended) in copies.into_iter().zip(std::iter::from_fn(|| ended.pop_front())) {
+            // A queue must not be opened for a group or topic that was deleted since the scan.
+            if !self.is_unchanged(&ended) {
+                continue;
+            }
             // A message that cannot be copied now stays in flight, and does not hold up the others.
             let copy = match copy {
                 Ok(Some(copy)) => self
-                    .parts
-                    .config_manager
-                    .create_topic_for_copies(&copy.topic)
+                    .rounds
+                    .retries
+                    .open(&ended.queue.group, &copy.topic)
                     .await
                     .map(|()| Some(copy))
                     .map_err(|error| error.to_string()),
@@ -270,6 +280,12 @@ impl<'a> Expiry<'a> {
         self.append(ready).await
     }
 
+    fn is_unchanged(&self, Ended { queue, offset, terms, .. }: &Ended) -> bool {
+        let pops = &self.rounds.sources.replica.state().pops;
+        let present = pops.get(&queue.group, &queue.topic, queue.queue_id);
+        present.map(|leases| leases.get(*offset)) == terms.map(Some) || Mutation::ExpireAcknowledged.is_on()
+    }
+
     fn log_failure(&mut self, reason: String) {
         if self.failure != reason {
             tracing::warn!("popped messages cannot be delivered again yet: {reason}");
@@ -279,16 +295,12 @@ impl<'a> Expiry<'a> {
 
     /// Appends the copies of the messages whose leases are unchanged since the scan. Returns their number, or `None` if that fails.
     async fn append(&mut self, ready: Vec<(Ended, Option<MessageCopy>)>) -> Option<usize> {
-        let (replica, _alone) = (&self.rounds.sources.replica, self.schedule.turn.lock().await);
+        let replica = &self.rounds.sources.replica;
+        let _alone = self.rounds.retries.turn.lock().await;
         let (mut entry, mut commands, mut topics) = (TermEntry::default(), Vec::new(), BTreeSet::new());
-        for (Ended { queue, offset, terms, .. }, copy) in ready {
-            let present = replica.state().pops.get(&queue.group, &queue.topic, queue.queue_id);
-            let is_unchanged = if terms.is_some() {
-                present.and_then(|leases| leases.get(offset)) == terms
-            } else {
-                present.is_none()
-            };
-            if is_unchanged || Mutation::ExpireAcknowledged.is_on() {
+        for (ended, copy) in ready {
+            if self.is_unchanged(&ended) {
+                let Ended { queue, offset, .. } = ended;
                 entry.count += u32::from(copy.is_some());
                 entry.records.extend_from_slice(copy.as_ref().map_or(&[], |copy| &copy.record));
                 topics.insert(queue.topic.clone());

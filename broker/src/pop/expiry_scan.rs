@@ -2,20 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::BytesMut;
 use raftmq_message::RecordView;
-use raftmq_message::topic::{dlq_topic, pop_retry_topic, popped_topic};
+use raftmq_message::topic::dlq_topic;
 use raftmq_store::StoreError;
 use raftmq_world::Mutation;
 
-use super::request::attempts_of;
+use super::confirmations::Confirmations;
+use super::request::FREE_INTERRUPTIONS_MAX;
+use crate::owed::Retries;
 use crate::queues::message_at;
 use crate::replica::Replica;
-use crate::send::{ExpiredLease, SendEncoder};
+use crate::retry_queues::{Pair, popped_topic};
+use crate::send::{FailedDelivery, MessageCopy};
 use crate::state::{LeaseTerms, PopQueue, QueueLeases, SubscriptionGroup};
 
 /// One scan finds about this many messages at most.
 const ENDED_PER_SCAN_MAX: usize = 16 * 1024;
+/// The proof of an answer is stored once its lease is this old. Most leases end before.
+const STORED_PROOF_AGE_MS: i64 = 200;
 
 /// A message that has to leave its queue.
 #[derive(Clone)]
@@ -33,8 +37,10 @@ pub(super) struct Scan {
     pub(super) ended: Vec<Ended>,
     /// The topics with an orderly queue that can be delivered again.
     pub(super) unblocked: BTreeSet<String>,
-    /// By group, the clients with whom leases end.
-    pub(super) owners: BTreeMap<String, BTreeSet<u32>>,
+    /// By group, the clients with whom leases end, each with the number of its messages.
+    pub(super) owners: BTreeMap<String, BTreeMap<u32, usize>>,
+    /// The groups with a lease whose answer has arrived, and that does not say so yet.
+    pub(super) proven: BTreeSet<String>,
     /// The time at which the next lease ends.
     pub(super) next_ms: Option<i64>,
 }
@@ -45,28 +51,43 @@ fn retries_max(replica: &Replica, group: &str) -> i64 {
 }
 
 impl Scan {
-    pub(super) fn of(replica: &Replica, now_ms: i64) -> Self {
+    pub(super) fn of(replica: &Replica, confirmations: &Confirmations, now_ms: i64) -> Self {
         let (mut scan, pops) = (Self::default(), &replica.state().pops);
         for (group, topic, queue_id, leases) in pops.queues().all() {
             let queue = PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
             if pops.is_void(group, topic, queue_id) {
                 scan.ended.push(Ended { queue, offset: 0, terms: None, is_last: false });
             } else {
-                scan.add_queue(replica, queue, leases, now_ms);
+                scan.add_queue(replica, confirmations, queue, leases, now_ms);
             }
         }
         scan
     }
 
-    fn add_queue(&mut self, replica: &Replica, queue: PopQueue, leases: &QueueLeases, now_ms: i64) {
-        let (mut owners, mut have_all_ended, is_orderly) = (BTreeSet::new(), true, leases.is_orderly);
+    fn add_queue(
+        &mut self,
+        replica: &Replica,
+        confirmations: &Confirmations,
+        queue: PopQueue,
+        leases: &QueueLeases,
+        now_ms: i64,
+    ) {
+        let owners = self.owners.entry(queue.group.clone()).or_default();
+        let is_orderly = leases.is_orderly;
+        let mut have_all_ended = true;
+        let mut has_proof = false;
         let ended =
             |offset, terms| Ended { queue: queue.clone(), offset, terms: Some(terms), is_last: is_orderly };
         for lease in leases.leases() {
             let terms = lease.terms;
+            has_proof = has_proof
+                || now_ms - terms.popped_ms >= STORED_PROOF_AGE_MS
+                    && confirmations.has_new_proof(&queue.group, &terms);
             if !terms.has_ended(now_ms) {
                 have_all_ended = false;
-                owners.extend(terms.owner.filter(|_| terms.ends_with_owner));
+                if let Some(owner) = terms.owner.filter(|_| terms.ends_with_owner) {
+                    *owners.entry(owner).or_default() += lease.count();
+                }
                 self.next_ms = Some(self.next_ms.unwrap_or(i64::MAX).min(terms.visible_ms()));
             } else if !is_orderly && self.ended.len() < ENDED_PER_SCAN_MAX {
                 self.ended.extend(lease.offsets().map(|offset| ended(offset, terms)));
@@ -78,22 +99,15 @@ impl Scan {
                 .store()
                 .queue(&queue.topic, queue.queue_id)
                 .is_none_or(|stored| offset < stored.min_offset());
-            if is_deleted || i64::from(head.deliveries) > retries_max(replica, &queue.group) {
+            let is_exhausted = i64::from(head.deliveries) > retries_max(replica, &queue.group);
+            if is_deleted || is_exhausted && !confirmations.may_pardon(&queue, (offset, head)) {
                 self.ended.push(ended(offset, head));
             } else {
                 self.unblocked.insert(queue.topic.clone());
             }
         }
-        if !owners.is_empty() {
-            self.owners.entry(queue.group).or_default().append(&mut owners);
-        }
+        self.proven.extend(has_proof.then_some(queue.group));
     }
-}
-
-/// The record that replaces an ended message.
-pub(super) struct MessageCopy {
-    pub(super) topic: String,
-    pub(super) record: BytesMut,
 }
 
 impl Ended {
@@ -101,7 +115,7 @@ impl Ended {
     pub(super) fn copy(
         &self,
         replica: &Replica,
-        encoder: &SendEncoder,
+        retries: &Retries,
     ) -> Result<Option<MessageCopy>, StoreError> {
         let PopQueue { group, topic, queue_id } = &self.queue;
         let Some(terms) = self.terms.filter(|_| !Mutation::ExpireWithoutCopy.is_on()) else {
@@ -118,28 +132,20 @@ impl Ended {
             );
             return Ok(None);
         };
-        let origin = popped_topic(group, topic);
-        let attempts = attempts_of(&record, origin != topic, terms.deliveries);
-        let is_last = self.is_last
-            || (i64::from(attempts) > retries_max(replica, group) && !Mutation::RetryForever.is_on());
-        let lease = ExpiredLease { group, topic: origin, attempts, popped_ms: terms.popped_ms };
-        let copy = |topic: String, record| MessageCopy { topic, record };
-        let retry = (!is_last).then(|| encoder.copy_for_retry(&lease, &record).ok()).flatten();
-        let copied = match retry {
-            Some(retry) => Ok(copy(pop_retry_topic(group, origin), retry)),
-            None => encoder
-                .copy_as_dead_letter(&lease, &record)
-                .map(|dead_letter| copy(dlq_topic(group), dead_letter)),
+        let pair = Pair { group, topic: popped_topic(group, topic) };
+        let mut delivery = if pair.topic == topic {
+            FailedDelivery { group, attempts: 0, interruptions: 0, first_pop_ms: Some(terms.popped_ms) }
+        } else {
+            FailedDelivery::of_retry(group, &record)
         };
-        let log = |error: &_| {
-            tracing::error!(
-                event = "unconsumed-expired",
-                group,
-                topic,
-                offset = self.offset,
-                "a message in flight is dropped: {error}"
-            )
-        };
-        Ok(copied.inspect_err(log).ok())
+        let is_interrupted = terms.is_interrupted() && !self.is_last;
+        let is_free = is_interrupted && delivery.interruptions < FREE_INTERRUPTIONS_MAX;
+        let charged = terms.deliveries.saturating_sub(is_free.into());
+        delivery.attempts = delivery.attempts.saturating_add_unsigned(charged);
+        delivery.interruptions = if is_interrupted { delivery.interruptions.saturating_add(1) } else { 0 };
+        let is_exhausted = charged > 0 && i64::from(delivery.attempts) > retries_max(replica, group);
+        let is_last = self.is_last || is_exhausted && !Mutation::RetryForever.is_on();
+        let target = if is_last { dlq_topic(group) } else { retries.queue_for(pair) };
+        Ok(retries.encoder.copy_failed(&delivery, target, &record))
     }
 }

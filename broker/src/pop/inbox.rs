@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::waiting::{Subscription, Waiter};
 use crate::error::{Error, LimitReached, NotServing};
-use crate::state::{PopCommand, PopQueue, Receipt};
+use crate::state::{LeaseTerms, PopCommand, PopQueue, Receipt};
 
 /// Builds a command from the group's time in ms since the epoch.
 pub(super) type TimedCommand = Box<dyn FnOnce(i64) -> PopCommand + Send + Sync>;
@@ -19,15 +19,27 @@ pub(super) type Settlement = (TimedCommand, oneshot::Sender<Result<Option<i64>, 
 /// A message that its consumer gives up, with the receiver of the outcome.
 pub(super) type DeadLetterRequest = (PopQueue, Receipt, oneshot::Sender<Result<bool, Error>>);
 
+/// Returns new terms for a lease, given its queue, whether that is orderly, and the group's time.
+pub(super) type TermsChange =
+    Box<dyn Fn((&PopQueue, bool), &LeaseTerms, i64) -> Option<LeaseTerms> + Send + Sync>;
+
+/// A change of a group's leases that the leader decides. It is made between two rounds.
+pub(super) struct Revision {
+    pub(super) group: String,
+    pub(super) change: TermsChange,
+    pub(super) reply: oneshot::Sender<Result<(), Error>>,
+}
+
 pub(super) enum Input {
+    Revise(Revision),
     Receive(Waiter),
     Settle(Settlement),
     /// These topics may have messages for waiting receives.
     Arrived(Vec<Arc<str>>),
     /// A thread has loaded the next messages of a queue of the subscription: of its retry topic if the flag is set.
     Loaded(Subscription, Option<(bool, u32)>),
-    /// Ends the receives of a push consumer for a queue, or for all queues. The reply comes between two rounds.
-    Supersede(Subscription, Option<u32>, Option<String>, oneshot::Sender<()>),
+    /// Ends the receives of a push consumer for a queue, or for all queues.
+    Supersede(Subscription, Option<u32>, Option<String>),
     /// Asks for the number of waiting receives.
     Count(Subscription, Option<u32>, oneshot::Sender<usize>),
 }
@@ -84,6 +96,12 @@ impl Inbox {
     ) -> Result<Option<i64>, Error> {
         let (reply, outcome) = oneshot::channel();
         self.send(Input::Settle((Box::new(command), reply)))?;
+        outcome.await.unwrap_or(Err(NotServing::NoLeader.into()))
+    }
+
+    pub(super) async fn revise(&self, group: &str, change: TermsChange) -> Result<(), Error> {
+        let (reply, outcome) = oneshot::channel();
+        self.send(Input::Revise(Revision { group: group.to_owned(), change, reply }))?;
         outcome.await.unwrap_or(Err(NotServing::NoLeader.into()))
     }
 

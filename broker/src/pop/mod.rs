@@ -11,7 +11,7 @@
 //! | `plan` | finds the messages for receives, and the commands that lease them |
 //! | `expiry` | the leader's task that ends leases |
 //! | `expiry_scan` | finds the leases that have ended, and copies their messages |
-//! | `confirmations` | finds the leases that may not have reached a push consumer |
+//! | `confirmations` | knows which answers have reached their push consumers |
 //! | `service` | the operations |
 //! | [`assignment`] | the queues of a consumer that lets the broker assign them |
 
@@ -27,6 +27,6 @@ mod rounds;
 mod service;
 mod waiting;
 
-pub use confirmations::Unconfirmed;
+pub use confirmations::AnswerReport;
 pub use request::{Popped, PoppedBatch, Receive, StartAt, attempts_of};
 pub use service::PopService;

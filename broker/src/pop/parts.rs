@@ -8,10 +8,12 @@ use tokio::sync::Semaphore;
 use super::inbox::Inbox;
 use super::plan::PlanSources;
 use crate::group_clock::GroupClock;
+use crate::owed::Retries;
 
 pub(super) struct RoundParts {
     pub(super) sources: PlanSources,
     pub(super) inbox: Arc<Inbox>,
+    pub(super) retries: Arc<Retries>,
     pub(super) clock: GroupClock,
     pub(super) threads: Arc<dyn Threads>,
     /// Limits the threads that load messages from the disk.

@@ -6,23 +6,26 @@
 use std::sync::Arc;
 
 use raftmq_message::RecordIter;
-use raftmq_message::properties::names;
-use raftmq_message::topic::pop_retry_topic;
 use raftmq_store::LogSlice;
 use raftmq_world::Mutation;
 use raftmq_world::hash::{HashMap, HashSet};
 
-use super::request::{Popped, PoppedBatch, Receive, StartAt};
+use super::confirmations::Confirmations;
+use super::request::{FREE_INTERRUPTIONS_MAX, Popped, PoppedBatch, Receive, StartAt};
 use crate::dynamic_config::DynamicConfigStore;
 use crate::error::{Error, LimitReached};
 use crate::filter::Filter;
-use crate::filter_cache::FilterCache;
-use crate::limits::{IN_FLIGHT_MESSAGES_MAX, IN_FLIGHT_PER_QUEUE_MAX, PULL_BYTES_MAX, PULL_COST_MAX};
+use crate::limits::{
+    IN_FLIGHT_MESSAGES_MAX, IN_FLIGHT_PER_QUEUE_MAX, POP_MESSAGES_MAX, PULL_BYTES_MAX, PULL_COST_MAX,
+};
 use crate::offsets::{PendingOffsets, initial_offset};
 use crate::pull::{PullStatus, QueueSearch, ScanResult, UnreadableReason, find, readable_topic};
 use crate::queues::QueueLookup;
+use crate::readers::Protocol;
 use crate::replica::Replica;
-use crate::state::{LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, Topic, short_id};
+use crate::retry_queues::Pair;
+use crate::send::FailedDelivery;
+use crate::state::{LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt, Topic, short_id};
 
 /// One receive in this many reads the retry topic first, as in RocketMQ. The others read it last.
 const RETRY_FIRST_ONE_IN: u64 = 5;
@@ -40,21 +43,14 @@ pub(super) struct PlanSources {
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) queues: Arc<QueueLookup>,
     pub(super) offsets: Arc<PendingOffsets>,
-    pub(super) filters: FilterCache,
-}
-
-impl PlanSources {
-    /// Returns the filter for a group's retry topic. Its name is ambiguous, so another group may use it too.
-    pub(super) fn retry_filter(&self, group: &str) -> Result<Filter, Error> {
-        Ok(self.filters.parse(&format!("{} = '{group}'", names::ORIGIN_GROUP), Some("SQL92"))?)
-    }
+    pub(super) confirmations: Arc<Confirmations>,
 }
 
 /// The commands of one round.
 pub(super) struct RoundPlan {
     pub(super) commands: Vec<PopCommand>,
     pub(super) now_ms: i64,
-    /// The orderly queues whose leases this round changes. They yield nothing more in it.
+    /// The orderly and retry queues whose leases this round changes. Their receives look again afterwards.
     pub(super) changed: HashSet<PopQueue>,
     bytes_left: usize,
     cost: usize,
@@ -80,6 +76,9 @@ impl RoundPlan {
             PopCommand::Acknowledge { queue, receipts } => (names(queue), 2 * receipts.len()),
             PopCommand::Postpone { queue, .. } | PopCommand::Expire { queue, .. } => (names(queue), 0),
             PopCommand::Release { group, .. } => (group.len(), 0),
+            PopCommand::Commit(commits) => {
+                (commits.iter().map(|own| own.group.len() + own.topic.len()).sum(), 4 * commits.len())
+            }
         };
         self.bytes_left = self.bytes_left.saturating_sub(COMMAND_BYTES + names + NUMBER_BYTES * numbers);
         self.commands.push(command);
@@ -106,6 +105,7 @@ pub(super) struct SubscriptionPlan<'a> {
     pub(super) round: &'a mut RoundPlan,
     group: &'a str,
     topic: &'a str,
+    /// Empty if the subscription has no retry queue.
     retry_topic: String,
     cursors: HashMap<Source, u64>,
     /// The queue that may be read although it does not seem to be in memory, because a thread has just read it.
@@ -134,14 +134,14 @@ impl<'a> SubscriptionPlan<'a> {
         (topic, group): &'a (String, String),
         loaded: Option<Source>,
     ) -> Self {
-        let (retry_topic, cursors) = (pop_retry_topic(group, topic), HashMap::default());
+        let retry_topic = Pair { group, topic }.queues(sources.replica.state()).next().unwrap_or_default();
         Self {
             sources,
             round,
             group,
             topic,
             retry_topic,
-            cursors,
+            cursors: HashMap::default(),
             loaded,
             cold: None,
             looks_again: false,
@@ -172,17 +172,25 @@ impl<'a> SubscriptionPlan<'a> {
         let is_retry_first = (turn >> 16).is_multiple_of(RETRY_FIRST_ONE_IN);
         let retry = |is_now: bool| retries.as_ref().filter(|_| is_now).map(|topic| (topic, (true, 0)));
         let mut collection = self.begin(receive, group.retry_max_times);
+        let mut refusal = Ok(None);
         for (topic, source) in retry(is_retry_first).into_iter().chain(own).chain(retry(!is_retry_first)) {
-            if receive.is_probe() && self.has_message(&collection, source)? {
+            if receive.is_probe() && self.has_message(&collection, source) {
                 return Ok(Some(collection.planned));
             } else if !receive.is_probe() {
-                self.collect(&mut collection, topic, source)?;
+                // A queue that the group cannot begin holds up no other, and is not tried once for each queue.
+                let is_refused = refusal.is_err() && self.look_at(source).1.is_none();
+                if !is_refused && let Err(error) = self.collect(&mut collection, topic, source) {
+                    refusal = Err(error);
+                }
                 if collection.messages_left == 0 || collection.bytes_left == 0 {
                     break;
                 }
             }
         }
-        Ok(Some(collection.planned).filter(|(popped, _)| !popped.batches.is_empty()))
+        if !receive.is_probe() && (refusal.is_ok() || state.offsets.has_begun(self.group, self.topic)) {
+            sources.offsets.readers.record(Protocol::Pop, self.group, self.topic, receive.wait);
+        }
+        if collection.planned.0.batches.is_empty() { refusal } else { Ok(Some(collection.planned)) }
     }
 
     fn begin<'r>(&self, receive: &'r Receive, retries_max: i32) -> Collection<'r> {
@@ -194,11 +202,7 @@ impl<'a> SubscriptionPlan<'a> {
             deliveries: 1,
             owner: receive.client_id.as_deref().map(short_id),
             ends_with_owner: receive.ends_with_client && receive.client_id.is_some(),
-            attempt_id: receive
-                .attempt_id
-                .as_deref()
-                .filter(|id| receive.is_orderly && !id.is_empty())
-                .map(short_id),
+            attempt_id: receive.attempt_id,
         };
         let planned = (Popped { popped_ms: now_ms, ..Popped::default() }, Vec::new());
         Collection {
@@ -219,8 +223,8 @@ impl<'a> SubscriptionPlan<'a> {
         PopQueue { group: self.group.to_owned(), topic: self.topic_of(source).to_owned(), queue_id: source.1 }
     }
 
-    fn filter_of(&self, receive: &Receive, (is_retry, _): Source) -> Result<Filter, Error> {
-        if is_retry { self.sources.retry_filter(self.group) } else { Ok(receive.filter.clone()) }
+    fn filter_of(&self, receive: &Receive, (is_retry, _): Source) -> Filter {
+        if is_retry { Filter::All.for_reader(self.group, &self.retry_topic) } else { receive.filter.clone() }
     }
 
     /// Returns a queue's leases, and its first offset that was never popped if the group has begun the queue.
@@ -233,15 +237,15 @@ impl<'a> SubscriptionPlan<'a> {
     }
 
     /// Returns true if a receive would probably get a message from this queue.
-    fn has_message(&mut self, collection: &Collection<'_>, source: Source) -> Result<bool, Error> {
+    fn has_message(&mut self, collection: &Collection<'_>, source: Source) -> bool {
         let (leases, cursor) = self.look_at(source);
         if let Some(leases) = leases.filter(|_| collection.receive.is_orderly) {
-            return Ok(self.may_redeliver(collection, &leases));
+            return self.may_redeliver(collection, source, &leases);
         }
         let from =
             cursor.unwrap_or(0).max(self.sources.queues.offset_bounds(self.topic_of(source), source.1).0);
-        let found = self.search(source, from, (1, 1), &self.filter_of(collection.receive, source)?);
-        Ok(found.is_some_and(|(found, _)| found.messages > 0 || found.next_offset < found.max_offset))
+        let found = self.search(source, from, (1, 1), &self.filter_of(collection.receive, source));
+        found.is_some_and(|(found, _)| found.messages > 0 || found.next_offset < found.max_offset)
     }
 
     fn collect(
@@ -263,6 +267,10 @@ impl<'a> SubscriptionPlan<'a> {
                 return Ok(());
             }
         }
+        if !receive.is_orderly && leases.as_ref().is_some_and(|leases| leases.is_orderly) {
+            // No orderly consumer will take these messages again, so they have to become retries.
+            self.round.push(PopCommand::pass(self.queue_of(source), from..from, false));
+        }
         let (min, max) = self.sources.queues.offset_bounds(&topic.name, source.1);
         if from >= max {
             return Ok(());
@@ -271,16 +279,22 @@ impl<'a> SubscriptionPlan<'a> {
             self.has_more = true;
             return Ok(());
         }
-        if leases.is_some_and(|leases| leases.count() >= IN_FLIGHT_PER_QUEUE_MAX) {
+        if leases.as_ref().is_some_and(|leases| leases.count() >= IN_FLIGHT_PER_QUEUE_MAX) {
             self.looks_again = true;
             return Ok(());
         }
+        let filter = self.filter_of(receive, source);
         let limits = (collection.messages_left, collection.bytes_left);
-        let Some((found, records)) =
-            self.search(source, from.max(min), limits, &self.filter_of(receive, source)?)
-        else {
-            return Ok(());
-        };
+        let mut searched = self.search(source, from.max(min), limits, &filter);
+        let found = searched.as_ref().filter(|_| source.0 && collection.terms.ends_with_owner);
+        if let Some(count) = found.and_then(|(_, runs)| collection.isolate(runs, leases.as_deref())) {
+            self.looks_again = true;
+            // The search has just read these messages.
+            self.loaded = (count > 0).then_some(source);
+            searched =
+                self.loaded.and_then(|_| self.search(source, from.max(min), (count, limits.1), &filter));
+        }
+        let Some((found, records)) = searched else { return Ok(()) };
         let parsed = records.iter().flat_map(|run| RecordIter::new(run).flatten());
         let offsets: Vec<_> = parsed.map(|record| record.queue_offset().cast_unsigned()).collect();
         let (queue, to) = (self.queue_of(source), found.next_offset.cast_unsigned());
@@ -329,38 +343,60 @@ impl<'a> SubscriptionPlan<'a> {
         Ok(self.cursors.get(&(is_retry, own_id)).copied().unwrap_or_default())
     }
 
-    fn may_redeliver(&self, collection: &Collection<'_>, leases: &QueueLeases) -> bool {
-        let Some(head) = leases.first().and_then(|first| leases.get(first)).filter(|_| leases.is_orderly)
-        else {
-            return false;
-        };
+    fn may_redeliver(&self, collection: &Collection<'_>, source: Source, leases: &QueueLeases) -> bool {
+        let Some(head) = leases.messages_from(0).next().filter(|_| leases.is_orderly) else { return false };
         let have_ended = || leases.leases().all(|lease| lease.terms.has_ended(self.round.now_ms));
-        collection.repeats(&head)
-            || (i64::from(head.deliveries) <= i64::from(collection.retries_max.max(0)) && have_ended())
+        let has_attempts = || {
+            i64::from(head.1.deliveries) <= i64::from(collection.retries_max.max(0))
+                || self.sources.confirmations.may_pardon(&self.queue_of(source), head)
+        };
+        collection.repeats(&head.1) || have_ended() && has_attempts()
     }
 
-    /// Collects the messages in flight of an orderly queue, if their time is over or the receive repeats the one that got them.
+    /// Collects the messages in flight of an orderly queue, if their time is over or the receive repeats the
+    /// one that got them. Only the first has used up an attempt, as the others have waited behind it.
     fn redeliver(&mut self, collection: &mut Collection<'_>, source: Source, leases: &QueueLeases) {
-        if !self.may_redeliver(collection, leases) {
-            return;
-        }
+        let head = leases.messages_from(0).next().filter(|_| self.may_redeliver(collection, source, leases));
+        let Some((first, head)) = head else { return };
+        let queue = self.queue_of(source);
+        let is_pardoned = self.sources.confirmations.may_pardon(&queue, (first, head));
+        let is_free = is_pardoned || collection.repeats(&head);
+        // After a second interruption the first message comes alone, in case another one was the cause.
+        let count = if head.is_interrupted() && !is_free { 1 } else { collection.messages_left };
         let mut batch =
             PoppedBatch { is_retry: source.0, queue_id: source.1, messages: Vec::new(), records: Vec::new() };
-        let is_repeated = leases.messages_from(0).next().is_some_and(|(_, head)| collection.repeats(&head));
-        for (offset, terms) in leases.messages_from(0).take(collection.messages_left) {
+        // The offsets whose count of deliveries stays, and those whose count rises.
+        let mut by_increase = [Vec::new(), Vec::new()];
+        for (offset, terms) in leases.messages_from(0).take(count) {
             let found =
                 self.search(source, offset, (1, 1), &Filter::All).filter(|(found, _)| found.messages == 1);
             let Some((_, records)) = found.filter(|_| batch.bytes() < collection.bytes_left) else { break };
-            batch.messages.push((offset, terms.deliveries.saturating_sub(is_repeated.into())));
+            let earlier = terms.deliveries.saturating_sub((is_free || offset != first).into());
+            by_increase[usize::from(earlier == terms.deliveries)].push(offset);
+            batch.messages.push((offset, earlier));
             batch.records.extend(records);
         }
-        if !batch.messages.is_empty() {
-            let (queue, offsets) =
-                (self.queue_of(source), batch.messages.iter().map(|(offset, _)| *offset).collect());
-            self.round.changed.insert(queue.clone());
-            let terms = LeaseTerms { deliveries: (!is_repeated).into(), ..collection.terms };
-            collection.add(self.round.push(PopCommand::Redeliver { queue, offsets, terms }), batch);
+        let mut command = None;
+        for (deliveries, offsets) in (0..).zip(by_increase).filter(|(_, offsets)| !offsets.is_empty()) {
+            let terms = LeaseTerms { deliveries, ..collection.terms };
+            command = Some(self.round.push(PopCommand::Redeliver { queue: queue.clone(), offsets, terms }));
         }
+        let Some(command) = command else { return };
+        let left_out = leases.messages_from(0).skip(batch.messages.len());
+        for (offset, terms) in left_out.filter(|(_, terms)| terms.deliveries > 0).take(POP_MESSAGES_MAX) {
+            self.round.push(PopCommand::Postpone {
+                queue: queue.clone(),
+                receipt: Receipt { offset, popped_ms: terms.popped_ms },
+                since_ms: self.round.now_ms,
+                invisible_ms: 0,
+                is_attempt: false,
+            });
+        }
+        if is_pardoned {
+            self.sources.confirmations.pardon(&queue, first);
+        }
+        self.round.changed.insert(queue);
+        collection.add(command, batch);
     }
 
     /// Returns the matching records from an offset on; `None` if no message could be looked at.
@@ -407,6 +443,22 @@ impl Collection<'_> {
     /// Returns true if this receive repeats the one that got a message.
     fn repeats(&self, lease: &LeaseTerms) -> bool {
         lease.attempt_id.is_some() && lease.attempt_id == self.terms.attempt_id
+    }
+
+    /// Returns how many of these retries the answer may have; `None` if all. A message whose last delivery
+    /// was interrupted gets an answer of its own, so that one which a client cannot read takes no other along.
+    fn isolate(&mut self, runs: &[LogSlice], leases: Option<&QueueLeases>) -> Option<usize> {
+        let records = runs.iter().flat_map(|run| RecordIter::new(run).flatten());
+        let counts = records.map(|own| FailedDelivery::of_retry(&self.receive.group, &own).interruptions);
+        let (before, interruptions) = counts.enumerate().find(|(_, count)| *count > 0)?;
+        let is_own = |terms: LeaseTerms| terms.ends_with_owner && terms.owner == self.terms.owner;
+        let has_retry = || leases.into_iter().flat_map(QueueLeases::leases).any(|lease| is_own(lease.terms));
+        let has_to_wait = interruptions >= FREE_INTERRUPTIONS_MAX && has_retry();
+        if before > 0 || has_to_wait || !self.planned.0.batches.is_empty() {
+            return Some(before);
+        }
+        self.messages_left = 1;
+        Some(1)
     }
 
     fn add(&mut self, command: usize, batch: PoppedBatch) {

@@ -7,6 +7,10 @@ use raftmq_store::LogSlice;
 
 use crate::filter::Filter;
 
+/// This many interrupted deliveries in a row use up no attempt. A consumer then gets such messages one at a
+/// time, so that the next interruption is charged to the one that has caused it.
+pub(super) const FREE_INTERRUPTIONS_MAX: u32 = 3;
+
 /// The position at which a group begins a topic in which it has no offset.
 #[derive(Clone, Copy, Debug)]
 pub enum StartAt {
@@ -31,7 +35,8 @@ pub struct Receive {
     pub start: StartAt,
     /// If true, a queue yields nothing while one of its messages is in flight.
     pub is_orderly: bool,
-    pub attempt_id: Option<String>,
+    /// See [`LeaseTerms::attempt_id`](crate::state::LeaseTerms::attempt_id).
+    pub attempt_id: Option<u32>,
     /// The id of the group's member that asks, if it has registered.
     pub client_id: Option<String>,
     /// True if the leases also end when that member leaves.

@@ -1,17 +1,16 @@
 //! The leader's task for receives and acknowledgements. A *round* proposes all that have gathered as one change, and answers them
 //! when it is applied. The next round begins after that, so rounds grow with the load and need no timer.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use raftmq_message::topic::popped_topic;
 use raftmq_raft::{Change, ProposeError, Role};
 use raftmq_world::Mutation;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::expiry::ExpirySchedule;
-use super::inbox::{Input, Settlement};
+use super::inbox::{Input, Revision, Settlement, TermsChange};
 use super::parts::RoundParts;
 use super::plan::{ColdSearch, Planned, RoundPlan, SubscriptionPlan};
 use super::request::Receive;
@@ -19,7 +18,8 @@ use super::waiting::{Receivers, Subscription, Waiter, Waiting};
 use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, PULL_BYTES_MAX, RECEIVES_PER_LINE_MAX};
 use crate::pull::{QueueSearch, find};
-use crate::state::{PopCommand, Pops};
+use crate::retry_queues::{is_retry_queue, popped_topic};
+use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops};
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
 const NOT_READY_PAUSE: Duration = Duration::from_millis(5);
@@ -30,6 +30,7 @@ pub(super) struct Rounds<'a> {
     term: u64,
     waiting: Waiting,
     settlements: VecDeque<Settlement>,
+    revisions: Vec<Revision>,
     /// Counts the receives, each of which begins at another queue.
     turn: u64,
 }
@@ -46,7 +47,15 @@ struct Participants {
 
 impl<'a> Rounds<'a> {
     pub(super) fn new(parts: &'a RoundParts, expiry: &'a ExpirySchedule, term: u64) -> Self {
-        Self { parts, expiry, term, waiting: Waiting::default(), settlements: VecDeque::new(), turn: 0 }
+        Self {
+            parts,
+            expiry,
+            term,
+            waiting: Waiting::default(),
+            settlements: VecDeque::new(),
+            revisions: Vec::new(),
+            turn: 0,
+        }
     }
 
     /// Runs rounds until this member stops or no longer leads in its term. Requests that are left get no outcome.
@@ -55,7 +64,7 @@ impl<'a> Rounds<'a> {
         let (mut role, mut next_sweep, term) = (replica.watch_role(), Instant::now(), self.term);
         let is_over = |role: &raftmq_raft::RoleState| role.role != Role::Leader || role.term != term;
         while !is_over(&replica.role()) && !replica.is_stopping() && !self.expiry.is_outcome_unknown() {
-            if self.settlements.is_empty() && self.waiting.due_count() == 0 {
+            if self.settlements.is_empty() && self.revisions.is_empty() && self.waiting.due_count() == 0 {
                 tokio::select! {
                     biased;
                     Some(input) = inputs.recv() => self.accept(input),
@@ -65,7 +74,7 @@ impl<'a> Rounds<'a> {
             }
             // Requests that were read from sockets together get into one round.
             tokio::task::yield_now().await;
-            let _alone = self.expiry.turn.lock().await;
+            let _alone = self.parts.retries.turn.lock().await;
             while let Ok(input) = inputs.try_recv() {
                 self.accept(input);
             }
@@ -75,7 +84,10 @@ impl<'a> Rounds<'a> {
             }
             let now = self.parts.clock.now();
             if now.is_group_time && replica.leader_term() == Ok(term) && !self.expiry.is_outcome_unknown() {
-                self.run_round(now.time.now_ms()).await;
+                self.run_revisions(now.time.now_ms()).await;
+                if !self.expiry.is_outcome_unknown() {
+                    self.run_round(now.time.now_ms()).await;
+                }
             } else {
                 sleep(NOT_READY_PAUSE).await;
             }
@@ -83,10 +95,14 @@ impl<'a> Rounds<'a> {
     }
 
     fn accept(&mut self, input: Input) {
+        let state = self.parts.sources.replica.state();
         match input {
+            Input::Revise(revision) => self.revisions.push(revision),
             Input::Receive(waiter) => self.waiting.add(waiter),
             Input::Settle(settlement) => self.settlements.push_back(settlement),
-            Input::Arrived(topics) => topics.iter().for_each(|topic| self.waiting.mark_topic_due(topic)),
+            Input::Arrived(topics) => {
+                topics.iter().for_each(|topic| self.waiting.mark_topic_due(state, topic))
+            }
             Input::Loaded(subscription, loaded) => {
                 if let Some(receivers) = self.waiting.get_mut(&subscription) {
                     (receivers.is_loading, receivers.loaded, receivers.looks_again) = (false, loaded, true);
@@ -95,17 +111,50 @@ impl<'a> Rounds<'a> {
                     self.waiting.mark_due(&subscription);
                 }
             }
-            Input::Supersede(subscription, queue_id, client_id, reply) => {
+            Input::Supersede(subscription, queue_id, client_id) => {
                 let is_old = |old: &Receive| {
                     old.ends_with_client && old.queue_id == queue_id && old.client_id == client_id
                 };
                 self.waiting.end_if(&subscription, is_old);
-                let _ = reply.send(());
             }
             Input::Count(subscription, queue_id, reply) => {
                 let _ = reply.send(self.waiting.count(&subscription, queue_id));
             }
         }
+    }
+
+    async fn run_revisions(&mut self, now_ms: i64) {
+        let revisions = std::mem::take(&mut self.revisions);
+        let outcome = self.revise(&revisions, now_ms).await;
+        revisions.into_iter().for_each(|revision| drop(revision.reply.send(outcome.clone())));
+    }
+
+    async fn revise(&self, revisions: &[Revision], now_ms: i64) -> Result<(), Error> {
+        let mut by_group: BTreeMap<&str, Vec<&TermsChange>> = BTreeMap::new();
+        revisions.iter().for_each(|own| by_group.entry(&own.group).or_default().push(&own.change));
+        let new_round = || RoundPlan::new(now_ms, self.parts.bytes_max);
+        let mut round = new_round();
+        for (group, changes) in by_group {
+            for (topic, queue_id, leases) in self.parts.sources.replica.state().pops.of_group(group) {
+                let queue = PopQueue { group: group.to_owned(), topic, queue_id };
+                for lease in leases.leases().filter(|lease| lease.terms.ends_with_owner) {
+                    let terms = changes.iter().fold(lease.terms, |terms, change| {
+                        change((&queue, leases.is_orderly), &terms, now_ms).unwrap_or(terms)
+                    });
+                    if terms != lease.terms {
+                        round.push(PopCommand::Redeliver {
+                            queue: queue.clone(),
+                            offsets: lease.offsets().collect(),
+                            terms: LeaseTerms { deliveries: 0, ..terms },
+                        });
+                    }
+                    if round.is_full() {
+                        self.propose(std::mem::replace(&mut round, new_round()).commands).await?;
+                    }
+                }
+            }
+        }
+        self.propose(round.commands).await.map(drop)
     }
 
     async fn run_round(&mut self, now_ms: i64) {
@@ -119,11 +168,7 @@ impl<'a> Rounds<'a> {
             }
             unfinished.extend(self.plan_next_subscription(&mut round, &mut participants));
         }
-        let earliest_ms = round.commands.iter().filter_map(visible_ms).min();
         let outcomes = self.propose(std::mem::take(&mut round.commands)).await;
-        if let Some(earliest_ms) = earliest_ms {
-            self.expiry.scan_by(earliest_ms);
-        }
         match outcomes {
             Ok(outcomes) => {
                 let unblocked = round
@@ -146,7 +191,9 @@ impl<'a> Rounds<'a> {
             let command = command(round.now_ms);
             if let PopCommand::Acknowledge { queue, .. } | PopCommand::Postpone { queue, .. } = &command {
                 match pops.get(&queue.group, &queue.topic, queue.queue_id) {
-                    Some(leases) if leases.is_orderly => drop(round.changed.insert(queue.clone())),
+                    Some(leases) if leases.is_orderly || is_retry_queue(&queue.topic) => {
+                        round.changed.insert(queue.clone());
+                    }
                     Some(_) => {}
                     None => {
                         drop(
@@ -213,9 +260,13 @@ impl<'a> Rounds<'a> {
     /// Returns the outcome of each command. There is no timeout: the next round must not be planned before the outcome is known.
     async fn propose(&self, commands: Vec<PopCommand>) -> Result<Vec<bool>, Error> {
         let replica = &self.parts.sources.replica;
+        let earliest_ms = commands.iter().filter_map(visible_ms).min();
         let Some(change) = Change::from_commands::<Pops>(commands)? else { return Ok(Vec::new()) };
         match Box::pin(replica.group().propose_in_term(self.term, change)).await {
-            Ok(outcomes) => Ok(outcomes.all::<Pops>().collect()),
+            Ok(outcomes) => {
+                self.expiry.scan_by(earliest_ms.unwrap_or(i64::MAX));
+                Ok(outcomes.all::<Pops>().collect())
+            }
             Err(ProposeError::OutcomeUnknown | ProposeError::Stopped(_)) => {
                 self.expiry.set_outcome_unknown();
                 // Every request of a round can be repeated at the next leader.
@@ -274,7 +325,10 @@ fn visible_ms(command: &PopCommand) -> Option<i64> {
             Some(since_ms.saturating_add((*invisible_ms).into()))
         }
         PopCommand::Release { now_ms, .. } => Some(*now_ms),
-        PopCommand::Start { .. } | PopCommand::Acknowledge { .. } | PopCommand::Expire { .. } => None,
+        PopCommand::Start { .. }
+        | PopCommand::Acknowledge { .. }
+        | PopCommand::Expire { .. }
+        | PopCommand::Commit(_) => None,
     }
 }
 

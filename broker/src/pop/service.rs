@@ -3,38 +3,35 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
-use raftmq_message::topic::{RETRY_PREFIX, pop_retry_topic};
 use raftmq_raft::Role;
 use raftmq_store::{Arrival, LogSlice};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::confirmations::{Confirmations, UNCONFIRMED_LEASE_TIME, Unconfirmed};
-use super::expiry::{Expiry, ExpiryParts, ExpirySchedule};
-use super::inbox::Input;
+use super::confirmations::AnswerReport;
+use super::expiry::{Expiry, ExpirySchedule, MembersOf};
+use super::inbox::{Input, TermsChange};
 use super::parts::RoundParts;
 use super::plan::PlanSources;
 use super::request::{Popped, Receive};
 use super::rounds::Rounds;
 use super::waiting::Waiter;
-use crate::config_manager::ConfigManager;
 use crate::dynamic_config::DynamicConfigStore;
 use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
 use crate::filter::Filter;
-use crate::filter_cache::FilterCache;
 use crate::group_clock::GroupClock;
 use crate::limits::{
     INVISIBLE_TIME_MAX, Limits, OFFSETS_COMMAND_BYTES, POP_MESSAGES_MAX, POP_WAIT_MAX, PULL_BYTES_MAX,
     PULL_DISK_THREADS_MAX, RECEIPTS_PER_COMMAND_MAX,
 };
 use crate::offsets::PendingOffsets;
+use crate::owed::Retries;
 use crate::pull::{QueueSearch, find, readable_topic};
 use crate::queues::QueueLookup;
 use crate::replica::{PROPOSE_TIMEOUT, Replica};
-use crate::send::SendEncoder;
-use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt};
+use crate::retry_queues::{Pair, is_retry_queue, popped_topic};
+use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, short_id};
 use crate::traffic::{Traffic, TrafficCounts, TrafficKind};
 
 /// Even a receive that does not wait for new messages waits this long for those on the disk.
@@ -42,42 +39,29 @@ const LOADING_WAIT: Duration = Duration::from_secs(1);
 
 pub struct PopService {
     parts: RoundParts,
-    confirmations: Confirmations,
     traffic: Arc<Traffic>,
     receives_max: usize,
-    entry_bytes: usize,
 }
 
 impl PopService {
     /// `entry_bytes` is the largest payload of a log entry.
     pub(crate) fn new(
-        (replica, dynamic_config): (Arc<Replica>, Arc<DynamicConfigStore>),
+        (replica, dynamic_config, retries): (Arc<Replica>, Arc<DynamicConfigStore>, Arc<Retries>),
         (queues, offsets, traffic): (Arc<QueueLookup>, Arc<PendingOffsets>, Arc<Traffic>),
         (limits, entry_bytes): (&Limits, usize),
         env: &BrokerEnv,
     ) -> Self {
         let parts = RoundParts {
             clock: GroupClock::new(replica.group().clone()),
-            sources: PlanSources {
-                replica,
-                dynamic_config,
-                queues,
-                offsets,
-                filters: FilterCache::default(),
-            },
+            sources: PlanSources { replica, dynamic_config, queues, offsets, confirmations: Arc::default() },
             inbox: Arc::default(),
+            retries,
             threads: env.threads.clone(),
             loaders: Arc::new(Semaphore::new(PULL_DISK_THREADS_MAX)),
             // The last request of a round may add tens of KiB.
             bytes_max: OFFSETS_COMMAND_BYTES.min(entry_bytes / 4),
         };
-        Self {
-            parts,
-            confirmations: Confirmations::default(),
-            traffic,
-            receives_max: limits.held_pulls,
-            entry_bytes,
-        }
+        Self { parts, traffic, receives_max: limits.held_pulls }
     }
 
     /// Leases messages, and waits for one if there is none. Returns `None` if the time is over. A probe gets no batches.
@@ -108,12 +92,33 @@ impl PopService {
                 operations: 1,
                 took_ms: 0,
             };
-            let retry_topic = batch.is_retry.then(|| pop_retry_topic(&group, &topic));
+            let retry_topic = batch.is_retry.then(|| self.retry_queue(&group, &topic)).flatten();
             let read = retry_topic.as_deref().unwrap_or(&topic);
             self.traffic.add((read, batch.queue_id), TrafficKind::Got(&group), got);
             batch.records.iter().take(1).for_each(|first| self.traffic.record_delivery(read, first));
         }
         Ok(popped)
+    }
+
+    fn retry_queue(&self, group: &str, topic: &str) -> Option<String> {
+        Pair { group, topic }.queues(self.parts.sources.replica.state()).next()
+    }
+
+    /// Returns the queue of the delivery that a consumer names. It knows only the usual name of a retry queue.
+    /// The receipt also proves that the whole answer with this message has arrived.
+    pub fn accept_receipt(&self, named: PopQueue, receipt: Receipt) -> PopQueue {
+        let PlanSources { replica, confirmations, .. } = &self.parts.sources;
+        let state = replica.state();
+        let stored = Pair::of_queue(&named.group, &named.topic).and_then(|pair| {
+            let mut queues = pair.queues(state).map(|topic| PopQueue { topic, ..named.clone() });
+            queues.find(|queue| state.pops.terms_of(queue, receipt).is_some())
+        });
+        let queue = stored.unwrap_or(named);
+        let terms = state.pops.terms_of(&queue, receipt);
+        if let Some((owner, answer)) = terms.and_then(|terms| terms.unconfirmed_answer()) {
+            confirmations.set_arrived((&queue.group, owner), answer, true);
+        }
+        queue
     }
 
     /// Acknowledges messages of one queue. Returns false if one of them is not in flight from that delivery; the others are
@@ -155,27 +160,38 @@ impl PopService {
         committed_in_time(self.parts.inbox.make_dead_letter(queue, receipt)).await
     }
 
-    /// Limits the leases that may never have reached their client. Otherwise they would last as long as the client does.
-    pub async fn limit_unconfirmed(&self, receive: &Receive, unconfirmed: Unconfirmed) -> Result<(), Error> {
-        if unconfirmed != Unconfirmed::Nothing {
-            // An earlier receive may still wait, or be in the present round. It must lease nothing after the search below.
-            let (subscription, (reply, ended)) =
-                ((receive.topic.clone(), receive.group.clone()), oneshot::channel());
-            self.parts.inbox.send(Input::Supersede(
-                subscription,
-                receive.queue_id,
-                receive.client_id.clone(),
-                reply,
-            ))?;
-            committed_in_time(async { Ok(ended.await.map_err(|_| NotServing::NoLeader)?) }).await?;
+    /// Records that an answer has reached a push consumer.
+    pub fn confirm_answer(&self, group: &str, client_id: &str, answer: u32) {
+        self.parts.sources.confirmations.set_arrived((group, short_id(client_id)), answer, true);
+    }
+
+    /// Limits the leases that may never have reached their client. Otherwise they would last as long as the
+    /// client does.
+    pub async fn limit_unconfirmed(&self, receive: &Receive, report: &AnswerReport) -> Result<(), Error> {
+        let Receive { group, topic, queue_id, client_id, .. } = receive;
+        let client = client_id.as_deref().unwrap_or_default();
+        report.arrived.iter().for_each(|answer| self.confirm_answer(group, client, *answer));
+        if !report.is_in_doubt {
+            return Ok(());
         }
-        let (pops, now_ms) = (&self.parts.sources.replica.state().pops, self.parts.clock.now().time.now_ms());
-        let doubted = self.confirmations.doubted_leases(pops, receive, unconfirmed, now_ms);
-        let limit =
-            |(queue, receipt)| self.change_invisible_time(queue, receipt, UNCONFIRMED_LEASE_TIME, false);
-        try_join_all(doubted.into_iter().map(limit)).await?;
-        self.confirmations.confirm(receive, now_ms);
-        Ok(())
+        let confirmations = self.parts.sources.confirmations.clone();
+        let owner = short_id(client);
+        let answer = report.id;
+        confirmations.set_arrived((group, owner), answer, false);
+        // An earlier receive may still wait. It must lease nothing after the revision.
+        let inbox = &self.parts.inbox;
+        inbox.send(Input::Supersede((topic.clone(), group.clone()), *queue_id, client_id.clone()))?;
+        let topic = topic.clone();
+        let queue_id = *queue_id;
+        let is_assigned = move |queue: &PopQueue| {
+            popped_topic(&queue.group, &queue.topic) == topic
+                && (queue.topic != topic || queue_id.is_none_or(|own| own == queue.queue_id))
+        };
+        let doubt: TermsChange = Box::new(move |queue, terms, now_ms| {
+            let is_own = terms.owner == Some(owner) && is_assigned(queue.0);
+            is_own.then(|| confirmations.doubt(queue, terms, answer, now_ms))?
+        });
+        committed_in_time(inbox.revise(group, doubt)).await
     }
 
     async fn settle(
@@ -218,19 +234,16 @@ impl PopService {
                 queues,
             });
         }
-        let (retry_topic, retry_filter) = (pop_retry_topic(group, topic), sources.retry_filter(group)?);
+        let retries = self.retry_queue(group, topic);
+        let retries = retries.as_deref().map(|name| (name, 0, Filter::All.for_reader(group, name)));
         let own = queue_id
             .map_or(0..queues, |queue_id| queue_id..queue_id + 1)
-            .map(|queue_id| (topic, queue_id, &Filter::All));
+            .map(|queue_id| (topic, queue_id, Filter::All));
         let (mut records, mut rest, mut max_messages, mut max_bytes) =
             (Vec::new(), 0, max_messages, PULL_BYTES_MAX);
-        for (topic, queue_id, filter) in own.chain([(&*retry_topic, 0, &retry_filter)]) {
+        for (topic, queue_id, filter) in own.chain(retries) {
             let (min, max) = sources.queues.offset_bounds(topic, queue_id);
-            let cursor = state
-                .pops
-                .get(group, topic, queue_id)
-                .map(|leases| leases.next)
-                .or(state.offsets.get(group, topic, queue_id));
+            let cursor = state.pops.cursor(&PopQueue { group: group.into(), topic: topic.into(), queue_id });
             let mut next = cursor.unwrap_or(0).max(min);
             if max_messages > 0 && max_bytes > 0 {
                 let search = QueueSearch {
@@ -239,7 +252,7 @@ impl PopService {
                     offset: next.cast_signed(),
                     max_messages,
                     max_bytes,
-                    filter,
+                    filter: &filter,
                 };
                 let found = find(store, &search, true)
                     .map_err(|reason| NotServing::Corrupt(format!("{reason:?}")))?;
@@ -264,27 +277,20 @@ impl PopService {
         self.parts.inbox.messages_arrived(arrivals);
     }
 
-    /// Serves whenever this member leads, until the task is dropped. `members_of` returns the client ids of a group's members.
-    pub(crate) async fn run(
-        &self,
-        encoder: &Arc<SendEncoder>,
-        config_manager: &ConfigManager,
-        members_of: &(dyn Fn(&str) -> Vec<String> + Sync),
-    ) {
-        let expiry_parts = ExpiryParts { encoder, config_manager, members_of, entry_bytes: self.entry_bytes };
+    /// Serves whenever this member leads, until the task is dropped.
+    pub(crate) async fn run(&self, members_of: MembersOf<'_>) {
         let (mut role, mut last_term) = (self.parts.sources.replica.watch_role(), 0);
         while let Ok(term) = role
             .wait_for(|role| role.role == Role::Leader && role.ready && role.term > last_term)
             .await
             .map(|role| role.term)
         {
-            self.confirmations.clear();
             let (schedule, dead_letters) = (ExpirySchedule::new(), self.parts.inbox.open_dead_letters());
             tokio::select! {
                 biased;
                 () = Rounds::new(&self.parts, &schedule, term).run(self.parts.inbox.open()) => {}
-                () = Expiry::new(&self.parts, expiry_parts, &schedule, term).run() => {}
-                () = Expiry::new(&self.parts, expiry_parts, &schedule, term).serve_dead_letters(dead_letters) => {}
+                () = Expiry::new(&self.parts, members_of, &schedule, term).run() => {}
+                () = Expiry::new(&self.parts, members_of, &schedule, term).serve_dead_letters(dead_letters) => {}
             }
             last_term = term;
         }
@@ -297,7 +303,7 @@ async fn committed_in_time<T>(outcome: impl Future<Output = Result<T, Error>>) -
 }
 
 fn check_request(topic: &str, max_messages: usize) -> Result<(), Error> {
-    if topic.starts_with(RETRY_PREFIX) {
+    if is_retry_queue(topic) {
         return Err(Error::InvalidPop(format!(
             "{topic} is a retry topic; a pop of the original topic returns its retries too"
         )));

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raftmq_message::topic::pop_retry_origins;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::request::{Popped, Receive};
 use crate::error::Error;
+use crate::retry_queues::{popped_topic, popping_owners};
+use crate::state::State;
 
 /// A topic and a group, in this order so that the groups of a topic are neighbours.
 pub(super) type Subscription = (String, String);
@@ -97,9 +98,9 @@ impl Waiting {
     }
 
     /// Marks the subscriptions that read `topic`, which may be a retry topic.
-    pub(super) fn mark_topic_due(&mut self, topic: &str) {
-        for (group, origin) in pop_retry_origins(topic) {
-            self.mark_due(&(origin.to_owned(), group.to_owned()));
+    pub(super) fn mark_topic_due(&mut self, state: &State, topic: &str) {
+        for group in popping_owners(state, topic) {
+            self.mark_due(&(popped_topic(&group, topic).to_owned(), group));
         }
         let of_topic = self
             .subscriptions

@@ -329,6 +329,7 @@ impl PullService {
     /// Commits the offset that a pull request carries. An offset below the committed one is ignored, because pulls can
     /// overtake each other.
     fn commit_offset(&self, pull: &PullRequest<'_>, queue_id: u32) -> Result<(), Error> {
+        self.offsets.record_pull(&pull.group.name, pull.topic, pull.hold);
         let Some(offset) = pull.commit_offset.and_then(|offset| u64::try_from(offset).ok()) else {
             return Ok(());
         };

@@ -216,7 +216,7 @@ impl PullValidator {
         let queues = topic.read_queues;
         let queue = u32::try_from(queue_id).ok().filter(|id| *id < queues);
         let none = || Error::NoReadQueue { topic: name.to_owned(), queue_id, queues };
-        Ok((topic, queue.ok_or_else(none)?, filter()?))
+        Ok((topic, queue.ok_or_else(none)?, filter()?.for_reader(&group.name, name)))
     }
 
     /// Returns the filter of the group's subscription to a topic. Fails if `version`, the client's version of the subscription,

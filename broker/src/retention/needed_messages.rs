@@ -10,8 +10,8 @@ use raftmq_message::RecordView;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_store::{ConsumeQueue, Store, StoreError, TimerIndex};
 
+use crate::owed::{self, Backlog};
 use crate::replica::Replica;
-use crate::state::{OffsetCommit, State};
 
 /// The reason for keeping a segment that would otherwise expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,38 +83,62 @@ pub(super) fn needed_by_leader(
 /// Returns a hold for the oldest message in the log that some consumer group has not consumed yet.
 pub(super) fn first_unconsumed(replica: &Replica) -> Result<Option<RetentionHold>, StoreError> {
     let mut first: Option<RetentionHold> = None;
-    for (group, commit) in committed_offsets(replica.state()) {
-        let Some(queue) = replica.store().queue(&commit.topic, commit.queue_id) else { continue };
-        let Some(physical_offset) = queue.physical_offset_from(commit.offset)? else { continue };
-        if first.as_ref().is_none_or(|hold| physical_offset < hold.physical_offset) {
-            let by = format!("messages of {} that group {group} has not consumed", commit.topic);
+    for_each_backlog(replica, |(group, topic), queue, backlog| {
+        let oldest = backlog.oldest_offset().map(|offset| queue.physical_offset_from(offset)).transpose()?;
+        let is_first = |own: &u64| first.as_ref().is_none_or(|hold| *own < hold.physical_offset);
+        if let Some(physical_offset) = oldest.flatten().filter(is_first) {
+            let by = format!("messages of {topic} that group {group} has not consumed");
             first = Some(RetentionHold { physical_offset, by, until_leader_acts: false });
         }
-    }
+        Ok(())
+    })?;
     Ok(first)
 }
 
-/// Counts the unconsumed messages below a physical offset, by group and topic.
-pub(super) fn count_unconsumed(replica: &Replica, below: u64) -> Result<Vec<UnconsumedLoss>, StoreError> {
+/// Counts the unconsumed messages by group and topic, below the physical offset that `below` gives a topic.
+pub(super) fn count_unconsumed(
+    replica: &Replica,
+    below: impl Fn(&str) -> Option<u64>,
+) -> Result<Vec<UnconsumedLoss>, StoreError> {
     let mut losses: BTreeMap<_, u64> = BTreeMap::new();
-    for (group, commit) in committed_offsets(replica.state()) {
-        let Some(queue) = replica.store().queue(&commit.topic, commit.queue_id) else { continue };
-        let from = commit.offset.max(queue.min_offset());
-        let messages = queue.offset_from(below)?.saturating_sub(from);
+    for_each_backlog(replica, |(group, topic), queue, backlog| {
+        let Some(below) = below(topic) else { return Ok(()) };
+        let messages = backlog.lag_below(queue.offset_from(below)?);
         if messages > 0 {
-            *losses.entry((group, commit.topic)).or_default() += messages;
+            *losses.entry((group.to_owned(), topic.to_owned())).or_default() += messages;
         }
-    }
+        Ok(())
+    })?;
     let losses = losses.into_iter();
     Ok(losses.map(|((group, topic), messages)| UnconsumedLoss { group, topic, messages }).collect())
 }
 
-/// Returns the committed offsets of all consumer groups, each with the group's name.
-fn committed_offsets(state: &State) -> impl Iterator<Item = (String, OffsetCommit)> {
-    state.groups.all().into_iter().flat_map(move |group| {
-        let commits = state.offsets.of_group(&group.name);
-        commits.into_iter().map(move |commit| (group.name.clone(), commit))
-    })
+/// Calls `visit` for each queue in which an existing group has unconsumed messages, until it fails.
+fn for_each_backlog(
+    replica: &Replica,
+    mut visit: impl FnMut((&str, &str), &ConsumeQueue, &Backlog) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let mut outcome = Ok(());
+    owed::for_each_topic(replica, |group, topic, backlogs| {
+        if outcome.is_ok() && replica.state().groups.has(group) {
+            outcome = backlogs.iter().filter(|backlog| backlog.lag() > 0).try_for_each(|backlog| {
+                backlog.queue.as_ref().map_or(Ok(()), |queue| visit((group, topic), queue, backlog))
+            });
+        }
+    });
+    outcome
+}
+
+/// Returns the physical offset of each topic's oldest message that is in flight, and not in order.
+pub(super) fn first_in_flight(replica: &Replica) -> Result<BTreeMap<String, u64>, StoreError> {
+    let mut firsts = BTreeMap::new();
+    for (_, topic, queue_id, leases) in replica.state().pops.queues().all() {
+        let first = leases.first().filter(|_| !leases.is_orderly);
+        let Some((queue, first)) = replica.store().queue(topic, queue_id).zip(first) else { continue };
+        let of_topic = firsts.entry(topic.to_owned()).or_insert(u64::MAX);
+        *of_topic = queue.physical_offset_from(first)?.unwrap_or(u64::MAX).min(*of_topic);
+    }
+    Ok(firsts)
 }
 
 /// Returns the physical offset of the message at queue offset `offset`, or of the queue's first message if that one has expired.

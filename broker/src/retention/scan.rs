@@ -1,5 +1,6 @@
 //! One scan for expired messages: decides which segments and topics expire.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use raftmq_store::{Boundary, Store, StoreError, TimerIndex};
 
 use super::full_disks::FullDisk;
 use super::needed_messages::{
-    RetentionHold, UnconsumedLoss, count_unconsumed, first_unconsumed, needed_by_leader, physical_offset_of,
+    RetentionHold, UnconsumedLoss, count_unconsumed, first_in_flight, first_unconsumed, needed_by_leader,
+    physical_offset_of,
 };
 use crate::dynamic_config::RetentionSettings;
 use crate::queues::store_time;
@@ -70,10 +72,12 @@ impl RetentionScan {
         first_needed: impl FnOnce(&Store) -> Result<Option<u64>, StoreError>,
     ) -> Result<ExpiryDecision, StoreError> {
         let mut decision = self.decide_segments(first_needed)?;
-        if let Some(below) = decision.log {
-            decision.losses = count_unconsumed(&self.replica, below)?;
-        }
         decision.topics = self.expired_topics()?;
+        if decision.log.is_some() || !decision.topics.is_empty() {
+            let own: BTreeMap<_, _> = decision.topics.iter().map(|(name, below)| (&**name, *below)).collect();
+            decision.losses =
+                count_unconsumed(&self.replica, |topic| own.get(topic).copied().max(decision.log))?;
+        }
         Ok(decision)
     }
 
@@ -155,12 +159,16 @@ impl RetentionScan {
     /// physical offset below which they have expired.
     fn expired_topics(&self) -> Result<Vec<(String, u64)>, StoreError> {
         let mut expired = Vec::new();
-        if !self.may_delete_old {
+        // While a disk is full, only changes that free space are accepted. Expiring a topic's messages frees
+        // none, because they stay on disk until their segment is deleted.
+        if !self.may_delete_old || self.replica.group().check_disk_space().is_err() {
             return Ok(expired);
         }
+        let in_flight = first_in_flight(&self.replica)?;
         for topic in self.replica.state().topics.all() {
             let Some(time) = topic.retention() else { continue };
-            if let Some(below) = self.expired_end_of_topic(&topic, self.time.cutoff_ms(time))? {
+            let held = in_flight.get(&topic.name).copied();
+            if let Some(below) = self.expired_end_of_topic(&topic, self.time.cutoff_ms(time), held)? {
                 expired.push((topic.name.clone(), below));
             }
         }
@@ -168,8 +176,13 @@ impl RetentionScan {
     }
 
     /// Returns the physical offset below which all messages of a topic were stored before `since_ms`; `None`
-    /// if there are no such messages.
-    fn expired_end_of_topic(&self, topic: &Topic, since_ms: i64) -> Result<Option<u64>, StoreError> {
+    /// if there are no such messages. Those from the physical offset `held` on are kept.
+    fn expired_end_of_topic(
+        &self,
+        topic: &Topic,
+        since_ms: i64,
+        held: Option<u64>,
+    ) -> Result<Option<u64>, StoreError> {
         let store = self.replica.store();
         let (mut below, mut has_expired) = (store.dispatched_physical_offset(), false);
         for queue_id in 0..topic.queues() {
@@ -180,7 +193,7 @@ impl RetentionScan {
                 // repaired.
                 return Ok(None);
             }
-            let first = first?;
+            let first = first?.min(held.map_or(Ok(u64::MAX), |held| queue.offset_from(held))?);
             has_expired |= first > queue.min_offset();
             let kept = physical_offset_of(store, &queue, (&topic.name, queue_id), first)?;
             below = kept.unwrap_or(below).min(below);

@@ -3,7 +3,8 @@
 //! | module | content |
 //! |---|---|
 //! | `message` | checks of a send request, and its records |
-//! | `send_back` | the copy of a message that a consumer sends back, or pops and does not acknowledge |
+//! | `send_back` | the copy of a message that a consumer sends back |
+//! | `failed_delivery` | the copy of a message that a consumer pops and does not acknowledge |
 //! | `redirect` | system topics for delayed messages and half messages; dead letter topics |
 //! | `broker_properties` | the properties that clients cannot set |
 //! | `dead_letter` | decides which messages are dead letters |
@@ -13,6 +14,7 @@
 mod broker_properties;
 mod dead_letter;
 mod dedup;
+mod failed_delivery;
 mod message;
 mod records;
 mod redirect;
@@ -22,14 +24,14 @@ use std::sync::Arc;
 
 pub use broker_properties::remove_broker_properties;
 pub use dedup::{SendTimes, StoredDuplicate};
+pub(crate) use failed_delivery::{FailedDelivery, MessageCopy};
 pub use message::{SendRequest, TopicCache};
 pub use records::{
     BufferPosition, EncodedSend, MissingTarget, REGION_NAME, RecordBuffer, SendError, SendSettings,
 };
-pub(crate) use send_back::ExpiredLease;
 pub use send_back::SendBack;
+pub(crate) use send_back::origin_message_id;
 
-use bytes::BytesMut;
 use raftmq_message::RecordView;
 use raftmq_store::IndexFiles;
 
@@ -115,21 +117,23 @@ impl SendEncoder {
         send_back::encode_resend(&self.settings, self.replica.state(), group, dead_letter, out)
     }
 
-    /// Returns the record with which a popped message is delivered again.
-    pub(crate) fn copy_for_retry(
+    /// Returns a message's copy for a retry queue or the dead-letter topic; `None` if no entry can hold it.
+    pub(crate) fn copy_failed(
         &self,
-        lease: &ExpiredLease<'_>,
+        delivery: &FailedDelivery<'_>,
+        topic: String,
         record: &RecordView<'_>,
-    ) -> Result<BytesMut, Error> {
-        lease.encode_retry(&self.settings, record)
-    }
-
-    pub(crate) fn copy_as_dead_letter(
-        &self,
-        lease: &ExpiredLease<'_>,
-        record: &RecordView<'_>,
-    ) -> Result<BytesMut, Error> {
-        lease.encode_dead_letter(&self.settings, record)
+    ) -> Option<MessageCopy> {
+        let log = |error: &Error| {
+            tracing::error!(
+                event = "unconsumed-expired",
+                group = delivery.group,
+                topic = record.topic(),
+                offset = record.queue_offset(),
+                "a message that needs a retry is dropped: {error}"
+            );
+        };
+        delivery.copy(&self.settings, topic, record).inspect_err(log).ok()
     }
 
     /// Returns true if a message is in this member's log but not yet dispatched to its ConsumeQueue. A consumer may have

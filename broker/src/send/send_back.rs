@@ -8,10 +8,9 @@
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
-use bytes::BytesMut;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, names};
-use raftmq_message::topic::{dlq_topic, pop_retry_topic, retry_topic};
+use raftmq_message::topic::{dlq_topic, retry_topic};
 use raftmq_message::{RecordParts, RecordView};
 use raftmq_store::Store;
 
@@ -21,13 +20,14 @@ use super::records::{
 };
 use super::redirect::{self, Redirect};
 use crate::error::Error;
-use crate::limits::LEASE_END_BYTES_MAX;
 use crate::perm;
 use crate::state::{State, SubscriptionGroup};
 use crate::traffic::{TrafficCounts, TrafficKind};
 
 /// Delay level of a message's first retry, 10 s by default. Each further redelivery adds one level.
 const FIRST_RETRY_LEVEL: i32 = 3;
+/// This property of a pop retry counts its last deliveries that no listener may have seen.
+pub(super) const INTERRUPTED_DELIVERIES: &str = "INTERRUPTED_DELIVERIES";
 
 /// A message that a consumer sends back.
 #[derive(Clone, Copy, Debug)]
@@ -104,68 +104,6 @@ pub(super) fn encode_resend(
     Ok(append_message_copy(settings, &redirect, (record, 0), out)?)
 }
 
-/// The lease of a popped message that was not acknowledged in time.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ExpiredLease<'a> {
-    pub(crate) group: &'a str,
-    /// The topic that the group pops.
-    pub(crate) topic: &'a str,
-    /// The number of deliveries that count as attempts.
-    pub(crate) attempts: i32,
-    pub(crate) popped_ms: i64,
-}
-
-impl ExpiredLease<'_> {
-    /// Returns the message's record for the group's retry topic of the popped topic.
-    pub(super) fn encode_retry(
-        &self,
-        settings: &SendSettings,
-        record: &RecordView<'_>,
-    ) -> Result<BytesMut, Error> {
-        let popped_ms = self.popped_ms.to_string();
-        let first_pop = record
-            .property(names::FIRST_POP_TIME)
-            .filter(|_| record.topic() != self.topic)
-            .unwrap_or(&popped_ms);
-        let properties = properties_with_origin(
-            record,
-            &[(names::ORIGIN_GROUP, self.group), (names::FIRST_POP_TIME, first_pop)],
-        );
-        self.encode(
-            settings,
-            Redirect { topic: pop_retry_topic(self.group, self.topic).into(), queue_id: 0, properties },
-            record,
-        )
-    }
-
-    /// Returns the message's record as a dead letter. It keeps its properties unchanged if more do not fit.
-    pub(super) fn encode_dead_letter(
-        &self,
-        settings: &SendSettings,
-        record: &RecordView<'_>,
-    ) -> Result<BytesMut, Error> {
-        let unchanged = || Redirect {
-            topic: dlq_topic(self.group).into(),
-            queue_id: 0,
-            properties: record.properties().to_owned(),
-        };
-        self.encode(settings, dead_letter_redirect(self.group, record), record)
-            .or_else(|_| self.encode(settings, unchanged(), record))
-    }
-
-    fn encode(
-        &self,
-        settings: &SendSettings,
-        redirect: Redirect,
-        record: &RecordView<'_>,
-    ) -> Result<BytesMut, Error> {
-        let mut out = RecordBuffer::default();
-        append_message_copy(settings, &redirect, (record, self.attempts), &mut out)?;
-        check_entry_size(settings, out.bytes.len() + LEASE_END_BYTES_MAX)?;
-        Ok(out.bytes)
-    }
-}
-
 /// Selects the next queue of the group's retry topic.
 fn retry_queue(settings: &SendSettings, state: &State, group: &SubscriptionGroup) -> Result<i32, SendError> {
     let name = retry_topic(&group.name);
@@ -202,7 +140,7 @@ fn retry_redirect(
     redirect::redirect_to_delay_level(&list, level, (&retry_topic(group), queue_id), settings.delay_levels)
 }
 
-fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redirect {
+pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redirect {
     let (topic, id) = (origin_topic(record), origin_message_id(record));
     let id = record.property(names::UNIQ_KEY).unwrap_or(&id);
     let own = [(names::DELAY, "0"), (names::DLQ_ORIGIN_TOPIC, topic), (names::DLQ_ORIGIN_MESSAGE_ID, id)];
@@ -215,7 +153,7 @@ fn origin_topic<'a>(record: &RecordView<'a>) -> &'a str {
 }
 
 /// Returns the offset message id under which the message was originally stored, before any retries.
-fn origin_message_id<'a>(record: &RecordView<'a>) -> Cow<'a, str> {
+pub(crate) fn origin_message_id<'a>(record: &RecordView<'a>) -> Cow<'a, str> {
     record.property(names::ORIGIN_MESSAGE_ID).map_or_else(
         || {
             let store_host = record.store_host();
@@ -228,14 +166,15 @@ fn origin_message_id<'a>(record: &RecordView<'a>) -> Cow<'a, str> {
 }
 
 /// Returns the message's properties extended by its original topic and message id and by the `added` properties.
-fn properties_with_origin(record: &RecordView<'_>, added: &[(&str, &str)]) -> String {
+pub(super) fn properties_with_origin(record: &RecordView<'_>, added: &[(&str, &str)]) -> String {
     let id = origin_message_id(record);
     let origin = [
         (names::RETRY_TOPIC, origin_topic(record)),
         (names::ORIGIN_MESSAGE_ID, &*id),
         (names::WAIT, "false"),
     ];
-    let replaced: Vec<&str> = origin.iter().chain(added).map(|(name, _)| *name).collect();
+    let mut replaced = vec![names::ORIGIN_GROUP, INTERRUPTED_DELIVERIES];
+    replaced.extend(origin.iter().chain(added).map(|(name, _)| *name));
     let mut list = properties::remove_all(record.properties(), &replaced);
     for (name, value) in origin.iter().chain(added) {
         properties::append(&mut list, name, value);
@@ -244,7 +183,7 @@ fn properties_with_origin(record: &RecordView<'_>, added: &[(&str, &str)]) -> St
 }
 
 /// Appends a copy of the message with its body unchanged, compressed or not.
-fn append_message_copy(
+pub(super) fn append_message_copy(
     settings: &SendSettings,
     redirect: &Redirect,
     (record, reconsume_times): (&RecordView<'_>, i32),

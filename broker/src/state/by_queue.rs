@@ -23,6 +23,14 @@ impl<V: Clone> QueueMap<V> {
         self.0.get(group)?.get(topic)?.get(&queue_id)
     }
 
+    pub(crate) fn has_topic(&self, group: &str, topic: &str) -> bool {
+        self.0.get(group).is_some_and(|topics| topics.contains_key(topic))
+    }
+
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &String> {
+        self.0.keys()
+    }
+
     pub(crate) fn get_mut(&mut self, group: &str, topic: &str, queue_id: u32) -> Option<&mut V> {
         Arc::make_mut(self.0.get_mut(group)?).get_mut(topic)?.get_mut(&queue_id)
     }

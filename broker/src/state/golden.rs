@@ -167,6 +167,13 @@ fn changes() -> Vec<(&'static str, Change)> {
         ),
         ("mode deleted", change::<RequestModes>(RequestModeCommand::Delete { name: "q t".into() })),
         ("recalled", change::<Recalls>(Recall { due_ms: 1_800_000_000_001, offset: 7 })),
+        ("leases passed", change::<Pops>(PopCommand::Commit(sample_commits()))),
+        ("cutoff put", change::<RetryCutoffs>(NamedCommand::Put(RetryCutoff::new("p", Some("t"), 300)))),
+        (
+            "cutoff added",
+            change::<RetryCutoffs>(NamedCommand::Add { value: RetryCutoff::new("q", None, 9), max: 9 }),
+        ),
+        ("cutoff deleted", change::<RetryCutoffs>(NamedCommand::Delete { name: "q ".into() })),
     ]
 }
 
@@ -243,7 +250,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        10,
+        11,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

@@ -5,12 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 const BLOCK_OFFSETS: u64 = u64::BITS as u64;
 /// A lease that began this far in the future has ended, because the group's clock was wrong then.
 const CLOCK_ERROR_MAX_MS: i64 = 60_000;
+/// A push consumer keeps a message this long at most.
+pub const PUSH_LEASE_TIME: Duration = Duration::from_secs(3 * 3600);
+/// A lease whose answer is in doubt lasts this much longer.
+const DOUBTED_LEASE_MS: u32 = 20_000;
 
 /// The conditions under which a consumer has a message. Times are the group's, in ms since the epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,13 +31,18 @@ pub struct LeaseTerms {
     pub owner: Option<u32>,
     /// True if the lease also ends when its owner leaves the group.
     pub ends_with_owner: bool,
-    /// The [`short_id`] of the `attemptId` of an orderly receive. A receive that repeats it gets the same messages.
+    /// The id of an orderly or a push consumer's receive, such as the [`short_id`] of its `attemptId`.
     pub attempt_id: Option<u32>,
 }
 
 /// Returns the number that stands for a client id or an attempt id in leases.
 pub fn short_id(id: &str) -> u32 {
     crc32c::crc32c(id.as_bytes())
+}
+
+/// Returns the number for the attempt id of a receive, if it has one.
+pub fn attempt_number(id: Option<&str>) -> Option<u32> {
+    id.filter(|id| !id.is_empty()).map(short_id)
 }
 
 impl LeaseTerms {
@@ -43,6 +53,39 @@ impl LeaseTerms {
 
     pub(crate) fn has_ended(&self, now_ms: i64) -> bool {
         self.visible_ms() <= now_ms || self.since_ms > now_ms.saturating_add(CLOCK_ERROR_MAX_MS)
+    }
+
+    /// Returns true if the leader has confirmed, doubted or interrupted the delivery. A consumer's own change
+    /// of the invisible time clears `ends_with_owner`.
+    pub(crate) fn is_revised(&self) -> bool {
+        self.ends_with_owner && self.since_ms != self.popped_ms
+    }
+
+    /// Returns true if the lease ends although no listener may have seen the message.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.is_revised() && self.invisible_ms <= DOUBTED_LEASE_MS
+    }
+
+    /// Returns the owner and the id of a push consumer's answer, unless the lease is confirmed.
+    pub(crate) fn unconfirmed_answer(&self) -> Option<(u32, u32)> {
+        let is_open = self.ends_with_owner && (!self.is_revised() || self.is_interrupted());
+        self.owner.zip(self.attempt_id).filter(|_| is_open)
+    }
+
+    fn revised(&self, now_ms: i64, invisible_ms: u32) -> Self {
+        Self { since_ms: now_ms - i64::from(now_ms == self.popped_ms), invisible_ms, ..*self }
+    }
+
+    pub(crate) fn confirmed(&self, now_ms: i64) -> Self {
+        self.revised(now_ms, PUSH_LEASE_TIME.as_millis() as u32)
+    }
+
+    pub(crate) fn doubted(&self, now_ms: i64) -> Self {
+        self.revised(now_ms, DOUBTED_LEASE_MS)
+    }
+
+    pub(crate) fn interrupted(&self, now_ms: i64) -> Self {
+        Self { attempt_id: None, ..self.revised(now_ms, 0) }
     }
 }
 
@@ -57,6 +100,10 @@ pub struct Lease {
 }
 
 impl Lease {
+    pub(crate) fn count(&self) -> usize {
+        self.bits.count_ones() as usize
+    }
+
     pub fn offsets(&self) -> impl Iterator<Item = u64> + use<> {
         let Self { first, bits, .. } = *self;
         (0..BLOCK_OFFSETS).filter(move |bit| bits >> bit & 1 == 1).map(move |bit| first + bit)
@@ -84,7 +131,7 @@ impl QueueLeases {
     pub(super) fn new(next: u64, is_orderly: bool, leases: impl IntoIterator<Item = Lease>) -> Self {
         let mut queue = Self { next, is_orderly, ..Self::default() };
         for lease in leases {
-            queue.count += lease.bits.count_ones() as usize;
+            queue.count += lease.count();
             Arc::make_mut(queue.blocks.entry(lease.first).or_default()).push(lease);
         }
         queue

@@ -19,6 +19,7 @@
 //! | [`Pops`] | 13 | popped messages that are not acknowledged |
 //! | [`RequestModes`] | 14 | the groups that pop a topic instead of pulling it |
 //! | [`Recalls`] | 15 | recalled timer messages |
+//! | [`RetryCutoffs`] | 16 | skipped retries that still wait for their delay |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -44,6 +45,7 @@ mod producer_keys;
 mod recalls;
 mod removals;
 mod request_modes;
+mod retry_cutoffs;
 mod topics;
 mod unused_groups;
 mod users;
@@ -61,15 +63,18 @@ pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress}
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use kv::{KvCommand, KvConfigTable};
-pub use leases::{Lease, LeaseTerms, QueueLeases, short_id};
+pub use leases::{Lease, LeaseTerms, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id};
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
 pub use offsets::{AppliedReset, OffsetCommand, OffsetCommit, Offsets, OffsetsImage, PendingReset};
-pub use pops::{POP_FEATURE_LEVEL, PopCommand, PopQueue, PopQueueImage, Pops, Receipt};
+pub use pops::{
+    POP_FEATURE_LEVEL, PopCommand, PopQueue, PopQueueImage, Pops, RETRIES_FEATURE_LEVEL, Receipt,
+};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
 pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
+pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
 pub use topics::{
     DEDUP_WINDOW_MS, FilterType, MESSAGE_TYPE, MessageType, RETENTION_MS, Topic, TopicCommand, Topics,
 };
@@ -77,7 +82,7 @@ pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
 pub use users::{UserCommand, Users};
 
 /// The highest feature level (format version of replicated changes) that this release can read.
-pub const FEATURE_LEVEL: FeatureLevel = 6;
+pub const FEATURE_LEVEL: FeatureLevel = 7;
 
 /// Handles to all tables. Clones share the same tables.
 #[derive(Clone, Debug)]
@@ -107,6 +112,7 @@ pub struct State {
     pub pops: Arc<Pops>,
     pub request_modes: Arc<RequestModes>,
     pub recalls: Arc<Recalls>,
+    pub retry_cutoffs: Arc<RetryCutoffs>,
 }
 
 impl Default for State {
@@ -124,6 +130,7 @@ impl Default for State {
             delay,
             pops,
             request_modes: Arc::default(),
+            retry_cutoffs: Arc::default(),
             config_overrides: Arc::default(),
             expiry_offsets: Arc::default(),
             kv: Arc::default(),
@@ -160,6 +167,7 @@ impl State {
             .with(self.pops.clone())
             .with(self.request_modes.clone())
             .with(self.recalls.clone())
+            .with(self.retry_cutoffs.clone())
     }
 }
 

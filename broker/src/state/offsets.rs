@@ -108,6 +108,16 @@ impl Offsets {
         self.committed.read().get(group, topic, queue_id).copied()
     }
 
+    /// Returns true if a group has an offset in some queue of a topic.
+    pub(crate) fn has_begun(&self, group: &str, topic: &str) -> bool {
+        self.committed.read().has_topic(group, topic)
+    }
+
+    /// Returns the groups that have an offset, in no particular order.
+    pub(crate) fn groups(&self) -> Vec<String> {
+        self.committed.read().groups().cloned().collect()
+    }
+
     /// Returns all offsets that `group` has committed, sorted by topic and queue.
     pub fn of_group(&self, group: &str) -> Vec<OffsetCommit> {
         let committed = self.committed.read();
@@ -141,7 +151,7 @@ impl Offsets {
     }
 
     /// Stores the offsets, except those of deleted topics and of queues with a pending reset.
-    fn commit(&self, commits: &[OffsetCommit]) {
+    pub(super) fn commit(&self, commits: &[OffsetCommit]) {
         let mut committed = self.committed.write();
         for commit in commits.iter().filter(|commit| self.has_topic(commit)) {
             if self.pending_reset(&commit.group, &commit.topic, commit.queue_id).is_none() {

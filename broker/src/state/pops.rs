@@ -5,6 +5,7 @@
 //!
 //! A command states what it expects, and has no effect if a reset or a deletion has come first. Its outcome says which happened.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -15,10 +16,12 @@ use serde::{Deserialize, Serialize};
 
 use super::by_queue::QueueMap;
 use super::leases::{Lease, LeaseTerms, QueueLeases};
-use super::offsets::Offsets;
+use super::offsets::{OffsetCommit, Offsets};
 
 /// The feature level of pop consumption, request modes and recalls.
 pub const POP_FEATURE_LEVEL: FeatureLevel = 6;
+/// The feature level of spare names for retry queues, of retry cutoffs, and of commits that end leases.
+pub const RETRIES_FEATURE_LEVEL: FeatureLevel = 7;
 
 /// A queue as one consumer group sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -27,6 +30,12 @@ pub struct PopQueue {
     /// The popped topic, or the group's retry topic for it.
     pub topic: String,
     pub queue_id: u32,
+}
+
+impl PopQueue {
+    pub(crate) fn key(&self) -> (&str, &str, u32) {
+        (&self.group, &self.topic, self.queue_id)
+    }
 }
 
 /// Names one delivery of a message in a queue.
@@ -54,7 +63,7 @@ pub enum PopCommand {
         terms: LeaseTerms,
         is_orderly: bool,
     },
-    /// Leases messages of an orderly queue again. The deliveries in `terms` are added to the earlier ones.
+    /// Gives messages in flight new terms. The deliveries in `terms` are added to the earlier ones.
     Redeliver {
         queue: PopQueue,
         offsets: Vec<u64>,
@@ -83,6 +92,16 @@ pub enum PopCommand {
         queue: PopQueue,
         offset: u64,
     },
+    /// Stores the offsets of consumers that pull, and ends the leases of the messages that they have passed.
+    Commit(Vec<OffsetCommit>),
+}
+
+impl PopCommand {
+    /// Returns the command that moves a cursor over `offsets` without leasing them.
+    pub(crate) fn pass(queue: PopQueue, offsets: Range<u64>, is_orderly: bool) -> Self {
+        let Range { start: from, end: to } = offsets;
+        Self::Deliver { queue, from, to, offsets: Vec::new(), terms: LeaseTerms::default(), is_orderly }
+    }
 }
 
 #[derive(Debug)]
@@ -127,6 +146,27 @@ impl Pops {
     pub(crate) fn is_void(&self, group: &str, topic: &str, queue_id: u32) -> bool {
         self.offsets.get(group, topic, queue_id).is_none()
             || self.offsets.pending_reset(group, topic, queue_id).is_some()
+    }
+
+    pub(crate) fn void_queues(&self, group: &str) -> Vec<PopQueue> {
+        let queues = self.queues();
+        let all = queues.values_of_group(group).into_iter();
+        all.filter(|(topic, queue_id, _)| self.is_void(group, topic, *queue_id))
+            .map(|(topic, queue_id, _)| PopQueue { group: group.into(), topic: topic.into(), queue_id })
+            .collect()
+    }
+
+    /// Returns the first offset that a group has neither consumed nor popped, if it has begun the queue.
+    pub(crate) fn cursor(&self, queue: &PopQueue) -> Option<u64> {
+        let (group, topic, queue_id) = queue.key();
+        let leases = self.get(group, topic, queue_id);
+        leases.map(|leases| leases.next).or_else(|| self.offsets.get(group, topic, queue_id))
+    }
+
+    /// Returns the terms of a message if it is in flight from the delivery that `receipt` names.
+    pub(crate) fn terms_of(&self, queue: &PopQueue, receipt: Receipt) -> Option<LeaseTerms> {
+        let leases = self.get(&queue.group, &queue.topic, queue.queue_id)?;
+        leases.get(receipt.offset).filter(|terms| terms.popped_ms == receipt.popped_ms)
     }
 
     /// Returns the topics and queues in which a group has leases, sorted by both.
@@ -198,6 +238,22 @@ impl Pops {
         }
     }
 
+    fn commit(&self, commits: Vec<OffsetCommit>) {
+        let (leased, others): (Vec<_>, _) = commits
+            .into_iter()
+            .partition(|commit| self.get(&commit.group, &commit.topic, commit.queue_id).is_some());
+        self.offsets.commit(&others);
+        for OffsetCommit { group, topic, queue_id, offset } in leased {
+            self.change_queue(&PopQueue { group, topic, queue_id }, |leases| {
+                while let Some(passed) = leases.first().filter(|first| *first < offset) {
+                    leases.remove(passed);
+                }
+                leases.next = leases.next.max(offset);
+                true
+            });
+        }
+    }
+
     fn release(&self, group: &str, owner: u32, now_ms: i64) {
         let ended = |terms: &LeaseTerms| {
             let ended = LeaseTerms { since_ms: now_ms, invisible_ms: 0, ends_with_owner: false, ..*terms };
@@ -244,8 +300,8 @@ impl Table for Pops {
     type Outcome = bool;
     type Image = Vec<PopQueueImage>;
 
-    fn level(_: &PopCommand) -> FeatureLevel {
-        POP_FEATURE_LEVEL
+    fn level(command: &PopCommand) -> FeatureLevel {
+        if matches!(command, PopCommand::Commit(_)) { RETRIES_FEATURE_LEVEL } else { POP_FEATURE_LEVEL }
     }
 
     /// *Invariant 12* of ARCHITECTURE.md.
@@ -296,6 +352,10 @@ impl Table for Pops {
             PopCommand::Expire { queue, offset } => {
                 self.change_queue(&queue, |leases| expire(leases, offset))
             }
+            PopCommand::Commit(commits) => {
+                self.commit(commits);
+                true
+            }
         })
     }
 
@@ -332,7 +392,7 @@ impl Table for Pops {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{OffsetCommand, OffsetCommit, Removal, State, Topic, TopicCommand};
+    use crate::state::{OffsetCommand, Removal, State, Topic, TopicCommand};
 
     fn queue() -> PopQueue {
         PopQueue { group: "g".into(), topic: "t".into(), queue_id: 0 }

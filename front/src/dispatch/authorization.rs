@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
+use raftmq_broker::retry_queues::{Pair, popped_topic, require_topic};
+use raftmq_broker::state::State;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::RecordView;
-use raftmq_message::topic::{popped_topic, reply_topic};
+use raftmq_message::topic::reply_topic;
 use raftmq_remoting::body::{
     AssignmentQuery, BatchAckRequest, HeartbeatData, LockBatchRequest, SubscriptionGroupConfig,
     SubscriptionGroupList, TopicConfigList,
@@ -94,34 +96,38 @@ impl Authorization<'_> {
     ) -> Result<(), Rejection> {
         let (command, (resource, actions)) = (self.command, spec.permission);
         let (ext, actions) = (&command.ext, Actions::of(actions));
+        let state = &self.context.state;
         match resource {
             ProtectedResource::Nothing | ProtectedResource::MessageTopic => {}
             ProtectedResource::Users => require(Need::SuperUser)?,
             ProtectedResource::Cluster => require(Need::cluster(&self.context.config.cluster, actions))?,
             ProtectedResource::AllTopics => require(Need::topic("", actions))?,
             ProtectedResource::AllGroups => require(Need::group("", actions))?,
-            ProtectedResource::Topic => require(Need::topic(&ext.get("topic").unwrap_or_default(), actions))?,
+            ProtectedResource::Topic => {
+                require_topic(state, (&ext.get("topic").unwrap_or_default(), None), actions, require)?
+            }
             ProtectedResource::SentTopic => {
                 let topic = SendHeader::topic(command).unwrap_or_default();
                 let is_reply = !matches!(spec.handler, Handler::Send);
                 if is_reply && topic == reply_topic(&self.context.config.cluster) {
                     require(Need::Reply(&topic))?;
                 } else {
-                    require(Need::topic(&topic, actions))?;
+                    require_topic(state, (&topic, None), actions, require)?;
                 }
             }
             ProtectedResource::Group
             | ProtectedResource::GroupAndTopic
             | ProtectedResource::GroupAndMessageTopic => {
                 let mut groups = GROUP_FIELDS.into_iter().filter_map(|field| ext.get(field));
-                require(Need::group(&groups.next().unwrap_or_default(), actions))?;
+                let reader = groups.next().unwrap_or_default();
+                require(Need::group(&reader, actions))?;
                 groups.try_for_each(|group| require(Need::group(&group, actions)))?;
                 if resource == ProtectedResource::GroupAndTopic {
                     let lists = ["topic", "topicList"].map(|field| ext.get(field).unwrap_or_default());
                     let topics = [&*lists[0]].into_iter().chain(lists[1].split(';'));
-                    topics
-                        .filter(|topic| !topic.is_empty())
-                        .try_for_each(|topic| require(Need::topic(topic, actions)))?;
+                    topics.filter(|topic| !topic.is_empty()).try_for_each(|topic| {
+                        require_topic(state, (topic, Some(&reader)), actions, &mut *require)
+                    })?;
                 }
             }
             ProtectedResource::GroupAndPoppedTopic => {
@@ -130,7 +136,7 @@ impl Authorization<'_> {
                 require(Need::group(&group, actions))?;
                 require(Need::topic(popped_topic(&group, &topic), actions))?;
             }
-            ProtectedResource::NamedInBody => for_each_need_of_body(command, actions, require)?,
+            ProtectedResource::NamedInBody => for_each_need_of_body(state, command, actions, require)?,
         }
         Ok(())
     }
@@ -175,13 +181,20 @@ impl Authorization<'_> {
         if context.broker.send_encoder.is_undispatched(offset) {
             context.replica.wait_until_visible().await;
         }
+        let principal = principal.clone();
+        let actions = Actions::of(spec.permission.1);
+        let source = self.channel.peer.ip();
         let lookup = context.run_lookup(move |context| {
-            Some(real_topic(&RecordView::parse(&context.broker.queues.record_at(offset)?).ok()?).to_owned())
+            let stored = context.broker.queues.record_at(offset)?;
+            let record = RecordView::parse(&stored).ok()?;
+            let require = |need| principal.require(need, source);
+            Some(match Pair::of_retry(&record) {
+                Some(pair) => pair.needs(actions).into_iter().try_for_each(require),
+                None => require(Need::topic(real_topic(&record), actions)),
+            })
         });
-        let topic = lookup
-            .await?
-            .ok_or_else(|| Refusal::error(format!("can not find message by the offset, {offset}")))?;
-        Ok(principal.require(Need::topic(&topic, Actions::of(spec.permission.1)), self.channel.peer.ip())?)
+        let missing = || Refusal::error(format!("can not find message by the offset, {offset}"));
+        Ok(lookup.await?.ok_or_else(missing)??)
     }
 
     /// Records a denial in the audit log, and returns the answer for the client.
@@ -199,6 +212,7 @@ impl Authorization<'_> {
 
 /// Calls `require` for each topic and group in a request's body, which is parsed as its handler parses it.
 fn for_each_need_of_body(
+    state: &State,
     command: &Command,
     actions: Actions,
     require: &mut dyn FnMut(Need<'_>) -> Result<(), Denial>,
@@ -233,7 +247,9 @@ fn for_each_need_of_body(
         }
         request::UPDATE_AND_CREATE_TOPIC_LIST => {
             let topics = parse::<TopicConfigList>(command)?.topic_config_list;
-            topics.iter().try_for_each(|topic| require(Need::topic(&topic.topic_name, actions)))?;
+            topics.iter().try_for_each(|topic| {
+                require_topic(state, (&topic.topic_name, None), actions, &mut *require)
+            })?;
         }
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => {
             require(Need::group(&parse::<SubscriptionGroupConfig>(command)?.group_name, actions))?;

@@ -24,7 +24,7 @@ use crate::limits::{
 };
 use crate::network::client_connection::{CLIENT_CONNECTION_FIELD, ClientConnection, RemoteClient};
 use crate::network::mux::{MuxEvent, MuxReader, MuxSession};
-use crate::network::mux_sessions::CLIENT_DISCONNECTED;
+use crate::network::mux_sessions::{ANSWER_ARRIVED, CLIENT_DISCONNECTED};
 use crate::reply::Refusal;
 use crate::{dispatch::connection, handlers::heartbeat, name_servers::name_server};
 
@@ -236,6 +236,7 @@ fn apply_client_update(
         request::UNREGISTER_CLIENT => UnregisterClientHeader::decode(command)
             .map(|header| heartbeat::leave_groups(context, id, &header))
             .map_err(Refusal::from),
+        ANSWER_ARRIVED => return crate::grpc::clients::accept_arrival(context, command),
         CLIENT_DISCONNECTED => {
             context.rebalance_notifier.add_groups(context.broker.clients.connection_closed(id));
             Ok(())

@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use raftmq_access::{Actions, Denial, FAILED_AUTHENTICATION_PAUSE, Need, Principal};
+use raftmq_broker::retry_queues::require_topic;
 use raftmq_grpc::pb::Code;
 use raftmq_grpc::{Method, Request};
 
@@ -60,13 +61,18 @@ impl Caller {
     pub(super) fn authorize(&self, call: &Call, request: &Request) -> Result<(), Failure> {
         let spec = spec_of(self.method);
         let actions = Actions::of(spec.actions);
-        let (group, topic) = (Need::group(request.group(), actions), Need::topic(request.topic(), actions));
+        let group = Need::group(request.group(), actions);
+        let topic = |reader| {
+            require_topic(&call.context.state, (request.topic(), reader), actions, |need| {
+                self.require(call, need)
+            })
+        };
         match spec.protected {
             Protected::Nothing => Ok(()),
-            Protected::Topic => self.require(call, topic),
+            Protected::Topic => topic(None),
             Protected::Group if request.group().is_empty() => Ok(()),
             Protected::Group => self.require(call, group),
-            Protected::GroupAndTopic => self.require(call, group).and_then(|()| self.require(call, topic)),
+            Protected::GroupAndTopic => self.require(call, group).and_then(|()| topic(Some(request.group()))),
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftmq_broker::Error;
 use raftmq_broker::filter::Filter;
-use raftmq_broker::pop::Unconfirmed;
+use raftmq_broker::pop::AnswerReport;
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_grpc::pb::{self, Code};
 use raftmq_grpc::{Metadata, ProtoDuration, ProtoMessage, duration_from, records};
@@ -32,8 +32,8 @@ pub(super) struct Call {
     pub(super) connection_id: u64,
     pub(super) origin: Origin,
     pub(super) began: Instant,
-    /// For a push consumer's receive: the deliveries before `began` that may not have reached it.
-    pub(super) unconfirmed: Unconfirmed,
+    /// For a push consumer's receive: which earlier answers have reached it.
+    pub(super) answers: AnswerReport,
     /// The bytes that the call counts towards a rate limit.
     pub(super) charged_bytes: u64,
     /// True if the address at which the client has connected leads to this broker only.
@@ -73,14 +73,6 @@ impl Call {
         let allowed = self.time_left().map(|left| left - GRPC_ANSWER_TIME.min(left / 2));
         let asked = duration_from(asked).map(|asked| asked.saturating_sub(self.began.elapsed()));
         asked.into_iter().chain(allowed).min().unwrap_or(GRPC_POLL_TIME)
-    }
-
-    /// Returns the unconfirmed deliveries as of now.
-    pub(super) fn unconfirmed_now(&self) -> Unconfirmed {
-        match self.unconfirmed {
-            Unconfirmed::Recent(time) => Unconfirmed::Recent(time + self.began.elapsed()),
-            other => other,
-        }
     }
 
     /// Waits until the connection can take a large answer.

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use raftmq_broker::clients::{ConsumeSettings, ConsumeType, ConsumerData, Subscription};
-use raftmq_broker::pop::Unconfirmed;
+use raftmq_broker::pop::AnswerReport;
+use raftmq_broker::state::attempt_number;
 use raftmq_broker::{Error, LimitReached};
 use raftmq_grpc::Request;
 use raftmq_grpc::pb::{self, ClientType, Code, MessageType};
@@ -15,7 +16,6 @@ use raftmq_remoting::body::{HeartbeatData, ProducerData};
 use raftmq_remoting::codes::request;
 use raftmq_remoting::{Command, Ext, fastjson};
 use raftmq_world::hash::hash_of;
-use tokio::time::Instant;
 
 use super::call::Call;
 use super::failure::Failure;
@@ -23,12 +23,15 @@ use crate::group::group_context::GroupContext;
 use crate::handlers::convert::consumer_data;
 use crate::handlers::heartbeat::{apply_heartbeat, check_consumer_group, create_missing_groups};
 use crate::limits::{
-    CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_ASSIGNMENTS_MAX, GRPC_REGISTRATION_INTERVAL,
-    HEARTBEAT_BYTES_MAX, HEARTBEAT_GROUPS_MAX,
+    CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_REGISTRATION_INTERVAL, HEARTBEAT_BYTES_MAX,
+    HEARTBEAT_GROUPS_MAX,
 };
 use crate::network::client_connection::ClientConnection;
-use crate::network::grpc_client::{ClientState, GrpcClient, LastReceive};
+use crate::network::grpc_client::{ClientState, GrpcClient};
 use crate::network::grpc_connection::ConnectionState;
+use crate::network::mux_sessions::ANSWER_ARRIVED;
+
+const ARRIVAL_FIELDS: [&str; 3] = ["group", "clientId", "answer"];
 
 /// Returns the client that makes a call, which is added if it is new on its connection.
 pub(super) fn client_of(call: &Call) -> Result<Arc<GrpcClient>, Failure> {
@@ -89,8 +92,10 @@ pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<O
                 Some((request.topic(), &receive.filter_expression)),
             )?;
             if receive.auto_renew {
-                let (open, unconfirmed) = OpenReceive::begin(client, request, receive.attempt_id.as_deref());
-                call.unconfirmed = unconfirmed;
+                let id = attempt_number(receive.attempt_id.as_deref())
+                    .unwrap_or_else(|| context.process.world.random.number() as u32);
+                let (open, report) = OpenReceive::begin(client, request, id);
+                call.answers = report;
                 return Ok(Some(open));
             }
         }
@@ -250,37 +255,39 @@ pub(crate) fn expire(context: &GroupContext) {
 pub(super) struct OpenReceive {
     client: Arc<GrpcClient>,
     assignment: u64,
-    began: Instant,
+    id: u32,
 }
 
 impl OpenReceive {
-    fn begin(client: Arc<GrpcClient>, request: &Request, attempt_id: Option<&str>) -> (Self, Unconfirmed) {
+    fn begin(client: Arc<GrpcClient>, request: &Request, id: u32) -> (Self, AnswerReport) {
         let assignment = hash_of((request.topic(), request.queue().map(|queue| queue.id)));
-        let (attempt, began) = (attempt_id.filter(|id| !id.is_empty()).map(hash_of), Instant::now());
-        let mut state = client.state.lock();
-        let (unconfirmed, unconfirmed_since) = match state.last_receives.get(&assignment) {
-            // A client repeats the id of an attempt if it has timed out, even if the answer was on its way.
-            Some(last) if last.is_answered && (attempt.is_none() || attempt != last.attempt) => {
-                (Unconfirmed::Nothing, Some(began))
-            }
-            Some(&LastReceive { unconfirmed_since: Some(since), .. }) => {
-                (Unconfirmed::Recent(began - since), Some(since))
-            }
-            _ => (Unconfirmed::Unknown, None),
-        };
-        if state.last_receives.len() >= GRPC_ASSIGNMENTS_MAX {
-            state.last_receives.clear();
-        }
-        state
-            .last_receives
-            .insert(assignment, LastReceive { attempt, unconfirmed_since, is_answered: false });
-        drop(state);
-        (Self { client, assignment, began }, unconfirmed)
+        let report = client.state.lock().receives.begin(assignment, id);
+        (Self { client, assignment, id }, report)
     }
 
-    pub(super) fn set_answered(self) {
-        if let Some(last) = self.client.state.lock().last_receives.get_mut(&self.assignment) {
-            (last.is_answered, last.unconfirmed_since) = (true, Some(self.began));
-        }
+    /// Two of the `responses` are the status and the time.
+    pub(super) fn set_answered(self, responses: usize) {
+        self.client.state.lock().receives.set_answered(self.assignment, self.id, responses > 2);
+    }
+}
+
+/// Tells all members that the answer to a connection's only call has arrived. A proxy such as nginx opens a
+/// connection for each call and closes it after the answer, so no later receive can prove that.
+pub(super) fn confirm_only_answer(context: &GroupContext, client: &Arc<GrpcClient>) {
+    let state = client.state.lock();
+    let Some((answer, (group, _))) = state.receives.only_answer().zip(state.consumer.clone()) else { return };
+    drop(state);
+    let answer = answer.to_string();
+    let fields = ARRIVAL_FIELDS.into_iter().zip([&*group, &client.client_id, &answer]);
+    let report = Command::request(ANSWER_ARRIVED, fields.collect());
+    accept_arrival(context, &report);
+    context.mux_sessions.broadcast(&ClientConnection::Grpc(client.clone()), report);
+}
+
+/// Applies a member's report with the code [`ANSWER_ARRIVED`].
+pub(crate) fn accept_arrival(context: &GroupContext, report: &Command) {
+    let [group, client_id, answer] = ARRIVAL_FIELDS.map(|name| report.ext.get(name).unwrap_or_default());
+    if let Ok(answer) = answer.parse() {
+        context.broker.pop_service.confirm_answer(&group, &client_id, answer);
     }
 }

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper::server::conn::http2::Builder;
@@ -70,22 +70,25 @@ pub(crate) async fn serve(
     let service = Arc::new(Service { home: home.clone(), node_groups, connection: connection.clone() });
     let is_turned_away = home.grpc_clients.is_turning_away() && service.groups().len() <= 1;
     // A broker that has begun to stop may have ended its connections already.
-    if !home.replica.is_stopping() && !is_turned_away && stream.keep_alive(KEEP_ALIVE).is_ok() {
-        run(&service, stream).await;
-    }
+    let is_served = !home.replica.is_stopping() && !is_turned_away && stream.keep_alive(KEEP_ALIVE).is_ok();
+    let was_for_one_call = is_served && run(&service, stream).await;
     connection.advance_to(ConnectionState::Closed);
     for context in service.groups().iter().chain([&home]) {
-        context
-            .grpc_clients
-            .remove_connection(connection.id)
-            .iter()
-            .for_each(|client| clients::unregister(context, client));
+        for client in context.grpc_clients.remove_connection(connection.id) {
+            if was_for_one_call {
+                clients::confirm_only_answer(context, &client);
+            }
+            clients::unregister(context, &client);
+        }
     }
 }
 
-async fn run(service: &Arc<Service>, stream: Stream) {
+/// Returns true if the peer has made a single call, and has closed the connection in order after its answer.
+async fn run(service: &Arc<Service>, stream: Stream) -> bool {
     let (connection, socket) = (&service.connection, stream.into_socket());
+    let call_count = AtomicU64::new(0);
     let calls = service_fn(|request| {
+        call_count.fetch_add(1, Ordering::Relaxed);
         let service = service.clone();
         async move { Ok::<_, Infallible>(service.serve_call(request).await) }
     });
@@ -100,23 +103,24 @@ async fn run(service: &Arc<Service>, stream: Stream) {
     let mut serving = Box::pin(builder.serve_connection(TokioIo::new(masked), calls));
     let serve_and_drain = async {
         tokio::select! {
-            ended = &mut serving => return ended,
+            ended = &mut serving => return ended.map(|()| connection.open_calls.get() == 0),
             () = connection.wait_for(ConnectionState::Ending) => {}
             () = wait_until_idle(connection) => {}
         }
         // Clients repeat no call that a closing connection loses, so the calls that are on their way are still served.
         serving.as_mut().graceful_shutdown();
-        timeout(DRAIN_TIMEOUT, serving).await.unwrap_or(Ok(()))
+        timeout(DRAIN_TIMEOUT, serving).await.unwrap_or(Ok(())).map(|()| false)
     };
     // A closed connection must write nothing more, as its user may have lost the right to the answers.
     let ended = tokio::select! {
         biased;
-        () = connection.wait_for(ConnectionState::Closed) => Ok(()),
+        () = connection.wait_for(ConnectionState::Closed) => Ok(false),
         ended = serve_and_drain => ended,
     };
-    if let Err(error) = ended {
+    if let Err(error) = &ended {
         tracing::debug!(peer = %connection.peer, %error, "closing a gRPC connection");
     }
+    ended.unwrap_or(false) && call_count.load(Ordering::Relaxed) == 1
 }
 
 async fn wait_until_idle(connection: &GrpcConnection) {

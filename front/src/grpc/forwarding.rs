@@ -3,12 +3,11 @@
 //! messages ends instead, as its client asks again by itself.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_broker::clients::remote_connection_id;
-use raftmq_broker::pop::Unconfirmed;
+use raftmq_broker::pop::AnswerReport;
 use raftmq_grpc::pb::Code;
 use raftmq_grpc::{Metadata, Method, ProtoMessage, Request};
 use raftmq_remoting::codes::response;
@@ -51,11 +50,15 @@ struct ForwardedCall {
     /// The number by which a call that waits for messages can be cancelled.
     #[prost(uint64, optional, tag = "6")]
     number: Option<u64>,
-    /// The time of [`Unconfirmed::Recent`].
+    /// A member of feature level 6 may send this in place of `is_in_doubt`.
     #[prost(uint64, optional, tag = "7")]
     unconfirmed_ms: Option<u64>,
     #[prost(bool, tag = "8")]
-    is_unconfirmed_unknown: bool,
+    is_in_doubt: bool,
+    #[prost(fixed32, optional, tag = "20")]
+    answer_id: Option<u32>,
+    #[prost(fixed32, repeated, tag = "21")]
+    arrived: Vec<u32>,
     #[prost(uint64, tag = "9")]
     charged_bytes: u64,
 }
@@ -175,7 +178,6 @@ async fn forward(
     let polls = spec_of(method).traffic == Traffic::Polls;
     let mut cancel = CancelOnDrop(mux, polls.then(|| call.context.process.next_call_number()));
     let command = {
-        let unconfirmed = call.unconfirmed_now();
         let forwarded = ForwardedCall {
             method: method.name().to_owned(),
             metadata: Metadata {
@@ -186,12 +188,10 @@ async fn forward(
             connection_id: call.connection_id,
             request: request.clone(),
             number: cancel.1,
-            unconfirmed_ms: if let Unconfirmed::Recent(time) = unconfirmed {
-                Some(time.as_millis() as u64)
-            } else {
-                None
-            },
-            is_unconfirmed_unknown: unconfirmed == Unconfirmed::Unknown,
+            unconfirmed_ms: None,
+            is_in_doubt: call.answers.is_in_doubt,
+            answer_id: Some(call.answers.id),
+            arrived: call.answers.arrived.clone(),
             charged_bytes: call.charged_bytes,
         };
         Command::request(GRPC_CALL, Ext::new()).with_body(forwarded.encode_to_vec())
@@ -272,10 +272,10 @@ impl ForwardedCalls {
             connection_id: remote_connection_id(self.mux_number, forwarded.connection_id),
             origin: Origin::Member(self.mux.clone()),
             began: Instant::now(),
-            unconfirmed: match forwarded.unconfirmed_ms {
-                _ if forwarded.is_unconfirmed_unknown => Unconfirmed::Unknown,
-                Some(ms) => Unconfirmed::Recent(Duration::from_millis(ms)),
-                None => Unconfirmed::Nothing,
+            answers: AnswerReport {
+                id: forwarded.answer_id.unwrap_or_else(|| self.context.process.world.random.number() as u32),
+                arrived: forwarded.arrived,
+                is_in_doubt: forwarded.is_in_doubt || forwarded.unconfirmed_ms.is_some(),
             },
             charged_bytes: forwarded.charged_bytes,
             is_address_own: false,

@@ -6,16 +6,16 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use raftmq_broker::Error;
 use raftmq_broker::pop::{Popped, Receive, StartAt, attempts_of};
-use raftmq_broker::state::{PopQueue, Receipt};
+use raftmq_broker::retry_queues::Pair;
+use raftmq_broker::state::{PUSH_LEASE_TIME, PopQueue, Receipt, attempt_number};
 use raftmq_grpc::pb::receive_message_response::Content;
 use raftmq_grpc::pb::{self, Code};
 use raftmq_grpc::{ProtoDuration, ProtoMessage, ReceiptHandle, duration_from, name_of, timestamp_of};
 use raftmq_message::RecordIter;
-use raftmq_message::topic::pop_retry_topic;
 
 use super::call::{Answer, Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
-use crate::limits::{BATCH_ACK_MESSAGES_MAX, GRPC_PUSH_LEASE_TIME, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX};
+use crate::limits::{BATCH_ACK_MESSAGES_MAX, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX};
 
 pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) -> CallResult {
     let (context, queue) = (&call.context, call.own_queue(&request.message_queue)?);
@@ -24,7 +24,7 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
     let max_messages =
         max_messages.ok_or_else(|| Failure::new(Code::BadRequest, "batch_size has to be above 0"))?;
     let invisible =
-        if request.auto_renew { GRPC_PUSH_LEASE_TIME } else { invisible_time(request.invisible_duration)? };
+        if request.auto_renew { PUSH_LEASE_TIME } else { invisible_time(request.invisible_duration)? };
     if invisible.is_zero() {
         return Err(Failure::new(
             Code::IllegalInvisibleTime,
@@ -43,14 +43,17 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
         wait: call.poll_time(request.long_polling_timeout),
         start: StartAt::Last { memory_bytes: context.process.world.memory_bytes },
         is_orderly: group.consume_message_orderly,
-        attempt_id: request.attempt_id.clone(),
+        attempt_id: match request.auto_renew {
+            true => Some(call.answers.id),
+            false => attempt_number(request.attempt_id.as_deref()).filter(|_| group.consume_message_orderly),
+        },
         client_id: Some(call.metadata.client_id.clone()),
         ends_with_client: request.auto_renew,
         // A call that is cancelled drops its receive.
         is_abandoned: Box::new(|| false),
     };
     if request.auto_renew {
-        Box::pin(service.limit_unconfirmed(&receive, call.unconfirmed_now())).await?;
+        Box::pin(service.limit_unconfirmed(&receive, &call.answers)).await?;
     }
     let popped = match service.receive(receive).await {
         Err(Error::NotServing(_)) => return Err(Failure::interrupted()),
@@ -119,8 +122,10 @@ fn receipt_of(
     if !call.context.state.groups.has(group) {
         return Err(Error::NoGroup(group.chars().take(256).collect()).into());
     }
-    let topic = if is_retry { pop_retry_topic(group, topic) } else { topic.to_owned() };
-    Ok((PopQueue { group: group.to_owned(), topic, queue_id }, Receipt { offset, popped_ms }))
+    let topic = if is_retry { Pair { group, topic }.usual_name() } else { topic.to_owned() };
+    let named = PopQueue { group: group.to_owned(), topic, queue_id };
+    let receipt = Receipt { offset, popped_ms };
+    Ok((call.context.broker.pop_service.accept_receipt(named, receipt), receipt))
 }
 
 fn require_in_flight(was_in_flight: bool) -> Result<(), Failure> {

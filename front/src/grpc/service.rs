@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use raftmq_broker::pop::Unconfirmed;
+use raftmq_broker::pop::AnswerReport;
 use raftmq_grpc::framing::{self, Response, ResponseBody, RpcStatus};
 use raftmq_grpc::pb::{self, Code};
 use raftmq_grpc::{Metadata, Method, ProtoMessage, ReceiptHandle, Request};
@@ -118,7 +118,7 @@ impl Service {
             connection_id: self.connection.id,
             origin: Origin::Client(self.connection.clone()),
             began: Instant::now(),
-            unconfirmed: Unconfirmed::Nothing,
+            answers: AnswerReport::default(),
             charged_bytes: 0,
             is_address_own: self.node_groups.as_ref().is_none_or(|groups| groups().len() == 1),
         };
@@ -201,7 +201,7 @@ impl Service {
             at_leader.await
         };
         match (&result, last_receive) {
-            (Ok(_), Some(receive)) => receive.set_answered(),
+            (Ok(answer), Some(receive)) => receive.set_answered(answer.len()),
             (Err(failure), _) if failure.code == Code::TooManyRequests => {
                 connection.uncharged_output.fetch_add(output, Ordering::Relaxed);
             }

@@ -121,7 +121,7 @@ pub(crate) async fn put_request_mode(context: &GroupContext, mode: MessageReques
     }
     context
         .broker
-        .config_manager
+        .retries
         .set_request_mode(RequestMode::new(&consumer_group, &topic, mode == "POP", pop_share_queue_num))
         .await?;
     context.rebalance_notifier.add_groups([consumer_group]);

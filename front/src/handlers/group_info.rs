@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_broker::clients::Connection;
+use raftmq_broker::retry_queues::is_retry_queue_of;
 use raftmq_broker::state::Topic;
 use raftmq_broker::traffic::TrafficKind;
 use raftmq_remoting::Command;
@@ -149,7 +150,9 @@ fn find_selected_topics(context: &GroupContext, header: &ConsumeStatsHeader) -> 
         TopicSelection::Consumed => context.broker.consume_progress.consumed_topics(&header.consumer_group),
         TopicSelection::Subscribed(name) => {
             let subscribed = context.broker.clients.subscribed_topics(&header.consumer_group);
-            let is_consumed = subscribed.is_empty() || subscribed.iter().any(|topic| topic == name);
+            let is_consumed = subscribed.is_empty()
+                || is_retry_queue_of(&header.consumer_group, name)
+                || subscribed.iter().any(|topic| topic == name);
             topic(name).filter(|_| is_consumed).into_iter().collect()
         }
         TopicSelection::Listed(names) => names.into_iter().filter_map(topic).collect(),
@@ -213,8 +216,8 @@ fn queue_offsets(context: &GroupContext, group: &str, topic: &str, queue_id: u32
     let progress = context.broker.consume_progress.queue_progress(group, topic, queue_id);
     OffsetWrapper {
         broker_offset: progress.max_offset as i64,
-        consumer_offset: progress.committed as i64,
-        pull_offset: progress.committed as i64,
+        consumer_offset: progress.consumed as i64,
+        pull_offset: (progress.consumed + progress.in_flight) as i64,
         last_timestamp: progress.consumed_stored_ms.unwrap_or(0),
     }
 }

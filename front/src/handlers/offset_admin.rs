@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use raftmq_broker::resets::OffsetTarget;
-use raftmq_message::topic::retry_topic;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::OffsetTable;
 use raftmq_remoting::codes::response;
@@ -52,10 +51,8 @@ pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> 
     context.create_group(destination).await?;
     let subscribed: BTreeSet<_> = context.broker.clients.subscribed_topics(source).into_iter().collect();
     let requested_topic = header.topic.filter(|topic| !topic.is_empty());
-    let retries = retry_topic(source);
     let is_selected = |topic: &str| {
-        topic != retries
-            && requested_topic.as_deref().is_none_or(|requested_topic| requested_topic == topic)
+        requested_topic.as_deref().is_none_or(|requested_topic| requested_topic == topic)
             && (header.offline || subscribed.is_empty() || subscribed.contains(topic))
     };
     context.broker.resets.copy_offsets(term, source, destination, is_selected).await?;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_broker::pop::{Popped, PoppedBatch, Receive, StartAt};
-use raftmq_broker::state::{PopQueue, Receipt};
+use raftmq_broker::retry_queues::{Pair, is_retry_queue, popped_topic};
+use raftmq_broker::state::{PopQueue, Receipt, attempt_number};
 use raftmq_broker::{Error, LimitReached};
-use raftmq_message::topic::{RETRY_PREFIX, pop_retry_topic};
 use raftmq_remoting::body::{BatchAck, BatchAckRequest};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::{
@@ -58,7 +58,7 @@ async fn probe_of(
         wait: duration_of("pollTime", header.poll_time.max(0))?,
         start: StartAt::First,
         is_orderly: header.order,
-        attempt_id: header.attempt_id,
+        attempt_id: attempt_number(header.attempt_id.as_deref()).filter(|_| header.order),
         client_id: None,
         ends_with_client: false,
         is_abandoned: Box::new(move || channel.is_closed()),
@@ -152,7 +152,8 @@ fn existing_queue(
     queue_id: i32,
 ) -> Result<PopQueue, Refusal> {
     let queues_max = context.process.limits.group.queues_per_topic;
-    let queue_id = context.state.topics.existing_topic(&topic)?.possible_queue(queue_id, queues_max)?;
+    let popped = context.state.topics.existing_topic(popped_topic(&group, &topic))?;
+    let queue_id = popped.possible_queue(queue_id, queues_max)?;
     Ok(PopQueue { group, topic, queue_id })
 }
 
@@ -161,7 +162,8 @@ fn receipt_of(context: &GroupContext, header: AckHeader) -> Result<(PopQueue, Re
         .pop_time()
         .ok_or_else(|| Refusal::invalid_parameter("extraInfo is not the receipt of a popped message"))?;
     let queue = existing_queue(context, header.consumer_group, header.topic, header.queue_id)?;
-    Ok((queue, Receipt { offset: header.offset.try_into().map_err(|_| not_in_flight())?, popped_ms }))
+    let receipt = Receipt { offset: header.offset.try_into().map_err(|_| not_in_flight())?, popped_ms };
+    Ok((context.broker.pop_service.accept_receipt(queue, receipt), receipt))
 }
 
 fn not_in_flight() -> Refusal {
@@ -201,9 +203,12 @@ pub(crate) async fn acknowledge_batch(context: Arc<GroupContext>, command: Comma
                 "one request acknowledges at most {BATCH_ACK_MESSAGES_MAX} messages"
             )));
         }
-        let is_origin = matches!(&*retry, "1" | "2") && !topic.starts_with(RETRY_PREFIX);
-        let topic = if is_origin { pop_retry_topic(&consumer_group, &topic) } else { topic };
-        batches.push((existing_queue(&context, consumer_group, topic, queue_id)?, receipts));
+        let is_origin = matches!(&*retry, "1" | "2") && !is_retry_queue(&topic);
+        let topic =
+            if is_origin { Pair { group: &consumer_group, topic: &topic }.usual_name() } else { topic };
+        let named = existing_queue(&context, consumer_group, topic, queue_id)?;
+        let accept = |queue, receipt: &Receipt| context.broker.pop_service.accept_receipt(queue, *receipt);
+        batches.push((receipts.iter().fold(named, accept), receipts));
     }
     let service = &context.broker.pop_service;
     let outcomes = futures_util::future::try_join_all(

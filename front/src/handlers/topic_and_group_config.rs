@@ -153,7 +153,7 @@ pub(crate) async fn remove_topic(context: &GroupContext, term: u64, topic: &str)
         // Consumer offsets committed before the deletion completes must not carry over to a new topic of the same name.
         let _commit_pause = context.broker.offsets.pause_proposals().await;
         context.broker.offsets.discard_topic(topic);
-        let outcome = context.broker.config_manager.delete_topic(term, topic).await;
+        let outcome = Box::pin(context.broker.retries.delete_topic(term, topic)).await;
         context.broker.offsets.discard_topic(topic);
         outcome
     };
@@ -356,7 +356,7 @@ pub(crate) async fn delete_named_group(
         // already. Wait for those being written, and discard the rest, including any that arrive during the deletion.
         let _commit_pause = context.broker.offsets.pause_proposals().await;
         context.broker.offsets.discard_group(name);
-        let outcome = context.broker.config_manager.delete_group(term, name, clean_offsets).await;
+        let outcome = Box::pin(context.broker.retries.delete_group(term, name, clean_offsets)).await;
         context.broker.offsets.discard_group(name);
         outcome?;
     }

@@ -21,13 +21,13 @@ use raftmq_remoting::body::{ConsumeMessageDirectlyResult, ConsumerRunningInfo};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::command::language;
 use raftmq_remoting::{Command, Ext, fastjson};
-use raftmq_world::hash::HashMap;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use crate::limits::CALLS_PER_CONNECTION_MAX;
 use crate::network::calls::{CallError, PendingCalls};
 use crate::network::grpc_connection::GrpcConnection;
+use crate::network::receive_history::ReceiveHistory;
 
 /// The output of a Telemetry stream. The connection limits its bytes.
 pub(crate) type TelemetrySender = mpsc::UnboundedSender<Result<Bytes, RpcStatus>>;
@@ -57,18 +57,7 @@ pub(crate) struct ClientState {
     pub(crate) subscriptions: BTreeMap<String, Subscription>,
     /// The time of the last registration, in ms since the process started.
     pub(crate) registered_ms: Option<u64>,
-    /// A push consumer's last receive, by the hash of its assignment.
-    pub(crate) last_receives: HashMap<u64, LastReceive>,
-}
-
-#[derive(Clone, Copy)]
-pub(crate) struct LastReceive {
-    /// The hash of its attempt id.
-    pub(crate) attempt: Option<u64>,
-    /// The start of the first receive since the last one that is known to have reached the client; `None` if no receive over this
-    /// connection is.
-    pub(crate) unconfirmed_since: Option<Instant>,
-    pub(crate) is_answered: bool,
+    pub(crate) receives: ReceiveHistory,
 }
 
 /// Returns RocketMQ's number for a version 5.x.y. Other texts count as 5.0.0.

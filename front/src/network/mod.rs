@@ -25,3 +25,4 @@ pub(crate) mod in_flight;
 pub(crate) mod mux;
 pub(crate) mod mux_sessions;
 pub(crate) mod output_buffer;
+pub(crate) mod receive_history;

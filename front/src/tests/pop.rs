@@ -6,6 +6,8 @@ use raftmq_remoting::header::{AckHeader, PopHeader, PopResponse, RecallHandle, R
 use super::test_cluster::TestCluster;
 use super::*;
 
+mod retries;
+
 const HOUR_MS: i64 = 3_600_000;
 
 /// Returns a pop of topic T by group G that waits for a message.

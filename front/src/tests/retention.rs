@@ -124,7 +124,7 @@ async fn full_disk_allows_shorter_retention_and_topic_deletion() {
     broker.dynamic_config.change_settings(&broker.replica, &[("fileReservedTime", "1s")]).await.unwrap();
     wait_until(|| member.group.store().min_physical_offset() > 0).await;
     let term = member.group.role().term;
-    broker.config_manager.delete_topic(term, "T").await.unwrap();
+    broker.retries.delete_topic(term, "T").await.unwrap();
     assert!(member.group.check_disk_space().is_err());
     stop_members(members).await;
 }

@@ -90,8 +90,6 @@ async fn only_deliveries_that_may_be_lost_get_a_short_lease() {
                 1,
             )
             .await;
-        // Deliveries are told apart by their times in ms.
-        tokio::time::sleep(Duration::from_millis(5)).await;
         handle(&held[0])
     };
     deliver(&client, "confirmed", "1").await;
@@ -218,4 +216,62 @@ async fn pulls_and_offsets_are_served_through_a_follower() {
         assert_eq!((answer.status, answer.offset), (Some(pb::Status::ok()), offset));
     }
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledgement_proves_that_its_batch_has_arrived() {
+    let (fixture, client) = start_with_topic(|_| ()).await;
+    for id in ["first", "second"] {
+        client.send(message(id, |_| ())).await;
+    }
+    fixture.broker.context.replica.wait_until_visible().await;
+    let held = client.receive(&push_receive_for(HOUR), 2).await;
+    let other = GrpcClient::connect(&fixture.broker, "c").await;
+    other.try_receive(&push_receive_for(Duration::ZERO)).await;
+    assert_eq!(invisible_times(&fixture.broker), [Duration::from_secs(20); 2]);
+    assert_eq!(other.acknowledge(handle(&held[0])).await, Code::Ok);
+    fixture.wait_until(|fixture| invisible_times(&fixture.broker) == [3 * HOUR]).await;
+
+    let fixture = fixture.restart().await;
+    GrpcClient::connect(&fixture.broker, "c").await.try_receive(&push_receive_for(Duration::ZERO)).await;
+    assert_eq!(invisible_times(&fixture.broker), [3 * HOUR]);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_with_a_connection_for_each_call_keeps_its_message() {
+    let (fixture, producer) = start_with_topic(|_| ()).await;
+    producer.send(message("slow", |_| ())).await;
+    GrpcClient::connect(&fixture.broker, "c").await.receive(&push_receive_for(HOUR), 1).await;
+    GrpcClient::connect(&fixture.broker, "c").await.try_receive(&push_receive_for(Duration::ZERO)).await;
+    fixture.wait_until(|fixture| invisible_times(&fixture.broker) == [3 * HOUR]).await;
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_that_the_client_cannot_read_is_the_only_dead_letter() {
+    let (fixture, client) = start_with_topic(|group| {
+        group.consume_message_orderly = true;
+        group.retry_max_times = 1;
+    })
+    .await;
+    for id in ["before", "unreadable", "after"] {
+        client.send(message(id, |_| ())).await;
+    }
+    let mut consumed = Vec::new();
+    for _ in 0..12 {
+        let attempt_id = Some(consumed.len().to_string());
+        let held =
+            client.receive(&pb::ReceiveMessageRequest { attempt_id, ..push_receive_for(HOUR) }, 1).await;
+        if !ids(&held).contains(&"unreadable") {
+            client.acknowledge(handle(&held[0])).await;
+            consumed.extend(held);
+        }
+        if consumed.len() == 2 {
+            break;
+        }
+    }
+    assert_eq!(ids(&consumed), ["before", "after"]);
+    fixture.wait_until(|f| f.broker.context.broker.queues.offset_bounds("%DLQ%G", 0) == (0, 1)).await;
+    fixture.stop().await;
 }

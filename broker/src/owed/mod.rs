@@ -1,0 +1,23 @@
+//! The messages that a consumer group is owed: its backlog, its messages in flight, and its retries of both
+//! kinds. Lag, retention, resets, deletion and clean-up all ask this module.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `backlog` | the topics of a group, and its unconsumed messages in one queue |
+//! | `fate` | the state of one message for one group |
+//! | `retries` | opens retry queues, and copies messages between them |
+//! | `routing` | the leader's task that moves retries to where their group reads |
+//! | `adoption` | finds the owners of retries that have no offset |
+//! | `ending` | ends retries with a skipped backlog, their group or their topic |
+
+mod adoption;
+mod backlog;
+mod ending;
+mod fate;
+mod retries;
+mod routing;
+
+pub use backlog::Backlog;
+pub(crate) use backlog::{for_each_topic, topics_of};
+pub use fate::{Fate, fate_of};
+pub use retries::Retries;

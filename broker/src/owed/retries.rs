@@ -1,0 +1,202 @@
+//! Opens retry queues, and copies messages between them.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+use raftmq_message::topic::{dlq_topic, retry_topic};
+use raftmq_world::Threads;
+use tokio::sync::Mutex;
+
+use crate::config_manager::ConfigManager;
+use crate::error::Error;
+use crate::limits::{LEASE_END_BYTES_MAX, SUBMIT_BATCH_BYTES};
+use crate::offsets::PendingOffsets;
+use crate::queues::message_at;
+use crate::replica::{Replica, TermEntry};
+use crate::retry_queues::{Pair, addressee, is_retry_queue};
+use crate::send::{FailedDelivery, SendEncoder};
+use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL};
+
+/// One entry moves at most this many messages.
+const MOVED_PER_ENTRY_MAX: usize = 1024;
+
+/// The retries of all groups.
+pub struct Retries {
+    pub(super) replica: Arc<Replica>,
+    pub(super) config_manager: Arc<ConfigManager>,
+    pub(super) offsets: Arc<PendingOffsets>,
+    pub(crate) encoder: Arc<SendEncoder>,
+    threads: Arc<dyn Threads>,
+    /// An entry takes no more copies once it has this many bytes.
+    pub(crate) entry_bytes: usize,
+    /// Held while retries are made, moved or ended, so that no copy lands in a queue that was just emptied.
+    pub(crate) copying: Mutex<()>,
+    /// Held from the planning of a change of leases or cursors until its outcome is known. It is taken after
+    /// `copying`.
+    pub(crate) turn: Mutex<()>,
+}
+
+/// The place to which the retries of a queue are copied.
+#[derive(Clone)]
+pub(super) enum Destination {
+    /// The queue of each message's pair.
+    Popped,
+    /// The topic from which the group pulls its retries. Those of the topic `except` are dropped.
+    Pulled { except: Option<String> },
+}
+
+/// The copies of consecutive messages of a retry queue.
+#[derive(Default)]
+pub(super) struct Copies {
+    pub(super) entry: TermEntry,
+    /// The offset after the last message that was looked at.
+    pub(super) end: u64,
+    topics: BTreeSet<String>,
+}
+
+impl Retries {
+    /// `entry_bytes` is the largest payload of a log entry.
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        config_manager: Arc<ConfigManager>,
+        offsets: Arc<PendingOffsets>,
+        encoder: Arc<SendEncoder>,
+        threads: Arc<dyn Threads>,
+        entry_bytes: usize,
+    ) -> Self {
+        Self {
+            replica,
+            config_manager,
+            offsets,
+            encoder,
+            threads,
+            entry_bytes: entry_bytes.min(SUBMIT_BATCH_BYTES),
+            copying: Mutex::default(),
+            turn: Mutex::default(),
+        }
+    }
+
+    /// Returns false while the group may return to a release that knows no spare names and no cutoffs.
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.replica.group().feature_level() >= RETRIES_FEATURE_LEVEL
+    }
+
+    /// Returns the queue for a pair's next retry.
+    pub(crate) fn queue_for(&self, pair: Pair<'_>) -> String {
+        if self.is_upgraded() { pair.unshared_queue(self.replica.state()) } else { pair.usual_name() }
+    }
+
+    /// Creates a topic for a group's retries or dead letters. A pair gets its offset in the same change and
+    /// whatever `max_offsets` says, because that offset is the proof that it is owed these messages.
+    pub(crate) async fn open(&self, group: &str, name: &str) -> Result<(), Error> {
+        let is_new = Pair::of_queue(group, name).is_some()
+            && self.replica.state().offsets.get(group, name, 0).is_none();
+        let start = is_new.then(|| start_command((group, name, 0), 0));
+        self.config_manager.create_topic_for_copies(name, start).await
+    }
+
+    /// Gives a group an offset in a queue, unless it has one.
+    pub(super) async fn start(&self, term: u64, queue: (&str, &str, u32), offset: u64) -> Result<(), Error> {
+        if self.replica.state().offsets.get(queue.0, queue.1, queue.2).is_none() {
+            self.replica.change_table_in_term::<Pops>(term, &start_command(queue, offset)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn on_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let own = self.clone();
+        let failed = || Error::Store("the thread that reads retries has failed".to_owned());
+        self.threads.run(move || work(&own)).await.ok_or_else(failed)?
+    }
+
+    /// Calls `read` with a message if it exists and is meant for the queue's group. May block on the disk.
+    pub(super) fn read_own<T>(
+        &self,
+        queue: &PopQueue,
+        offset: u64,
+        read: impl FnOnce(&RecordView<'_>) -> Option<T>,
+    ) -> Result<Option<T>, Error> {
+        let slice = message_at(self.replica.store(), &queue.topic, queue.queue_id, offset)
+            .map_err(|error| Error::Store(error.to_string()))?;
+        let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
+        Ok(record.filter(|record| addressee(record) == Some(&queue.group)).as_ref().and_then(read))
+    }
+
+    /// Returns copies of the first messages in `offsets`, as many as fit an entry, and opens their queues.
+    pub(super) async fn copy(
+        self: &Arc<Self>,
+        queue: &PopQueue,
+        offsets: Range<u64>,
+        destination: Destination,
+    ) -> Result<Copies, Error> {
+        let source = queue.clone();
+        let copies = self.on_thread(move |own| own.encode(&source, offsets, &destination)).await?;
+        for topic in &copies.topics {
+            self.open(&queue.group, topic).await?;
+        }
+        Ok(copies)
+    }
+
+    fn encode(&self, queue: &PopQueue, offsets: Range<u64>, to: &Destination) -> Result<Copies, Error> {
+        let mut copies = Copies { end: offsets.start, ..Copies::default() };
+        for offset in offsets.take(MOVED_PER_ENTRY_MAX) {
+            let copy = self.read_own(queue, offset, |record| {
+                let target = self.target_of(&queue.group, record, to)?;
+                self.encoder.copy_failed(&FailedDelivery::of_retry(&queue.group, record), target, record)
+            })?;
+            if let Some(copy) = copy {
+                let bytes = copies.entry.records.len() + copy.record.len() + LEASE_END_BYTES_MAX;
+                if copies.entry.count > 0 && bytes > self.entry_bytes {
+                    break;
+                }
+                copies.entry.records.extend_from_slice(&copy.record);
+                copies.entry.count += 1;
+                copies.topics.insert(copy.topic);
+            }
+            copies.end = offset + 1;
+        }
+        Ok(copies)
+    }
+
+    /// Returns the topic for the copy of a retry; `None` if it is dropped.
+    fn target_of(&self, group: &str, record: &RecordView<'_>, to: &Destination) -> Option<String> {
+        let topic = Pair::of_retry(record).map(|pair| pair.topic).or(record.property(names::RETRY_TOPIC));
+        let can_be_popped = |topic: &&str| !is_retry_queue(topic) && self.replica.state().topics.has(topic);
+        match to {
+            Destination::Pulled { except: Some(except) } if topic == Some(except) => None,
+            Destination::Pulled { .. } => Some(retry_topic(group)),
+            Destination::Popped => Some(match topic.filter(can_be_popped) {
+                Some(topic) => self.queue_for(Pair { group, topic }),
+                None => dlq_topic(group),
+            }),
+        }
+    }
+
+    pub(super) async fn append(&self, term: u64, entry: TermEntry) -> Result<(), Error> {
+        let outcome = self.replica.submit_and_wait(entry, Some(term)).await;
+        outcome.map(drop).map_err(|error| self.replica.store_error(&error))
+    }
+
+    /// Returns the queues of a retry topic.
+    pub(super) fn queues_of(&self, group: &str, topic: &str) -> Vec<PopQueue> {
+        let count = self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues());
+        let queue = |queue_id| PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
+        (0..count).map(queue).collect()
+    }
+
+    /// Returns the offsets in a queue that its group has neither consumed nor popped.
+    pub(super) fn unread(&self, queue: &PopQueue) -> Range<u64> {
+        let Some(stored) = self.replica.store().queue(&queue.topic, queue.queue_id) else { return 0..0 };
+        self.replica.state().pops.cursor(queue).unwrap_or(0).max(stored.min_offset())..stored.max_offset()
+    }
+}
+
+fn start_command((group, topic, queue_id): (&str, &str, u32), offset: u64) -> PopCommand {
+    PopCommand::Start { group: group.to_owned(), topic: topic.to_owned(), offsets: vec![(queue_id, offset)] }
+}

@@ -1,0 +1,66 @@
+//! Remembers on the leader which topics each group pulls and pops, so that its retries can follow it.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftmq_world::hash::HashMap;
+use tokio::time::Instant;
+
+/// A consumer makes its next request within this time after the last one has ended.
+const PAUSE_MAX: Duration = Duration::from_secs(6);
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy)]
+pub(crate) enum Protocol {
+    Pull,
+    Pop,
+}
+
+/// For each topic of one group, the times until which it counts as pulled and as popped.
+#[derive(Clone, Default)]
+pub(crate) struct GroupReads(HashMap<String, [Option<Instant>; 2]>);
+
+impl GroupReads {
+    pub(crate) fn has(&self, protocol: Protocol, topic: &str) -> bool {
+        self.0.get(topic).is_some_and(|ends| ends[protocol as usize].is_some())
+    }
+
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+}
+
+/// Callers record only topics in which the group has offsets or retries, so the tables' limits bound this.
+#[derive(Default)]
+pub(crate) struct Readers(Mutex<HashMap<String, GroupReads>>);
+
+impl Readers {
+    /// Records a request that may wait this long for a message.
+    pub(crate) fn record(&self, protocol: Protocol, group: &str, topic: &str, wait: Duration) {
+        let end = Some(Instant::now() + wait.min(WAIT_MAX) + PAUSE_MAX);
+        let mut groups = self.0.lock();
+        let ends = match groups.get_mut(group).and_then(|reads| reads.0.get_mut(topic)) {
+            Some(ends) => ends,
+            None => groups.entry(group.to_owned()).or_default().0.entry(topic.to_owned()).or_default(),
+        };
+        ends[protocol as usize] = end.max(ends[protocol as usize]);
+    }
+
+    pub(crate) fn forget(&self, group: &str, topic: &str) {
+        self.0.lock().get_mut(group).and_then(|reads| reads.0.remove(topic));
+    }
+
+    /// Returns the groups that read now.
+    pub(crate) fn present(&self) -> HashMap<String, GroupReads> {
+        let now = Instant::now();
+        let mut groups = self.0.lock();
+        groups.retain(|_, reads| {
+            reads.0.retain(|_, ends| {
+                *ends = ends.map(|end| end.filter(|end| now < *end));
+                *ends != [None; 2]
+            });
+            !reads.0.is_empty()
+        });
+        groups.clone()
+    }
+}

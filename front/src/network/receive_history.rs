@@ -1,0 +1,61 @@
+//! The answers that a push consumer has got over one connection.
+//!
+//! Such a consumer has one receive at a time for each assignment. So its next receive over the same connection
+//! proves that the last answer has arrived, unless it repeats that receive's id, as it does after a timeout.
+
+use std::collections::VecDeque;
+
+use raftmq_broker::pop::AnswerReport;
+use raftmq_world::hash::HashMap;
+
+use crate::limits::GRPC_ASSIGNMENTS_MAX;
+
+/// A receive in doubt repeats this many proofs, as the last leader may not have stored them.
+const REPEATED_PROOFS_MAX: usize = 64;
+
+#[derive(Default)]
+pub(crate) struct ReceiveHistory {
+    /// The last receive by the hash of its assignment.
+    last: HashMap<u64, LastReceive>,
+    /// The ids of the latest answers with messages that have arrived.
+    arrived: VecDeque<u32>,
+    count: u64,
+}
+
+#[derive(Clone, Copy)]
+struct LastReceive {
+    id: u32,
+    /// `None` until the receive is answered.
+    has_messages: Option<bool>,
+}
+
+impl ReceiveHistory {
+    pub(crate) fn begin(&mut self, assignment: u64, id: u32) -> AnswerReport {
+        if self.last.len() >= GRPC_ASSIGNMENTS_MAX {
+            self.last.clear();
+        }
+        self.count += 1;
+        let last = self.last.insert(assignment, LastReceive { id, has_messages: None });
+        let Some(last) = last.filter(|last| last.has_messages.is_some() && last.id != id) else {
+            return AnswerReport { id, arrived: self.arrived.iter().copied().collect(), is_in_doubt: true };
+        };
+        let arrived = (last.has_messages == Some(true)).then_some(last.id);
+        self.arrived.extend(arrived);
+        if self.arrived.len() > REPEATED_PROOFS_MAX {
+            self.arrived.pop_front();
+        }
+        AnswerReport { id, arrived: Vec::from_iter(arrived), is_in_doubt: false }
+    }
+
+    pub(crate) fn set_answered(&mut self, assignment: u64, id: u32, has_messages: bool) {
+        if let Some(last) = self.last.get_mut(&assignment).filter(|last| last.id == id) {
+            last.has_messages = Some(has_messages);
+        }
+    }
+
+    /// Returns the id of the answer if there was just one receive, and it got messages.
+    pub(crate) fn only_answer(&self) -> Option<u32> {
+        let only = self.last.values().next().filter(|_| self.count == 1)?;
+        only.has_messages?.then_some(only.id)
+    }
+}

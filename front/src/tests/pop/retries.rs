@@ -1,0 +1,139 @@
+//! Tests that retries follow their group, count as its lag, and end with it.
+
+use raftmq_broker::owed::{Fate, fate_of};
+
+use super::*;
+
+fn request_with(code: i32, fields: &[(&str, &str)]) -> Command {
+    Command::request(code, fields.iter().copied().collect())
+}
+
+fn lag(f: &Fixture, group: &str) -> u64 {
+    let lags = raftmq_broker::lag::consumer_lags(&f.broker.context.replica);
+    lags.iter().filter(|lag| lag.group == group).map(|lag| lag.messages).sum()
+}
+
+fn position(f: &Fixture, offset: u64) -> u64 {
+    f.group.store().queue("T", 0).unwrap().get(offset).unwrap().physical_offset
+}
+
+fn fate(f: &Fixture, offset: u64) -> Fate {
+    let broker = &f.broker.context.broker;
+    let stored = f.group.store().record_at(position(f, offset)).unwrap();
+    let message = raftmq_message::RecordView::parse(&stored).unwrap();
+    fate_of(&broker.replica, &broker.views.index, "G", &message).unwrap()
+}
+
+fn commit(offset: &str) -> Command {
+    let fields = [("consumerGroup", "G"), ("topic", "T"), ("queueId", "0"), ("commitOffset", offset)];
+    request_with(request::UPDATE_CONSUMER_OFFSET, &fields)
+}
+
+fn send_back(f: &Fixture, offset: u64, level: &str) -> Command {
+    let fields = [("group", "G"), ("offset", &position(f, offset).to_string()), ("delayLevel", level)];
+    request_with(request::CONSUMER_SEND_MSG_BACK, &fields)
+}
+
+async fn fail_next(f: &Fixture, client: &mut Client) {
+    let held = client.pop(pop_of(1)).await;
+    client.call_ok(held[0].release()).await;
+    f.wait_until(|f| f.state.pops.count() == 0).await;
+    f.broker.context.replica.wait_until_visible().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lag_and_state_follow_a_message_to_the_dead_letters() {
+    let (f, mut client) = start_with(&["a", "b"]).await;
+    assert_eq!(fate(&f, 0), Fate::Ready);
+    let held = client.pop(pop_of(2)).await;
+    client.call_ok(held[1].acknowledgement()).await;
+    assert_eq!((lag(&f, "G"), fate(&f, 0), fate(&f, 1)), (1, Fate::InFlight, Fate::Passed));
+    client.call_ok(held[0].release()).await;
+    f.wait_until(|f| (lag(f, "G"), fate(f, 0)) == (1, Fate::Retrying)).await;
+    fail_next(&f, &mut client).await;
+    assert_eq!((lag(&f, "G"), fate(&f, 0)), (0, Fate::Dead));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commit_ends_the_leases_below_it() {
+    let (f, mut client) = start_with(&["a", "b", "c"]).await;
+    let held = client.pop(pop_of(3)).await;
+    client.call_ok(commit("2")).await;
+    assert_eq!(f.state.pops.count(), 1);
+    client.call_ok(held[2].acknowledgement()).await;
+    assert_eq!(f.state.offsets.get("G", "T", 0), Some(3));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_that_was_sent_back_reaches_a_consumer_that_pops() {
+    let (f, mut client) = start_with(&["a"]).await;
+    client.call_ok(send_back(&f, 0, "1")).await;
+    client.call_ok(commit("1")).await;
+    assert!(client.has_nothing_to_pop(false).await);
+    f.wait_until(|f| f.state.offsets.get("G", "%RETRY%G", 0) == Some(1)).await;
+    let held = client.pop(pop_of(1)).await;
+    assert_eq!((bodies(&held), held[0].reconsume_times, lag(&f, "G")), (vec!["a"], 1, 1));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_with_the_name_of_a_pair_neither_gets_nor_deletes_its_retries() {
+    let (f, mut client) = start_with(&["a"]).await;
+    fail_next(&f, &mut client).await;
+    let deletion = || request_with(request::DELETE_TOPIC_IN_BROKER, &[("topic", "%RETRY%G_T")]);
+    assert!(client.call(deletion()).await.remark.unwrap().contains("retries of the group G"));
+    let mut other = pull("%RETRY%G_T", 0, 0, "*");
+    other.ext.set("consumerGroup", "G_T");
+    assert!(client.call(other).await.body.is_empty());
+    assert_eq!(lag(&f, "G_T"), 0);
+    f.wait_until(|f| f.state.offsets.get("G", "%RETRY%G_T", 0) == Some(1)).await;
+    client.call_ok(deletion()).await;
+
+    let mut held = client.pop(pop_of(1)).await;
+    assert_eq!(bodies(&held), ["a"]);
+    held[0].ack.topic = "%RETRY%G_T".into();
+    client.call_ok(held[0].acknowledgement()).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retries_of_both_kinds_end_with_the_backlog_and_with_the_group() {
+    let skip = [("group", "G"), ("topic", "T"), ("timestamp", "-1"), ("isForce", "true")];
+    let deletion = [("groupName", "G"), ("cleanOffset", "true")];
+    for end in [
+        request_with(request::INVOKE_BROKER_TO_RESET_OFFSET, &skip),
+        request_with(request::DELETE_SUBSCRIPTIONGROUP, &deletion),
+    ] {
+        let (f, mut client) = start_with(&["popped", "due", "waiting"]).await;
+        fail_next(&f, &mut client).await;
+        for request in [send_back(&f, 1, "1"), send_back(&f, 2, "18"), commit("3")] {
+            client.call_ok(request).await;
+        }
+        f.wait_until(|f| (lag(f, "G"), [0, 1, 2].map(|at| fate(f, at))) == (2, [Fate::Retrying; 3])).await;
+        client.call_ok(end).await;
+        client
+            .call_ok(put_group(&SubscriptionGroupConfig { group_name: "G".into(), ..Default::default() }))
+            .await;
+        client.call_ok(commit("3")).await;
+        assert!(client.has_nothing_to_pop(false).await);
+        assert_eq!((lag(&f, "G"), [0, 1, 2].map(|at| fate(&f, at))), (0, [Fate::Passed; 3]));
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_that_wait_behind_a_failed_one_keep_their_attempts() {
+    let (f, mut client) = start_with(&["a", "b", "c"]).await;
+    for (expected, consumed) in
+        [(&["a", "b", "c"][..], 0), (&["a", "b", "c"], 1), (&["b", "c"], 1), (&["c"], 1)]
+    {
+        let held = client.pop(PopHeader { order: true, ..pop_of(3) }).await;
+        assert_eq!(bodies(&held), expected);
+        for (at, held) in held.iter().enumerate() {
+            client.call_ok(if at < consumed { held.acknowledgement() } else { held.release() }).await;
+        }
+    }
+    f.stop().await;
+}
