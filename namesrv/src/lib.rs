@@ -9,6 +9,7 @@
 //! | `permissions` | the permission of each request code |
 //! | `user_copy` | a copy of a group's users, for a name server that runs alone |
 //! | `server` | connections |
+//! | `address_shares` | each address's part of the connections and of their memory |
 //!
 //! Brokers register again periodically, so only data from operators is persisted: the KV configuration and changed settings. The
 //! same code runs embedded in a broker's process or standalone.
@@ -18,6 +19,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests reach for the system")
 )]
 
+mod address_shares;
 #[doc(hidden)]
 pub mod fuzzing;
 mod handler;
@@ -106,7 +108,13 @@ pub fn start(config: &NamesrvConfig, kv: Arc<dyn KvStore>, world: &World) -> any
         NamesrvSettings::new(timeout_ms, addr.port()),
         kv,
     );
-    let task = tokio::spawn(server::run(acceptor, handler, config.access.clone(), world.clone()));
+    let task = tokio::spawn(server::run(
+        acceptor,
+        config.clients_max,
+        handler,
+        config.access.clone(),
+        world.clone(),
+    ));
     tracing::info!(%addr, "name server started");
     Ok(Namesrv { addr, task })
 }

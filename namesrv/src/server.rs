@@ -12,10 +12,10 @@ use raftmq_remoting::encode::encode_command;
 use raftmq_remoting::{Command, OtherProtocol, OtherProtocolLog, frame, signature};
 use raftmq_world::{Accepted, Acceptor, Clock, Stream, World};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::address_shares::{AddressShares, Claim};
 use super::handler::RequestHandler;
 use super::permissions::{self, NamesrvAccess, Verdict};
 use super::user_copy::UserCopy;
@@ -26,10 +26,11 @@ pub(super) const CLIENTS_MAX: usize = 20_000;
 pub(super) const BROKER_CONNECTIONS_MAX: usize = 4096;
 /// Limits the size of a frame to the protocol's usual maximum. A registration of 32,768 topics takes about 6 MiB.
 const FRAME_BYTES_MAX: usize = frame::FRAME_LEN_MAX;
-/// Frames up to this length do not count towards [`LARGE_FRAMES_KIB_MAX`].
+/// Frames up to this length do not count towards [`LARGE_FRAMES_BYTES`].
 const SMALL_FRAME_BYTES: usize = 16 * 1024;
-/// Limits the total memory, in KiB, of partly received frames that are longer than [`SMALL_FRAME_BYTES`].
-const LARGE_FRAMES_KIB_MAX: u32 = 64 * 1024;
+/// The memory for partly received frames that are longer than [`SMALL_FRAME_BYTES`], and that for unsent
+/// responses. Each has a reserve of the same size.
+const LARGE_FRAMES_BYTES: usize = 32 * 1024 * 1024;
 /// Buffered responses are flushed once they reach this size, or when all requests received so far are answered.
 const OUTPUT_FLUSH_BYTES: usize = 256 * 1024;
 /// A connection without a complete request for this long is closed, as in RocketMQ.
@@ -51,7 +52,9 @@ struct Server {
     /// When the server started, on the monotonic clock.
     started: Duration,
     next_connection: AtomicU64,
-    large_frames_kib: Arc<Semaphore>,
+    connections: AddressShares,
+    input_bytes: AddressShares,
+    output_bytes: AddressShares,
     /// Logs clients that do not speak the remoting protocol.
     other_protocols: OtherProtocolLog,
 }
@@ -59,6 +62,7 @@ struct Server {
 /// Accepts connections until the task is aborted, which closes them all.
 pub(super) async fn run(
     acceptor: Acceptor,
+    clients_max: usize,
     handler: RequestHandler,
     access: Option<NamesrvAccess>,
     world: World,
@@ -71,7 +75,10 @@ pub(super) async fn run(
         started: world.clock.monotonic(),
         clock: world.clock,
         next_connection: AtomicU64::new(0),
-        large_frames_kib: Arc::new(Semaphore::new(LARGE_FRAMES_KIB_MAX as usize)),
+        // Brokers may have the same address as their clients, so half of their connections are open to all.
+        connections: AddressShares::new(clients_max + BROKER_CONNECTIONS_MAX / 2, BROKER_CONNECTIONS_MAX / 2),
+        input_bytes: AddressShares::new(LARGE_FRAMES_BYTES, LARGE_FRAMES_BYTES),
+        output_bytes: AddressShares::new(LARGE_FRAMES_BYTES, LARGE_FRAMES_BYTES),
         other_protocols: OtherProtocolLog::default(),
     });
     let mut connections = JoinSet::new();
@@ -85,6 +92,10 @@ pub(super) async fn run(
             Accepted { stream, peer, permit } = acceptor.next() => {
                 let (server, network) = (server.clone(), world.network.clone());
                 connections.spawn(async move {
+                    let Some(_claim) = server.connections.try_claim(peer.ip(), 1, true) else {
+                        let remark = "too many connections, refusing a name server's one";
+                        return tracing::warn!(event = "connection-limit", %peer, "{remark}");
+                    };
                     let Ok(stream) = network.secure_accepted(stream, peer).await else { return };
                     if let Err(error) = server.serve(stream, peer).await {
                         tracing::debug!(%peer, error, "connection closed");
@@ -153,20 +164,20 @@ impl Server {
                     Then::Continue => is_stranger &= request.is_response(),
                     Then::Close => should_close = true,
                     Then::Pause => {
-                        write(&mut stream, &mut output).await?;
+                        self.write_within_share(&mut stream, peer, &mut output).await?;
                         sleep(FAILED_AUTHENTICATION_PAUSE).await;
                     }
                 }
                 if output.len() >= OUTPUT_FLUSH_BYTES {
-                    write(&mut stream, &mut output).await?;
+                    self.write_within_share(&mut stream, peer, &mut output).await?;
                 }
             }
-            write(&mut stream, &mut output).await?;
+            self.write_within_share(&mut stream, peer, &mut output).await?;
             if should_close {
                 // Close the connection, because official clients switch to another name server only when their connection closes.
                 return Ok(());
             }
-            memory = self.reserve_memory(&input, memory, is_stranger)?;
+            memory = self.reserve_memory(peer, &input, memory, is_stranger)?;
             if memory.is_none() && input.capacity() > 2 * SMALL_FRAME_BYTES {
                 // Copy the little input that remains to a new buffer, which frees the memory that a large frame needed.
                 input = BytesMut::from(&input[..]);
@@ -240,29 +251,40 @@ impl Server {
     }
 
     /// Reserves memory for the partly received frame in `input`, reusing the permit `reserved` if it is large enough. Returns
-    /// `None` for a small frame, which needs no reservation. Fails if [`LARGE_FRAMES_KIB_MAX`] would be exceeded.
-    fn reserve_memory(
-        &self,
+    /// `None` for a small frame, which needs no reservation. Fails if [`LARGE_FRAMES_BYTES`] would be exceeded.
+    fn reserve_memory<'a>(
+        &'a self,
+        peer: SocketAddr,
         input: &BytesMut,
-        reserved: Option<OwnedSemaphorePermit>,
+        reserved: Option<Claim<'a>>,
         is_stranger: bool,
-    ) -> Result<Option<OwnedSemaphorePermit>, String> {
+    ) -> Result<Option<Claim<'a>>, String> {
         let whole = input.len() + frame::missing_bytes(input).unwrap_or(0);
         if whole <= SMALL_FRAME_BYTES {
             return Ok(None);
         }
-        // The conversion is lossless, as the frame's length was checked against the limit when its header was decoded.
-        let kib = whole.div_ceil(1024) as u32;
-        if reserved.as_ref().is_some_and(|permit| permit.num_permits() >= kib as usize) {
+        if reserved.as_ref().is_some_and(|claim| claim.amount >= whole) {
             return Ok(reserved);
         }
         drop(reserved);
         // A caller that has not authenticated yet must leave memory for the registrations of brokers.
-        let kept_free_kib = if is_stranger { LARGE_FRAMES_KIB_MAX as usize / 2 } else { 0 };
-        match self.large_frames_kib.clone().try_acquire_many_owned(kib) {
-            Ok(permit) if self.large_frames_kib.available_permits() >= kept_free_kib => Ok(Some(permit)),
-            _ => Err(format!("no memory for a frame of {whole} bytes while others are being read")),
-        }
+        let claim = self.input_bytes.try_claim(peer.ip(), whole, !is_stranger);
+        claim
+            .map(Some)
+            .ok_or_else(|| format!("no memory for a frame of {whole} bytes while others are being read"))
+    }
+
+    /// Sends the buffered responses, unless the peer's address leaves too many others unread.
+    async fn write_within_share(
+        &self,
+        stream: &mut Stream,
+        peer: SocketAddr,
+        output: &mut BytesMut,
+    ) -> Result<(), String> {
+        let claim =
+            || self.output_bytes.try_claim(peer.ip(), output.len(), true).ok_or("no memory for responses");
+        let _claim = (output.len() > SMALL_FRAME_BYTES).then(claim).transpose()?;
+        write(stream, output).await
     }
 }
 
