@@ -53,6 +53,19 @@ impl Default for Limits {
     }
 }
 
+/// Returns true if a holder may have `held` of a budget of which all together then use `used`.
+///
+/// Above `limit` lies a reserve of a quarter, in which a holder may have as much as it leaves free. So the
+/// largest holder is refused first, and each holder leaves a part to the next.
+pub fn is_within_share(limit: usize, used: usize, held: usize) -> bool {
+    used <= limit || used + held <= limit.saturating_add(limit / 4)
+}
+
+/// Returns a limit together with the reserve for small holders, and another quarter for operators.
+pub const fn with_reserves(limit: usize) -> usize {
+    limit.saturating_add(limit / 4 * 2)
+}
+
 /// Limits on the replicated tables. The tables are kept in memory and written with every checkpoint. Their entries do not
 /// expire, so operators can change these limits at run time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -56,6 +56,8 @@ pub(super) struct ConsumerGroup<C: Connection> {
     pub(super) subscriptions: HashMap<String, CompiledSubscription>,
     /// The memory used by all subscriptions of the group, in bytes.
     pub(super) memory_bytes: usize,
+    /// The address for which that memory counts: that of the client that has last changed its size.
+    pub(super) holder: Option<std::net::IpAddr>,
     pub(super) members: Members<C>,
     /// The number of members with each [`subscription_fingerprint`], which is a hash of a member's subscriptions. More than one
     /// entry means that the members' subscriptions are inconsistent.
@@ -68,6 +70,7 @@ impl<C: Connection> Default for ConsumerGroup<C> {
             consume_settings: ConsumeSettings::default(),
             subscriptions: HashMap::default(),
             memory_bytes: 0,
+            holder: None,
             members: Members::default(),
             fingerprints: HashMap::default(),
         }

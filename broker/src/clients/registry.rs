@@ -1,5 +1,7 @@
 //! Registers the clients that send heartbeats, subject to [`Limits`], and removes those that unregister, disconnect or time out.
 
+use std::net::IpAddr;
+
 use parking_lot::Mutex;
 
 use super::data::{Client, Connection, ConsumerData};
@@ -7,7 +9,7 @@ use super::group::{ConsumerGroup, SubscriptionChange, subscription_fingerprint};
 use super::members::{Member, Members, accepting_broker};
 use super::tables::{ClientTables, Membership};
 use crate::error::{Error, LimitReached};
-use crate::limits::{CLIENT_EXPIRY, Limits};
+use crate::limits::{CLIENT_EXPIRY, Limits, is_within_share};
 
 /// The connected producers and consumers of all groups.
 pub struct ClientRegistry<C: Connection> {
@@ -43,11 +45,13 @@ impl<C: Connection> ClientRegistry<C> {
     /// Adds or renews a member of a producer group.
     pub fn register_producer(&self, group: &str, client: &Client<C>, now_ms: u64) -> Result<(), Error> {
         let mut tables = self.tables.lock();
-        if !tables.producers.contains_key(group) && tables.producers.len() >= self.groups_max {
+        if !tables.producers.contains_key(group)
+            && !has_room(&tables, client, tables.producers.len(), self.groups_max)
+        {
             return Err(LimitReached::ProducerGroups(self.groups_max).into());
         }
         let membership = Membership { is_consumer: false, group: group.to_owned() };
-        self.check_membership_limits(&tables, &membership, client.connection.id())?;
+        self.check_membership_limits(&tables, &membership, client)?;
         let members = tables.producers.entry(group.to_owned()).or_default();
         let before = add_or_renew_member(members, client, now_ms, self.clients_per_group_max)?;
         tables.all_producers.insert(Member::new(client.clone(), now_ms));
@@ -66,14 +70,17 @@ impl<C: Connection> ClientRegistry<C> {
     ) -> Result<HeartbeatEffect, Error> {
         let mut guard = self.tables.lock();
         let tables = &mut *guard;
-        if !tables.consumers.contains_key(&data.group) && tables.consumers.len() >= self.groups_max {
+        if !tables.consumers.contains_key(&data.group)
+            && !has_room(tables, client, tables.consumers.len(), self.groups_max)
+        {
             return Err(LimitReached::ConsumerGroups(self.groups_max).into());
         }
         let membership = Membership { is_consumer: true, group: data.group.clone() };
-        self.check_membership_limits(tables, &membership, client.connection.id())?;
+        self.check_membership_limits(tables, &membership, client)?;
+        let address = client.connection.address().ip();
         let change = match without_subscriptions {
             true => None,
-            false => Some(self.plan_subscription_change(tables, data)?),
+            false => Some(self.plan_subscription_change(tables, data, address)?),
         };
         let group = tables.consumers.entry(data.group.clone()).or_default();
         let present = group.members.count_by_client_id(&client.id);
@@ -93,7 +100,12 @@ impl<C: Connection> ClientRegistry<C> {
         );
         let (mut are_topics_changed, mut is_filter_changed) = (false, false);
         if let Some(change) = change {
-            tables.subscription_bytes = tables.subscription_bytes - group.memory_bytes + change.memory_bytes;
+            if change.memory_bytes != group.memory_bytes {
+                if let Some(holder) = group.holder.replace(address) {
+                    tables.subscription_bytes.sub(holder, group.memory_bytes);
+                }
+                tables.subscription_bytes.add(address, change.memory_bytes);
+            }
             is_filter_changed = change.is_filter_changed;
             are_topics_changed = group.apply_subscription_change(&data.subscriptions, change);
         }
@@ -103,17 +115,20 @@ impl<C: Connection> ClientRegistry<C> {
     }
 
     /// Computes how a heartbeat would change its group's subscriptions, without applying the change. Fails if they would grow and
-    /// the subscriptions of all groups would then use more memory than `subscription_bytes_max`.
+    /// `address` would then exceed its share of `subscription_bytes_max`.
     fn plan_subscription_change(
         &self,
         tables: &ClientTables<C>,
         data: &ConsumerData,
+        address: IpAddr,
     ) -> Result<SubscriptionChange, Error> {
         let none = ConsumerGroup::default();
         let group = tables.consumers.get(&data.group).unwrap_or(&none);
         let change = group.plan_change(&data.subscriptions);
-        let total = tables.subscription_bytes - group.memory_bytes + change.memory_bytes;
-        if total > self.subscription_bytes_max && change.memory_bytes > group.memory_bytes {
+        let growth = change.memory_bytes.saturating_sub(group.memory_bytes);
+        let total = tables.subscription_bytes.total + growth;
+        let held = tables.subscription_bytes.of(address) + growth;
+        if growth > 0 && !is_within_share(self.subscription_bytes_max, total, held) {
             return Err(LimitReached::SubscriptionBytes(self.subscription_bytes_max).into());
         }
         Ok(change)
@@ -125,13 +140,13 @@ impl<C: Connection> ClientRegistry<C> {
         &self,
         tables: &ClientTables<C>,
         membership: &Membership,
-        connection: u64,
+        client: &Client<C>,
     ) -> Result<(), Error> {
-        let of_connection = tables.by_connection.get(&connection);
+        let of_connection = tables.by_connection.get(&client.connection.id());
         if of_connection.is_some_and(|known| known.contains(membership)) {
             return Ok(());
         }
-        if tables.memberships >= self.memberships_max {
+        if !has_room(tables, client, tables.memberships.total, self.memberships_max) {
             return Err(LimitReached::Memberships(self.memberships_max).into());
         }
         let max = self.memberships_per_connection_max;
@@ -185,6 +200,12 @@ impl<C: Connection> ClientRegistry<C> {
         let silent = tables.memberships_silent_since(now_ms.saturating_sub(CLIENT_EXPIRY.as_millis() as u64));
         tables.remove_memberships(silent)
     }
+}
+
+/// Returns true if a client may add one to `used` groups or memberships. Its share goes by the memberships of
+/// its address, which all members of the Raft group know alike.
+fn has_room<C: Connection>(tables: &ClientTables<C>, client: &Client<C>, used: usize, limit: usize) -> bool {
+    is_within_share(limit, used + 1, tables.memberships.of(client.connection.address().ip()) + 1)
 }
 
 /// Adds or renews a member, and returns the previous member with the same connection. Fails if a new member would take the group

@@ -1,6 +1,8 @@
 //! The maps of the client registry: the clients of each group, and the groups of each connection. The methods here keep the two
 //! directions consistent.
 
+use std::net::IpAddr;
+
 use raftmq_world::hash::{HashMap, HashSet};
 
 use super::data::{Client, Connection};
@@ -16,9 +18,35 @@ pub(super) struct ClientTables<C: Connection> {
     pub(super) consumers: HashMap<String, ConsumerGroup<C>>,
     pub(super) by_connection: HashMap<u64, HashSet<Membership>>,
     /// The number of memberships over all connections.
-    pub(super) memberships: usize,
+    pub(super) memberships: AddressCounts,
     /// The memory used by the subscriptions of all consumer groups, in bytes.
-    pub(super) subscription_bytes: usize,
+    pub(super) subscription_bytes: AddressCounts,
+}
+
+/// An amount in total, and by the address of the clients that hold it.
+#[derive(Default)]
+pub(super) struct AddressCounts {
+    pub(super) total: usize,
+    by_address: HashMap<IpAddr, usize>,
+}
+
+impl AddressCounts {
+    pub(super) fn of(&self, address: IpAddr) -> usize {
+        self.by_address.get(&address).copied().unwrap_or(0)
+    }
+
+    pub(super) fn add(&mut self, address: IpAddr, amount: usize) {
+        self.total += amount;
+        *self.by_address.entry(address).or_default() += amount;
+    }
+
+    pub(super) fn sub(&mut self, address: IpAddr, amount: usize) {
+        self.total -= amount;
+        match self.by_address.get_mut(&address) {
+            Some(held) if *held > amount => *held -= amount,
+            _ => drop(self.by_address.remove(&address)),
+        }
+    }
 }
 
 /// The membership of a connection in one group.
@@ -35,8 +63,8 @@ impl<C: Connection> Default for ClientTables<C> {
             all_producers: Members::default(),
             consumers: HashMap::default(),
             by_connection: HashMap::default(),
-            memberships: 0,
-            subscription_bytes: 0,
+            memberships: AddressCounts::default(),
+            subscription_bytes: AddressCounts::default(),
         }
     }
 }
@@ -47,7 +75,7 @@ impl<C: Connection> ClientTables<C> {
     /// instead.
     pub(super) fn add_membership(&mut self, membership: Membership, client: &Client<C>, is_new: bool) {
         let connection = client.connection.id();
-        self.memberships += usize::from(is_new);
+        self.memberships.add(client.connection.address().ip(), is_new.into());
         // `connection_closed` has already run for a closed connection, so nothing else would remove this membership.
         if client.connection.is_closed() {
             self.remove_membership(connection, &membership);
@@ -79,13 +107,11 @@ impl<C: Connection> ClientTables<C> {
 
     fn remove_producer(&mut self, connection: u64, membership: &Membership) {
         let Some(members) = self.producers.get_mut(&membership.group) else { return };
-        if members.remove(connection).is_none() {
-            return;
-        }
+        let Some(removed) = members.remove(connection) else { return };
         if members.is_empty() {
             self.producers.remove(&membership.group);
         }
-        self.forget_membership(connection, membership);
+        self.forget_membership(&removed.client, membership);
         let mut others = self.by_connection.get(&connection).into_iter().flatten();
         if others.all(|other| other.is_consumer) {
             self.all_producers.remove(connection);
@@ -101,16 +127,20 @@ impl<C: Connection> ClientTables<C> {
         group.forget_subscription_fingerprint(name, removed.fingerprint);
         let must_notify = group.members.count() < present && group.shares_queues();
         if group.members.is_empty() {
-            self.subscription_bytes -= group.memory_bytes;
+            group
+                .holder
+                .into_iter()
+                .for_each(|holder| self.subscription_bytes.sub(holder, group.memory_bytes));
             self.consumers.remove(name);
         }
-        self.forget_membership(connection, membership);
+        self.forget_membership(&removed.client, membership);
         must_notify
     }
 
     /// Removes a membership from `by_connection` and from the total count.
-    fn forget_membership(&mut self, connection: u64, membership: &Membership) {
-        self.memberships -= 1;
+    fn forget_membership(&mut self, client: &Client<C>, membership: &Membership) {
+        let connection = client.connection.id();
+        self.memberships.sub(client.connection.address().ip(), 1);
         let Some(memberships) = self.by_connection.get_mut(&connection) else { return };
         memberships.remove(membership);
         if memberships.is_empty() {

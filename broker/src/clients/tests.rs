@@ -7,6 +7,9 @@ use crate::error::LimitReached;
 use crate::filter::Filter;
 use crate::limits::{CLIENT_EXPIRY, Limits};
 
+/// The id of the only connection with another address.
+const FROM_OTHER_HOST: u64 = 1_000_000;
+
 struct TestConnection {
     id: u64,
     closed: AtomicBool,
@@ -23,7 +26,7 @@ impl Connection for TestConnection {
         self.id
     }
     fn address(&self) -> SocketAddr {
-        ([127, 0, 0, 1], 1).into()
+        ([127, 0, 0, if self.id == FROM_OTHER_HOST { 2 } else { 1 }], 1).into()
     }
     fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Relaxed)
@@ -127,7 +130,7 @@ fn reused_client_id_makes_a_separate_member() {
     assert!(clients.subscription_conflicts("g").is_empty());
     clients.connection_closed(2);
     assert_eq!(
-        (clients.producer_and_consumer_group_counts(), clients.tables.lock().memberships),
+        (clients.producer_and_consumer_group_counts(), clients.tables.lock().memberships.total),
         ((0, 0), 0)
     );
 }
@@ -252,7 +255,7 @@ fn memberships_are_bounded_in_all_and_for_each_connection() {
         clients.connection_closed(connection);
     }
     assert_eq!(clients.producer_and_consumer_group_counts(), (0, 0));
-    assert_eq!(clients.tables.lock().memberships, 0);
+    assert_eq!(clients.tables.lock().memberships.total, 0);
 }
 
 #[test]
@@ -272,10 +275,10 @@ fn subscription_memory_is_bounded_and_freed_with_its_group() {
     assert!(beat(&costly("g0", 2, 100)).is_err());
     assert!(beat(&costly("g0", 3, 50)).is_ok(), "a replacement of the same size is allowed");
     assert!(beat(&costly("g0", 4, 10)).is_ok());
-    assert!(clients.tables.lock().subscription_bytes <= max);
+    assert!(clients.tables.lock().subscription_bytes.total <= max);
     assert!(!clients.tables.lock().consumers.contains_key("another"));
     clients.connection_closed(1);
-    assert_eq!(clients.tables.lock().subscription_bytes, 0);
+    assert_eq!(clients.tables.lock().subscription_bytes.total, 0);
 }
 
 #[test]
@@ -300,4 +303,21 @@ fn heartbeat_of_closed_connection_adds_no_member() {
     a.connection.close();
     clients.register_consumer(&consumer_data("g", &[]), false, &a, 0).unwrap();
     assert_eq!(clients.producer_and_consumer_group_counts(), (0, 0));
+}
+
+#[test]
+fn address_that_has_filled_the_registry_leaves_the_reserve_to_another() {
+    for limits in [
+        Limits { groups: 16, ..Limits::default() },
+        Limits { memberships: 16, ..Limits::default() },
+        Limits { subscription_bytes: 8000, ..Limits::default() },
+    ] {
+        let clients = ClientRegistry::new(&limits);
+        let join = |connection: u64| {
+            let data = consumer_data(&connection.to_string(), &[("t", 1, "*")]);
+            clients.register_consumer(&data, false, &client("a", connection), 0).is_ok()
+        };
+        assert!((16..100).contains(&(0..100).filter(|connection| join(*connection)).count()));
+        assert!(join(FROM_OTHER_HOST));
+    }
 }
