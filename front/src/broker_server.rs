@@ -165,7 +165,9 @@ pub async fn serve_grpc(
             .collect::<Vec<_>>()
     };
     let Some(home) = groups().into_iter().next() else { return };
-    if let Some(_permit) = home.process.connection_limit.try_admit(peer) {
+    if let Some(_permit) = home.process.connection_limit.try_admit(peer)
+        && let Some(_claim) = home.process.admit_connection(peer)
+    {
         grpc::connection::serve(home, Some(Box::new(groups)), stream, peer).await;
     }
 }

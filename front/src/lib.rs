@@ -52,4 +52,5 @@ pub use handlers::transactions::TransactionReport;
 pub use limits::Limits;
 pub use metrics::{BrokerMetrics, ConnectionCount, TopicMetrics};
 pub use name_servers::name_lookup::BrokerLookup;
+pub use network::shares::BudgetUsage;
 pub use reply::{Refusal, RefusalReason};

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 pub(crate) use raftmq_broker::limits::*;
 
-/// Limits that depend on the machine. All others are constants of this module.
+/// Limits that depend on the machine. All others are constants of this module. Those for all connections
+/// together have a reserve above them, which `network/shares.rs` keeps for small holders.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Largest number of client connections. An idle one needs about 2 KiB.
@@ -29,7 +30,7 @@ pub struct Limits {
     /// disconnected. The limit is far above `output_bytes_pause`, because the answers to all requests in flight and one pull
     /// answer of maximum size can still be added after that pause begins.
     pub output_bytes_close: usize,
-    /// Bytes of buffered output for all clients. Above this limit, pulls are answered without messages.
+    /// Bytes of buffered output for all clients. Slices of the log do not count.
     pub output_bytes: usize,
     /// Maximum total size of the partly received requests of all connections. A connection is closed if its request would exceed
     /// this limit.
@@ -76,6 +77,21 @@ pub(crate) const REUSED_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const POOLED_BATCH_BYTES_MIN: usize = 64 * 1024;
 /// Limits the message ids in the answer to a batch. Each needs 57 bytes, and a header must stay below 256 KiB.
 pub(crate) const BATCH_REPLY_IDS_MAX: usize = 4096;
+
+/// Work on this many bytes waits for its turn, and a gRPC response does not copy a body of this size.
+pub(crate) const BULK_BYTES_MIN: usize = 64 * 1024;
+/// One turn writes at most this many bytes, which takes about 0.2 ms with TLS.
+pub(crate) const TURN_BYTES_MAX: usize = 256 * 1024;
+/// A connection may have this many bytes of a request or an answer, even if its holder has no share left.
+pub(crate) const UNSHARED_BYTES_MAX: usize = 4096;
+/// One holder has at most this many jobs that run on background threads or wait for one.
+pub(crate) const JOBS_PER_HOLDER_MAX: usize = 16;
+/// A follower waits this long for a record to reach its own log, before it asks the leader for a copy.
+pub(crate) const OWN_RECORD_WAIT: Duration = Duration::from_millis(20);
+/// A follower gives up an answer if it has not got one of its records after this time, as clients do.
+pub(crate) const RECORD_SEARCH_TIME_MAX: Duration = Duration::from_secs(30);
+/// An answer that waits for a share of memory asks again at this interval.
+pub(crate) const SHARE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// After a pull, a connection's task yields to other tasks if it has more than this many bytes of buffered output.
 pub(crate) const PULL_OUTPUT_BYTES_PER_TURN: usize = PULL_BYTES_MAX;
@@ -180,8 +196,8 @@ pub(crate) const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const REMOTE_CLIENTS_KEPT_TIME: Duration = Duration::from_secs(3);
 /// Limits the buffered output to another member. Above this limit, the connection is closed.
 pub(crate) const MUX_OUTPUT_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Limits the unanswered requests to the clients of another member.
-pub(crate) const CALLS_PER_MUX_MAX: usize = 16 * CALLS_PER_CONNECTION_MAX;
+/// Limits the unanswered requests to another member. Forwarded gRPC calls reach their own limit first.
+pub(crate) const CALLS_PER_MUX_MAX: usize = with_reserves(GRPC_CALLS_MAX) + 16 * CALLS_PER_CONNECTION_MAX;
 
 /// Interval between two regular registrations at a name server, as in RocketMQ.
 pub(crate) const REGISTRATION_INTERVAL: Duration = Duration::from_secs(30);
@@ -235,6 +251,10 @@ pub(crate) const GRPC_CALLS_PER_CONNECTION_MAX: u32 = 16 * 1024;
 pub(crate) const GRPC_CALLS_MAX: usize = 128 * 1024;
 /// Limits the open gRPC calls of a connection on which nobody has logged in.
 pub(crate) const GRPC_STRANGER_CALLS_MAX: usize = 64;
+/// A gRPC call waits at most this long behind failed logins with its user's name.
+pub(crate) const GRPC_LOGIN_WAIT_MAX: Duration = Duration::from_secs(2);
+/// If this many names have just failed to log in on one connection, all logins on it wait.
+pub(crate) const GRPC_PAUSED_NAMES_MAX: usize = 64;
 pub(crate) const GRPC_HEADER_BYTES_MAX: u32 = 8 * 1024;
 /// Limits a gRPC request that is not a send.
 pub(crate) const GRPC_REQUEST_BYTES_MAX: usize = 1024 * 1024;

@@ -14,12 +14,15 @@ use raftmq_world::HistogramCounts;
 use crate::group::group_context::GroupContext;
 use crate::group::stats::BrokerStats;
 use crate::network::client_connection::ClientConnection;
+use crate::network::shares::BudgetUsage;
 
 /// The figures of one group's broker on this node. Those that describe the whole group are filled in only by its leader, so that
 /// a sum over all nodes counts them once.
 #[derive(Debug)]
 pub struct BrokerMetrics {
     pub stats: BrokerStats,
+    /// The budgets of the whole process, which are the same for all its groups.
+    pub budgets: Vec<BudgetUsage>,
     pub settings: Arc<DynamicConfig>,
     pub topic_count: usize,
     pub group_count: usize,
@@ -88,6 +91,7 @@ impl BrokerMetrics {
         let by_topic = || histograms.by_topic.iter().map(|(topic, histograms)| (topic.clone(), histograms));
         let mut metrics = Self {
             stats: context.stats(),
+            budgets: context.process.shares.usage(),
             settings: broker.dynamic_config.current(),
             topic_count: state.topics.count(),
             group_count: state.groups.count(),

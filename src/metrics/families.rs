@@ -6,6 +6,7 @@ use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
 use raftmq_broker::lag::TopicLag;
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_broker::traffic::{TopicTraffic, TopicTrafficKind};
+use raftmq_front::BudgetUsage;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, is_system_group, is_system_topic};
 use raftmq_raft::{DiskStatus, MemberStatus, Role};
 
@@ -189,11 +190,20 @@ pub(super) static FAMILIES: &[Family] = &[
 
     node(("raftmq_log_events", Counter, &["event"]), "Events in the process's log that need an operator",
         |n, out| n.log_events.iter().try_for_each(|(event, count)| out.number(&[event], *count))),
+    node(("raftmq_budget_used", Gauge, &["budget"]), "Use of a budget that all clients share",
+        |n, out| budgets(n).try_for_each(|usage| out.number(&[usage.budget], usage.used as u64))),
+    node(("raftmq_budget_limit", Gauge, &["budget"]), "Above this use, the largest holders are refused",
+        |n, out| budgets(n).try_for_each(|usage| out.number(&[usage.budget], usage.limit as u64))),
     node(("raftmq_memory_bytes", Gauge, &[]), "Memory of the process, without the files that it has mapped",
         |n, out| n.usage.memory_bytes.map_or(Ok(()), |bytes| out.number(&[], bytes))),
     node(("process_cpu_seconds", Counter, &[]), "CPU time of the process",
         |n, out| out.fraction(&[], n.usage.cpu_time.as_secs_f64())),
 ];
+
+fn budgets(node: &NodeFigures) -> impl Iterator<Item = &BudgetUsage> {
+    let running = node.members.iter().filter_map(|(_, figures)| figures.as_ref());
+    running.take(1).flat_map(|figures| &figures.broker.budgets)
+}
 
 fn flag(is_set: bool) -> &'static str {
     if is_set { "true" } else { "false" }

@@ -25,11 +25,13 @@ use crate::grpc;
 use crate::handlers::send_batch::SendBatch;
 use crate::limits::{
     CONNECTION_IDLE_TIMEOUT, LATE_REPLY_THRESHOLD, LEADER_WAIT_MAX, PARTIAL_REQUEST_COPY_BYTES_MAX,
-    READ_BYTES_MAX,
+    READ_BYTES_MAX, TURN_BYTES_MAX, UNSHARED_BYTES_MAX,
 };
 use crate::network::buffers;
 use crate::network::channel::Channel;
+use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
+use crate::network::shares::{Budget, Claim, Holder, ShareExceeded};
 use crate::reply::Refusal;
 
 /// Reason why the broker closes a connection.
@@ -41,8 +43,8 @@ enum ConnectionError {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Command(#[from] CommandError),
-    #[error("{bytes} bytes of unfinished requests are buffered, the limit is {limit}")]
-    BufferedInput { bytes: usize, limit: usize },
+    #[error(transparent)]
+    BufferedInput(#[from] ShareExceeded),
     #[error("a request has not arrived completely in time")]
     SlowSender,
 }
@@ -51,6 +53,7 @@ enum ConnectionError {
 /// in the order in which connections are accepted.
 pub(crate) fn serve_client(context: &Arc<GroupContext>, accepted: Accepted) {
     let Accepted { stream, peer, permit } = accepted;
+    let Some(claim) = context.process.admit_connection(peer) else { return };
     if let Err(error) = stream.reset_unless_shut() {
         tracing::debug!(%peer, %error, "a new connection has ended before it could be served");
     }
@@ -70,7 +73,7 @@ pub(crate) fn serve_client(context: &Arc<GroupContext>, accepted: Accepted) {
             }
             Ok((mut stream, Protocol::Remoting)) => {
                 let inherited = stream.take_preserved();
-                spawn_connection(&context, stream, id, peer, permit, inherited);
+                spawn_connection(&context, stream, id, peer, (permit, claim), inherited, None);
             }
             Err(error) => tracing::debug!(%peer, %error, "a new connection has ended during its handshake"),
         }
@@ -101,12 +104,13 @@ async fn detect_protocol(
 /// never forwarded a second time.
 pub(crate) fn serve_remote_client(
     context: &Arc<GroupContext>,
-    mux_number: u64,
+    (mux_number, mux): (u64, &MuxSession),
     stream: Stream,
     remote_id: u64,
     address: SocketAddr,
 ) {
-    spawn_connection(context, stream, remote_connection_id(mux_number, remote_id), address, (), None);
+    let id = remote_connection_id(mux_number, remote_id);
+    spawn_connection(context, stream, id, address, (), None, Some(mux));
 }
 
 /// Spawns a task that serves a connection. `permit` counts it towards the connection limit until it closes. `inherited` is set if
@@ -118,9 +122,11 @@ fn spawn_connection(
     peer: SocketAddr,
     permit: impl Send + 'static,
     inherited: Option<PreservedConnection>,
+    carrier: Option<&MuxSession>,
 ) {
     let (reader, writer) = stream.into_split();
     let channel = context.process.open_channel(id, peer, writer);
+    carrier.into_iter().for_each(|mux| channel.set_carrier(mux.output.clone()));
     context.connections.add(channel.clone());
     let mut connection = Connection {
         dispatcher: RequestDispatcher::new(context.clone(), channel.clone(), forward_alone),
@@ -131,7 +137,7 @@ fn spawn_connection(
         other_protocol: None,
         journal: None,
         reset_on_restart: None,
-        counted_input: 0,
+        input_claim: None,
         has_refused: false,
     };
     raftmq_world::spawn(async move {
@@ -155,8 +161,8 @@ struct Connection {
     journal: Option<RequestJournal>,
     /// Set if the next broker process should reset the connection after this one is killed.
     reset_on_restart: Option<PreservedConnection>,
-    /// This connection's share of the process-wide `buffered_input` counter: the bytes of a partly received request.
-    counted_input: usize,
+    /// The bytes of a partly received request.
+    input_claim: Option<Claim>,
     /// True once this member has refused a forwarded request because it is not the leader. It then refuses all later requests on
     /// this connection too, since they would otherwise overtake the refused one.
     has_refused: bool,
@@ -172,9 +178,10 @@ impl Connection {
         if let Err(error) = self.read_loop(reader, inherited).await {
             tracing::debug!(peer = %self.channel.peer, %error, "closing a connection");
         }
-        self.count_buffered_input(0);
+        self.input_claim = None;
         self.forwarder = None;
         self.context.close_channel(&self.channel);
+        self.context.charge_output(&self.channel);
         if let Err(error) = writing.await {
             tracing::debug!(peer = %self.channel.peer, %error, "the writing task failed");
         }
@@ -234,29 +241,25 @@ impl Connection {
                 let rest = BytesMut::from(&input[..]);
                 buffers::recycle(std::mem::replace(&mut input, rest));
             }
-            self.count_buffered_input(input.len());
-            let (bytes, limit) = (self.context.process.buffered_input.get(), self.input_limit());
-            if bytes > limit && !input.is_empty() {
-                return Err(ConnectionError::BufferedInput { bytes, limit });
+            self.claim_input(input.len())?;
+            // A large request is read in turns.
+            if input.len() > read && input.len() / TURN_BYTES_MAX > (input.len() - read) / TURN_BYTES_MAX {
+                Box::pin(self.channel.account().wait_for_input_turn()).await;
             }
         }
     }
 
-    /// Returns the bytes of unfinished requests of all connections above which this one is closed. Strangers get only half of the
-    /// limit, so that they cannot cause the connections of users to be closed.
-    fn input_limit(&self) -> usize {
-        let is_stranger = self.context.enforced_access().is_some()
-            && !self.channel.is_authenticated.load(Ordering::Relaxed);
-        self.context.process.limits.input_bytes / if is_stranger { 2 } else { 1 }
-    }
-
-    /// Sets this connection's share of the process-wide `buffered_input` counter to `bytes`.
-    fn count_buffered_input(&mut self, bytes: usize) {
-        if bytes != self.counted_input {
-            self.context.process.buffered_input.add(bytes);
-            self.context.process.buffered_input.sub(self.counted_input);
-            self.counted_input = bytes;
+    /// Counts the `bytes` of a partly received request for their holder, before more of it is read.
+    fn claim_input(&mut self, bytes: usize) -> Result<(), ShareExceeded> {
+        self.input_claim = None;
+        if bytes > UNSHARED_BYTES_MAX {
+            let is_stranger = self.context.enforced_access().is_some()
+                && !self.channel.is_authenticated.load(Ordering::Relaxed);
+            let strangers = is_stranger.then(|| self.context.process.shares.account(Holder::Strangers));
+            let account = strangers.as_ref().unwrap_or(self.channel.account());
+            self.input_claim = Some(account.try_claim(Budget::Input, bytes)?);
         }
+        Ok(())
     }
 
     /// Handles every complete request in `input`.
@@ -361,7 +364,8 @@ impl Connection {
             return Err(Refusal::unavailable("an earlier request of this client was refused"));
         }
         let result = self.dispatcher.handle(command, sends).await;
-        if result.is_ok() {
+        // A leader that is handing over refuses at once, as the forwarding member takes silence for a hang.
+        if result.is_ok() || self.context.is_transferring.load(Ordering::Relaxed) {
             return result;
         }
         // The forwarding member can learn that this member was elected before this member is ready to serve. So wait until it is

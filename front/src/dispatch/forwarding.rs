@@ -32,6 +32,7 @@ use crate::dispatch::forwarding::request::{ReplyTarget, Request};
 use crate::dispatch::requests::{self, ServedBy};
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
+use crate::network::shares::Budget;
 use crate::reply::Refusal;
 
 /// Forwards the requests of one client. Requests that are already queued are still forwarded after the forwarder is dropped.
@@ -85,16 +86,14 @@ impl RequestForwarder {
         self.batch.requests.push((start..end, Request::new(command, guard)));
     }
 
-    /// Queues the batch for forwarding. If the process has too many bytes in flight, refuses the requests as busy where possible.
+    /// Queues the batch for forwarding. If its holder has too many bytes in flight, refuses the requests as busy where possible.
     pub(crate) fn forward_batch(&mut self) {
         if self.batch.requests.is_empty() {
             return;
         }
         let ForwardBatch { mut frames, mut requests } = std::mem::take(&mut self.batch);
-        let process = &self.queue.context.process;
-        let in_flight = process.bytes_in_flight.get();
-        if in_flight > process.limits.bytes_in_flight {
-            let refusal = Refusal::busy(format!("{in_flight} bytes of requests are not answered yet"));
+        if let Err(exceeded) = self.queue.channel.account().admit(Budget::InFlight, 0) {
+            let refusal = Refusal::busy(exceeded);
             (frames, requests) = self.refuse_where_allowed(&frames, requests, &refusal);
         }
         self.queue.add(&frames.freeze(), requests);

@@ -17,14 +17,18 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
 use crate::group::group_context::GroupContext;
+use crate::group::record_sources::send_record;
 use crate::grpc::forwarding::{ForwardedCalls, GRPC_CALL, GRPC_CALL_CANCELLED};
 use crate::handlers::convert::consumer_data;
 use crate::limits::{
     CLIENT_CALL_TIMEOUT, MEMBER_CHECK_INTERVAL, MUX_RECONNECT_DELAY, REMOTE_CLIENTS_KEPT_TIME,
 };
-use crate::network::client_connection::{CLIENT_CONNECTION_FIELD, ClientConnection, RemoteClient};
+use crate::network::client_connection::{
+    CLIENT_ADDRESS_FIELD, CLIENT_CONNECTION_FIELD, ClientConnection, RemoteClient,
+};
 use crate::network::mux::{MuxEvent, MuxReader, MuxSession};
 use crate::network::mux_sessions::{ANSWER_ARRIVED, CLIENT_DISCONNECTED};
+use crate::network::pieces::{POSITIONS_ACCEPTED, READ_RECORD};
 use crate::reply::Refusal;
 use crate::{dispatch::connection, handlers::heartbeat, name_servers::name_server};
 
@@ -71,6 +75,9 @@ async fn run_mux(context: &Arc<GroupContext>, member: u64) -> io::Result<()> {
     let stream = context.replica.group().open_stream(member).await?;
     let (mux, reader) = context.process.open_mux(stream);
     let _close_on_drop = CloseOnDrop(mux.clone());
+    // Earlier releases ignore this command, without a warning only if it names a client.
+    let nobody = [(CLIENT_CONNECTION_FIELD, "0"), (CLIENT_ADDRESS_FIELD, "0.0.0.0:0")];
+    mux.send_oneway(&Command::request(POSITIONS_ACCEPTED, nobody.into_iter().collect()).oneway());
     // Publish the session before sending the existing client registrations. In the opposite order, a heartbeat that arrives
     // between the two steps would never reach the other member.
     context.mux_sessions.set_session(member, Some(mux.clone()));
@@ -193,10 +200,16 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
     let grpc_calls = ForwardedCalls::new(context.clone(), (number, mux.clone()));
     let served = handle_events(&mux, reader, |event| match event {
         MuxEvent::StreamOpened { stream, client, address } => {
-            connection::serve_remote_client(&context, number, stream, client, address);
+            connection::serve_remote_client(&context, (number, &mux), stream, client, address);
         }
         MuxEvent::Command(command) if command.code == request::REGISTER_BROKER => {
             name_server::forward_registration(&context, &mux, command)
+        }
+        MuxEvent::Command(command) if command.code == POSITIONS_ACCEPTED => {
+            mux.output.set_accepts_positions()
+        }
+        MuxEvent::Command(command) if command.code == READ_RECORD => {
+            raftmq_world::spawn(send_record(context.clone(), mux.clone(), command.with_own_memory()));
         }
         MuxEvent::Command(command) if command.code == GRPC_CALL => grpc_calls.start(command),
         MuxEvent::Command(command) if command.code == GRPC_CALL_CANCELLED => grpc_calls.cancel(&command),

@@ -2,18 +2,22 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `answers` | writes a handler's result within its client's share of memory |
 //! | `authorization` | checks who sends a request, and whether it may |
 //! | `connection` | task that reads the requests of one client |
 //! | `forwarding` | requests that are forwarded to the leader |
+//! | `leader_replies` | reads a leader's answers as fast as their client does |
 //! | `member_sync` | connections to the other members, over which they share their client registrations |
 //! | `request_dispatcher` | execution of one client's requests |
 //! | `request_journal` | record of requests, so that a restarted broker can answer them |
 //! | `requests` | table of all request codes and their handlers |
 //! | `send_dispatcher` | execution of one client's sends |
 
+mod answers;
 pub(crate) mod authorization;
 pub(crate) mod connection;
 pub(crate) mod forwarding;
+mod leader_replies;
 pub(crate) mod member_sync;
 pub(crate) mod request_dispatcher;
 pub(crate) mod request_journal;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use raftmq_access::{AccessControl, Denial, FAILED_AUTHENTICATION_PAUSE, Principal};
 use raftmq_broker::clients::accepting_broker;
-use raftmq_remoting::codes::response;
+use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::SendBackHeader;
 use raftmq_remoting::{Command, signature};
 
+use crate::dispatch::answers::{claim_body, write_answer};
 use crate::dispatch::authorization::{Authorization, Rejection};
 use crate::dispatch::requests::{self, Handler, RequestSpec, ServedBy};
 use crate::dispatch::send_dispatcher::SendDispatcher;
@@ -15,7 +16,8 @@ use crate::group::group_context::GroupContext;
 use crate::handlers::send_batch::SendBatch;
 use crate::handlers::subscription_refresh;
 use crate::network::channel::Channel;
-use crate::reply::{HandlerResult, Refusal, may_be_refused, write_result};
+use crate::network::shares::{Budget, Holder};
+use crate::reply::{HandlerResult, Refusal, may_be_refused};
 
 /// Callback that forwards a single request to the new leader, if this member loses leadership while serving it.
 pub(crate) type ForwardAlone = fn(&Arc<GroupContext>, &Arc<Channel>, &Command);
@@ -80,7 +82,8 @@ impl RequestDispatcher {
             }
             Handler::Background(handle) => {
                 self.finish(sends);
-                match self.check_role(spec).and_then(|()| handle(&self.context, &self.channel, command)) {
+                let admitted = self.check_role(spec).and_then(|()| self.admit_body(command));
+                match admitted.and_then(|()| handle(&self.context, &self.channel, command)) {
                     // Later requests of the connection do not wait for this answer.
                     Ok(result) => self.reply_in_background(spec, command, result),
                     Err(refusal) => self.refuse(command, refusal),
@@ -111,6 +114,10 @@ impl RequestDispatcher {
     ) -> Result<Principal, Result<(), Refusal>> {
         let authorization = Authorization { context: &self.context, access, channel: &self.channel, command };
         let mut checked = authorization.check(spec);
+        if let Ok(principal) = &checked {
+            let shares = &self.context.process.shares;
+            self.channel.set_user_account(|| shares.account(Holder::of(principal, self.channel.peer.ip())));
+        }
         if let (Ok(spec), Ok(principal)) = (spec, &checked)
             && spec.names_stored_message()
             && principal.restricted_user().is_some()
@@ -147,6 +154,14 @@ impl RequestDispatcher {
         }
     }
 
+    /// Refuses a request whose body would stay in memory, if its holder has too many bytes in flight.
+    fn admit_body(&self, command: &Command) -> Result<(), Refusal> {
+        match command.body.len() {
+            0 => Ok(()),
+            bytes => self.channel.account().admit(Budget::InFlight, bytes).map_err(Refusal::busy),
+        }
+    }
+
     /// Waits until the message that a consumer sends back is readable. Also applies the connection's flow control before each
     /// send-back, not just once per socket read, because a request of a few bytes can make the broker copy a large message.
     async fn prepare_send_back(&self, command: &Command, sends: &mut SendBatch) {
@@ -175,7 +190,7 @@ impl RequestDispatcher {
             return self.refuse(command, Refusal::busy("too many bytes wait to be sent"));
         }
         let result = match self.check_role(spec) {
-            Ok(()) => handle(&self.context, &self.channel, command).await,
+            Ok(()) => claim_body(&self.channel, handle(&self.context, &self.channel, command).await),
             Err(refusal) => Err(refusal),
         };
         if let Err(refusal) = &result
@@ -196,7 +211,7 @@ impl RequestDispatcher {
             );
         }
         if !command.is_oneway() {
-            self.channel.write(|out| write_result(out, command, result));
+            write_answer(&self.channel, command, result);
         }
         // Most of these handlers never suspend, so yield here to let other connections run.
         tokio::task::yield_now().await;
@@ -218,7 +233,8 @@ impl RequestDispatcher {
         if command.is_oneway() {
             return Ok(());
         }
-        self.channel.begin_requests(1, 0);
+        let bytes = command.body.len();
+        self.channel.begin_requests(1, bytes);
         // `may_be_refused` is false for consumer offset queries, as clients misread a temporary error as "no offset". If this
         // member loses leadership, such a query is forwarded instead of refused, which needs a full copy of the request.
         let follows_the_leader = spec.follows_the_leader();
@@ -231,7 +247,13 @@ impl RequestDispatcher {
             (self.context.clone(), self.channel.clone(), self.forward_alone);
         let is_local = self.is_local_client();
         raftmq_world::spawn(async move {
-            let result = result.await;
+            let result = match request.code {
+                request::QUERY_MESSAGE => Box::pin(channel.account().run_job(result)).await,
+                _ => result.await,
+            };
+            let result = claim_body(&channel, result);
+            // A pop writes its messages itself, as they are slices of the log.
+            let is_answered = request.code == request::POP_MESSAGE && result.is_ok();
             if let Err(refusal) = &result
                 && is_local
                 && (refusal.is_withheld(request.code) || (follows_the_leader && refusal.needs_leader))
@@ -239,16 +261,17 @@ impl RequestDispatcher {
                 if refusal.needs_leader {
                     forward_alone(&context, &channel, &request);
                 }
-            } else {
+            } else if !is_answered {
                 // This code makes the member that has forwarded the request try the next leader.
                 let result = result.map_err(|refusal| match follows_the_leader && refusal.needs_leader {
                     true => Refusal::new(response::NOT_LEADER_FOR_QUEUE, refusal.remark),
                     false => refusal,
                 });
                 context.stats.count_failed_result(&result);
-                channel.write_when_drained(|out| write_result(out, &request, result)).await;
+                channel.wait_to_write().await;
+                write_answer(&channel, &request, result);
             }
-            channel.end_requests(1, 0);
+            channel.end_requests(1, bytes);
         });
         Ok(())
     }
@@ -260,7 +283,10 @@ impl RequestDispatcher {
         command: &Command,
         sends: &mut SendBatch,
     ) -> Result<(), Refusal> {
-        let outcome = self.send_dispatcher.send(spec, command, sends).await;
+        let outcome = match self.channel.account().admit(Budget::InFlight, command.body.len()) {
+            Ok(()) => self.send_dispatcher.send(spec, command, sends).await,
+            Err(exceeded) => Err(self.context.explain_overload(Refusal::busy(exceeded))),
+        };
         outcome.or_else(|refusal| {
             if !refusal.needs_leader {
                 self.context.stats.count_put_failed(1);

@@ -13,6 +13,10 @@ const DIGESTS_MAX: usize = 200_000;
 pub(crate) struct BodyDigests(Mutex<RecentMap<i64, [u8; 16], DIGESTS_MAX>>);
 
 impl BodyDigests {
+    pub(crate) fn has(&self, physical_offset: u64) -> bool {
+        self.0.lock().get(&physical_offset.cast_signed()).is_some()
+    }
+
     pub(crate) fn md5_of(&self, record: &RecordView<'_>) -> [u8; 16] {
         let known = self.0.lock().get(&record.physical_offset()).copied();
         known.unwrap_or_else(|| {

@@ -22,7 +22,7 @@ use crate::group::refusal_log::RefusalLog;
 use crate::group::registration_status::{RegistrationStatus, broker_id};
 use crate::group::stats::{BrokerStats, Stats};
 use crate::group::subscription_refreshes::SubscriptionRefreshes;
-use crate::limits::{CONNECTION_IDLE_TIMEOUT, OVERLOAD_LATENCY_MIN, OVERLOAD_REPORT_TIME};
+use crate::limits::{CONNECTION_IDLE_TIMEOUT, OVERLOAD_LATENCY_MIN, OVERLOAD_REPORT_TIME, with_reserves};
 use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
 use crate::network::connections::Connections;
@@ -80,7 +80,11 @@ impl GroupContext {
             dynamic_config: config.dynamic_config.clone(),
             initial_settings: config.initial_settings.clone(),
             histogram_topics: config.histogram_topics.clone(),
-            limits: process.limits.group.clone(),
+            // The shares decide which pulls and pops may wait, so the broker needs room for the reserves.
+            limits: raftmq_broker::Limits {
+                held_pulls: with_reserves(process.limits.group.held_pulls),
+                ..process.limits.group.clone()
+            },
         };
         let world = &process.world;
         let env = BrokerEnv {

@@ -11,6 +11,7 @@
 //! | `other_groups` | queues and addresses of other broker groups |
 //! | `process_context` | resources that all groups of a process share |
 //! | `rebalance_notifier` | tells consumers to rebalance when their consumer group changes |
+//! | `record_sources` | records that a leader's answer names by their positions |
 //! | `refusal_log` | limit on log lines about refused requests |
 //! | `registration_status` | topics that each name server knows |
 //! | `stats` | counters and rates |
@@ -27,6 +28,7 @@ pub(crate) mod other_groups;
 pub(crate) mod process_context;
 pub(crate) mod producer_groups;
 pub(crate) mod rebalance_notifier;
+pub(crate) mod record_sources;
 pub(crate) mod refusal_log;
 pub(crate) mod registration_status;
 pub(crate) mod stats;

@@ -14,11 +14,12 @@ use tokio::time::Instant;
 
 use crate::limits::{
     CONCURRENT_LOOKUPS_MAX, CONCURRENT_REPORTS_MAX, CONSUMER_STATUS_REQUESTS_MAX, Limits,
-    MUX_OUTPUT_BYTES_MAX, NAME_SERVER_TIMEOUT, PEER_REQUESTS_MAX,
+    MUX_OUTPUT_BYTES_MAX, NAME_SERVER_TIMEOUT, PEER_REQUESTS_MAX, with_reserves,
 };
 use crate::network::channel::Channel;
 use crate::network::gauge::Gauge;
 use crate::network::mux::{MuxReader, MuxSession};
+use crate::network::shares::{Budget, Claim, Holder, Shares};
 use crate::reply::Refusal;
 
 /// Executes a request 100005 or 100006 for the broker of the given name, and returns the body of the answer. Returns `None` if
@@ -42,12 +43,7 @@ pub struct ProcessContext {
     pub(crate) lookups: Semaphore,
     /// The total size of the sends and forwarded requests that have not been answered yet.
     pub(crate) bytes_in_flight: Gauge,
-    /// Bytes of buffered output, over all connections.
-    pub(crate) buffered_output: Arc<Gauge>,
-    /// Bytes of incomplete requests, over all connections.
-    pub(crate) buffered_input: Gauge,
-    /// The open gRPC calls of all connections.
-    pub(crate) grpc_calls: Gauge,
+    pub(crate) shares: Arc<Shares>,
     /// Log of the clients that do not speak the remoting protocol.
     pub(crate) other_protocols: OtherProtocolLog,
     pub(crate) admin_handler: OnceLock<AdminHandler>,
@@ -59,16 +55,18 @@ pub struct ProcessContext {
 impl ProcessContext {
     pub fn new(limits: Limits, world: World) -> Self {
         Self {
-            connection_limit: ConnectionLimit::new("a client's", limits.connections, LimitPolicy::Refuse)
-                .with_address_limit(limits.connections_per_address),
+            connection_limit: ConnectionLimit::new(
+                "a client's",
+                with_reserves(limits.connections),
+                LimitPolicy::Refuse,
+            )
+            .with_address_limit(limits.connections_per_address),
             peers: ConnectionPool::new(world.network.clone(), NAME_SERVER_TIMEOUT, PEER_REQUESTS_MAX),
             status_requests: Semaphore::new(CONSUMER_STATUS_REQUESTS_MAX),
             reports: Semaphore::new(CONCURRENT_REPORTS_MAX),
             lookups: Semaphore::new(CONCURRENT_LOOKUPS_MAX),
             bytes_in_flight: Gauge::default(),
-            buffered_output: Arc::default(),
-            buffered_input: Gauge::default(),
-            grpc_calls: Gauge::default(),
+            shares: Shares::new(&limits),
             other_protocols: OtherProtocolLog::default(),
             admin_handler: OnceLock::new(),
             // Ids start at 1 because 0 is reserved. A forwarded client's id includes the id of the member connection that it came
@@ -91,13 +89,24 @@ impl ProcessContext {
         self.admin_handler.get_or_init(|| handler);
     }
 
-    /// Returns a refusal if `bytes` more bytes of unanswered messages would exceed `Limits::bytes_in_flight`.
+    /// Returns a refusal if `bytes` more bytes of unanswered messages would exceed `Limits::bytes_in_flight`
+    /// with all its reserves. The dispatcher has checked the sender's share before.
     pub(crate) fn admit_bytes(&self, bytes: usize) -> Result<(), Refusal> {
-        let (in_flight, limit) = (self.bytes_in_flight.get() + bytes, self.limits.bytes_in_flight);
+        let in_flight = self.bytes_in_flight.get() + bytes;
+        let limit = with_reserves(self.limits.bytes_in_flight);
         if in_flight <= limit {
             return Ok(());
         }
         Err(Refusal::busy(format!("{in_flight} bytes of messages are not stored yet, the limit is {limit}")))
+    }
+
+    /// Counts a connection for its address, as its user is not known yet. Logs a refusal.
+    pub(crate) fn admit_connection(&self, peer: SocketAddr) -> Option<Claim> {
+        let claimed = self.shares.account(Holder::Address(peer.ip())).try_claim(Budget::Connections, 1);
+        if let Err(error) = &claimed {
+            tracing::warn!(event = "connection-limit", %peer, "too many connections, refusing one: {error}");
+        }
+        claimed.ok()
     }
 
     /// Returns this machine's wall-clock time, in ms since the epoch.
@@ -129,17 +138,24 @@ impl ProcessContext {
     /// Creates a multiplexed connection to another member over a stream.
     pub(crate) fn open_mux(&self, stream: Stream) -> (Arc<MuxSession>, MuxReader) {
         let (reader, writer) = stream.into_split();
-        let limits = Limits { output_bytes_close: MUX_OUTPUT_BYTES_MAX, ..self.limits.clone() };
+        let limits = Limits {
+            output_bytes_close: MUX_OUTPUT_BYTES_MAX,
+            output_bytes: MUX_OUTPUT_BYTES_MAX,
+            ..self.limits.clone()
+        };
         // `Channel` requires a peer address. A dummy will do, as each multiplexed stream carries the address of its own client.
         let nobody = SocketAddr::from(([0, 0, 0, 0], 0));
         let id = self.next_connection_id();
-        let output = Channel::new(id, nobody, writer, &limits, self.buffered_output.clone());
+        // The connection has budgets and turns of its own, so that no client can delay a member.
+        let account = Shares::new(&limits).account(Holder::Address(nobody.ip()));
+        let output = Channel::new(id, nobody, writer, &limits, account);
         MuxSession::new(Arc::new(output), reader)
     }
 
     /// Creates the [`Channel`] through which replies are written to a new client connection.
     pub(crate) fn open_channel(&self, id: u64, peer: SocketAddr, sink: WriteHalf) -> Arc<Channel> {
-        let channel = Channel::new(id, peer, sink, &self.limits, self.buffered_output.clone());
+        let channel =
+            Channel::new(id, peer, sink, &self.limits, self.shares.account(Holder::Address(peer.ip())));
         channel.record_activity(self.uptime_ms());
         Arc::new(channel)
     }

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use raftmq_access::{Actions, Denial, FAILED_AUTHENTICATION_PAUSE, Need, Principal};
+use raftmq_access::{Actions, Denial, Need, Principal};
 use raftmq_broker::retry_queues::require_topic;
 use raftmq_grpc::pb::Code;
 use raftmq_grpc::{Method, Request};
@@ -24,12 +24,6 @@ impl Caller {
         let (context, mut caller) = (&call.context, Self { principal: None, method });
         let Some(access) = context.enforced_access() else { return Ok(caller) };
         let connection = call.connection();
-        let now_ms = context.process.uptime_ms();
-        if connection.is_some_and(|connection| now_ms < connection.next_login_ms.load(Ordering::Relaxed)) {
-            return Err(
-                caller.deny(call, &Denial::Unauthenticated { cause: "too soon after a failed login" })
-            );
-        }
         // The users are read under the lock, so a call either is among the grants or is checked against newer users.
         let mut grants = connection.map(|connection| connection.grants.lock());
         let (directory, metadata) = (context.state.users.directory(), &call.metadata);
@@ -47,13 +41,7 @@ impl Caller {
             Err(_) if directory.version() == 0 => {
                 Err(Failure::new(Code::InternalServerError, "this broker knows no users yet"))
             }
-            Err(denial) => {
-                let next_ms = now_ms + FAILED_AUTHENTICATION_PAUSE.as_millis() as u64;
-                connection
-                    .iter()
-                    .for_each(|connection| connection.next_login_ms.store(next_ms, Ordering::Relaxed));
-                Err(caller.deny(call, &denial))
-            }
+            Err(denial) => Err(caller.deny(call, &denial)),
         }
     }
 

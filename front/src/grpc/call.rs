@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftmq_access::Principal;
 use raftmq_broker::Error;
 use raftmq_broker::filter::Filter;
 use raftmq_broker::pop::AnswerReport;
@@ -12,16 +13,20 @@ use raftmq_broker::state::SubscriptionGroup;
 use raftmq_grpc::pb::{self, Code};
 use raftmq_grpc::{Metadata, ProtoDuration, ProtoMessage, duration_from, records};
 use raftmq_message::RecordView;
+use raftmq_store::LogSlice;
 use tokio::time::Instant;
 
 use super::failure::Failure;
 use crate::group::group_context::GroupContext;
-use crate::limits::{GRPC_ANSWER_TIME, GRPC_POLL_TIME};
+use crate::limits::{BULK_BYTES_MIN, GRPC_ANSWER_TIME, GRPC_POLL_TIME, PULL_BYTES_MAX};
 use crate::network::grpc_connection::GrpcConnection;
+use crate::network::grpc_outlet::Outlet;
 use crate::network::mux::MuxSession;
+use crate::network::pieces::Piece;
+use crate::network::shares::Holder;
 
 /// The encoded responses of a call. Only receives and pulls have more than one.
-pub(super) type Answer = Vec<Bytes>;
+pub(super) type Answer = Vec<Piece>;
 pub(super) type CallResult = Result<Answer, Failure>;
 
 pub(super) struct Call {
@@ -31,6 +36,8 @@ pub(super) struct Call {
     /// The id of the client's connection on this member, whichever member has accepted it.
     pub(super) connection_id: u64,
     pub(super) origin: Origin,
+    /// The caller's account, and its output if the client is connected to this member.
+    pub(super) outlet: Arc<Outlet>,
     pub(super) began: Instant,
     /// For a push consumer's receive: which earlier answers have reached it.
     pub(super) answers: AnswerReport,
@@ -51,6 +58,13 @@ pub(super) fn answer(response: &impl ProtoMessage) -> CallResult {
 
 pub(super) fn answer_ok() -> CallResult {
     answer(&pb::StatusResponse { status: Some(pb::Status::ok()) })
+}
+
+/// Returns the holder for which a call counts, once its signature has been checked.
+pub(super) fn holder_of(context: &GroupContext, metadata: &Metadata, peer: SocketAddr) -> Holder {
+    let name = context.enforced_access().and_then(|_| metadata.access_key());
+    let user = name.and_then(|name| context.state.users.directory().user(name).cloned());
+    user.map_or(Holder::Address(peer.ip()), |user| Holder::of(&Principal::User(user), peer.ip()))
 }
 
 impl Call {
@@ -78,8 +92,31 @@ impl Call {
     /// Waits until the connection can take a large answer.
     pub(super) async fn wait_to_write(&self) {
         match &self.origin {
-            Origin::Client(connection) => connection.wait_to_write().await,
+            Origin::Client(_) => self.outlet.wait_to_write().await,
             Origin::Member(mux) => mux.wait_to_write().await,
+        }
+    }
+
+    /// Waits until the messages in `records` can be encoded without delaying others.
+    pub(super) async fn prepare_delivery(&self, records: &[LogSlice]) {
+        let account = &self.outlet.account;
+        for large in records.iter().filter(|slice| slice.len() > PULL_BYTES_MAX) {
+            Box::pin(account.run_job(self.compute_digest(large.clone()))).await;
+        }
+        if records.iter().map(|slice| slice.len()).sum::<usize>() >= BULK_BYTES_MIN {
+            account.wait_for_turn().await;
+        }
+        self.wait_to_write().await;
+    }
+
+    /// Computes the digest of a large message on a background thread, as that takes 2 ms for each MB.
+    async fn compute_digest(&self, record: LogSlice) {
+        if !self.context.body_digests.has(record.physical_offset()) {
+            let digest = move |context: &GroupContext| {
+                RecordView::parse(&record).map(|record| context.body_digests.md5_of(&record))
+            };
+            // After a failure, `message_of` computes the digest.
+            let _ = self.context.run_lookup(digest).await;
         }
     }
 

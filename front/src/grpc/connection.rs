@@ -64,7 +64,7 @@ pub(crate) async fn serve(
         peer,
         stream.is_encrypted(),
         &process.limits,
-        process.buffered_output.clone(),
+        process.shares.clone(),
     ));
     home.grpc_clients.add_connection(connection.clone());
     let service = Arc::new(Service { home: home.clone(), node_groups, connection: connection.clone() });
@@ -127,7 +127,10 @@ async fn wait_until_idle(connection: &GrpcConnection) {
     loop {
         let active_ms = connection.active_ms.load(Ordering::Relaxed);
         tokio::time::sleep(CONNECTION_IDLE_TIMEOUT).await;
-        if connection.open_calls.get() == 0 && connection.active_ms.load(Ordering::Relaxed) == active_ms {
+        let is_idle =
+            connection.open_calls.get() == 0 && connection.active_ms.load(Ordering::Relaxed) == active_ms;
+        // A slice of the log keeps its segment on the disk, so it must not wait for ever.
+        if is_idle || connection.is_stalled() {
             return;
         }
     }

@@ -17,16 +17,20 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::authorization::Caller;
-use super::call::{Call, CallResult, Origin};
+use super::call::{Call, CallResult, Origin, holder_of};
 use super::failure::Failure;
 use super::methods::{self, ServedBy, Traffic, spec_of};
 use crate::group::group_context::GroupContext;
 use crate::group::leader::{CurrentLeader, wait_for_successor};
+use crate::group::record_sources::RecordSources;
 use crate::limits::{
     FORWARD_RETRY_DELAY, GRPC_FORWARD_TIME_MAX, GRPC_REFUSAL_TIME, OLD_LEADER_TIMEOUT, SEND_LEADER_WAIT_MAX,
 };
 use crate::network::calls::CallError;
+use crate::network::grpc_outlet::Outlet;
 use crate::network::mux::MuxSession;
+use crate::network::pieces::{ForwardedPiece, Piece};
+use crate::network::shares::Budget;
 use crate::reply::{Refusal, RefusalReason};
 
 /// Request code between members: the body is a [`ForwardedCall`].
@@ -59,6 +63,7 @@ struct ForwardedCall {
     answer_id: Option<u32>,
     #[prost(fixed32, repeated, tag = "21")]
     arrived: Vec<u32>,
+    /// Only leaders of earlier releases read this.
     #[prost(uint64, tag = "9")]
     charged_bytes: u64,
 }
@@ -75,30 +80,45 @@ struct ForwardedResult {
     /// The label of the failure's reason in the metrics.
     #[prost(string, tag = "4")]
     reason: String,
+    /// Replaces `answer` if that has large messages, and the follower accepts their positions.
+    #[prost(message, repeated, tag = "5")]
+    pieces: Vec<ForwardedPiece>,
 }
 
-impl From<CallResult> for ForwardedResult {
-    fn from(result: CallResult) -> Self {
+impl ForwardedResult {
+    fn new(result: CallResult, accepts_positions: bool) -> Self {
+        let whole = |piece: Piece| match piece.record {
+            Some(_) => [&piece.head[..], &piece.body()].concat().into(),
+            None => piece.head,
+        };
         match result {
-            Ok(answer) => Self { answer, ..Self::default() },
+            Ok(answer) if accepts_positions && answer.iter().any(|piece| piece.record.is_some()) => {
+                Self { pieces: answer.into_iter().map(ForwardedPiece::from).collect(), ..Self::default() }
+            }
+            Ok(answer) => Self { answer: answer.into_iter().map(whole).collect(), ..Self::default() },
             Err(failure) => Self {
-                answer: Vec::new(),
                 status: Some(failure.status()),
                 needs_leader: failure.needs_leader,
                 reason: failure.reason.label().to_owned(),
+                ..Self::default()
             },
         }
     }
-}
 
-impl From<ForwardedResult> for CallResult {
-    fn from(ForwardedResult { answer, status, needs_leader, reason }: ForwardedResult) -> Self {
-        match status {
-            None => Ok(answer),
-            Some(status) => {
-                Err(Failure { needs_leader, reason: RefusalReason::from_label(&reason), ..status.into() })
-            }
+    async fn complete(self, call: &Call, leader: &MuxSession) -> CallResult {
+        let Self { answer, status, needs_leader, reason, pieces } = self;
+        if let Some(status) = status {
+            return Err(Failure {
+                needs_leader,
+                reason: RefusalReason::from_label(&reason),
+                ..status.into()
+            });
         }
+        if pieces.is_empty() {
+            return Ok(answer.into_iter().map(|head| Piece { head, record: None }).collect());
+        }
+        let sources = RecordSources { context: &call.context, leader, account: &call.outlet.account };
+        Box::pin(sources.complete(pieces)).await.map_err(|_| Failure::interrupted())
     }
 }
 
@@ -154,7 +174,20 @@ async fn wait_for_leader(context: &GroupContext, deadline: Instant) {
 async fn execute_here(call: &Call, caller: &Caller, request: &Request) -> CallResult {
     call.context.leader_term()?;
     caller.check_rate(call)?;
-    methods::handle(call, request).await
+    let _claim = match request {
+        Request::SendMessage(send) => {
+            let bytes = send.messages.iter().map(|message| message.body.len()).sum();
+            let claimed = call.outlet.account.try_claim(Budget::InFlight, bytes);
+            Some(claimed.map_err(|exceeded| call.context.explain_overload(Refusal::busy(exceeded)))?)
+        }
+        _ => None,
+    };
+    let answer = methods::handle(call, request).await?;
+    if matches!(request, Request::ReceiveMessage(_) | Request::PullMessage(_)) {
+        let bytes = answer.iter().map(|piece| piece.head.len() + piece.body().len()).sum();
+        call.context.charge(call.metadata.access_key(), bytes);
+    }
+    Ok(answer)
 }
 
 /// Cancels a forwarded call on the leader if it is dropped before the call has its result.
@@ -213,9 +246,17 @@ async fn forward(
     if !polls {
         call.context.stats.forward_times.record_duration(sent_at.elapsed(), 1);
     }
-    ForwardedResult::decode(answer.body)
+    if polls {
+        // The answer cannot wait without its memory. Its messages come again, like those of a lost answer.
+        call.outlet.admit().map_err(Refusal::busy)?;
+    }
+    let result = ForwardedResult::decode(answer.body);
+    // The header would keep the buffer of the connection.
+    drop(answer.ext);
+    result
         .map_err(|error| Failure::new(Code::InternalServerError, error.to_string()))?
-        .into()
+        .complete(call, mux)
+        .await
 }
 
 /// Executes the calls that one other member forwards. Those that wait for messages end when it is dropped.
@@ -235,7 +276,7 @@ impl ForwardedCalls {
     pub(crate) fn start(&self, command: Command) {
         let (mux, mut answer) = (self.mux.clone(), Command::response_to(&command, response::SUCCESS));
         let mut reply = move |result: CallResult| {
-            answer.body = ForwardedResult::from(result).encode_to_vec().into();
+            answer.body = ForwardedResult::new(result, mux.output.accepts_positions()).encode_to_vec().into();
             mux.send_oneway(&answer);
         };
         // A waiting call must not keep the whole buffer of the connection.
@@ -265,7 +306,10 @@ impl ForwardedCalls {
         let method = Method::from_name(&forwarded.method)
             .filter(|method| spec_of(*method).served_by == ServedBy::Leader);
         let (method, peer) = method.zip(forwarded.client_address.parse().ok()).ok_or_else(unknown)?;
+        let process = &self.context.process;
+        let account = process.shares.account(holder_of(&self.context, &forwarded.metadata, peer));
         let call = Call {
+            outlet: Outlet::new(account, process.limits.output_bytes_pause),
             context: self.context.clone(),
             metadata: forwarded.metadata,
             peer,
@@ -277,7 +321,7 @@ impl ForwardedCalls {
                 arrived: forwarded.arrived,
                 is_in_doubt: forwarded.is_in_doubt || forwarded.unconfirmed_ms.is_some(),
             },
-            charged_bytes: forwarded.charged_bytes,
+            charged_bytes: forwarded.request.len() as u64,
             is_address_own: false,
         };
         Ok((call, method, forwarded.number, Request::decode(method, forwarded.request)?))

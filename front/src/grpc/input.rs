@@ -1,46 +1,51 @@
-//! Reads the requests of calls, within the process's limit on their bytes.
+//! Reads the requests of calls, within their holders' shares of memory.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http_body_util::{BodyExt, BodyStream, Limited, StreamBody};
 use hyper::body::{Body, Incoming};
+use parking_lot::Mutex;
 use raftmq_grpc::framing::{self, Messages, RpcStatus};
 use tokio::time::timeout;
 
 use crate::group::process_context::ProcessContext;
+use crate::limits::TURN_BYTES_MAX;
+use crate::network::shares::{Account, Budget, Claim};
 
 /// gRPC puts this many bytes before each message.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// Counts the bytes of a call's request as buffered input until it is dropped.
 pub(super) struct InputMeter {
     process: Arc<ProcessContext>,
-    bytes: AtomicUsize,
+    claim: Mutex<Claim>,
 }
 
 impl InputMeter {
-    pub(super) fn new(process: &Arc<ProcessContext>) -> Arc<Self> {
-        Arc::new(Self { process: process.clone(), bytes: AtomicUsize::new(0) })
+    pub(super) fn new(process: &Arc<ProcessContext>, account: &Arc<Account>) -> Arc<Self> {
+        Arc::new(Self { process: process.clone(), claim: Mutex::new(account.claim(Budget::Input, 0)) })
     }
 
     /// Stops counting the bytes that have arrived so far.
     pub(super) fn release(&self) {
-        self.process.buffered_input.sub(self.bytes.swap(0, Ordering::Relaxed));
+        self.claim.lock().release();
     }
 
-    /// Calls get half of the limit, so that they cannot cause remoting connections to be closed.
+    /// A holder's calls get half of the limit, so that they cannot have its remoting connections closed.
     fn count(&self, bytes: usize) -> Result<(), RpcStatus> {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let (buffered, limit) = (self.process.buffered_input.add(bytes), self.process.limits.input_bytes / 2);
-        if buffered <= limit {
-            return Ok(());
+        let mut claim = self.claim.lock();
+        let held = claim.account().held(Budget::Input) + bytes;
+        let limit = self.process.limits.input_bytes / 2;
+        if held > limit {
+            let reason = format!("{held} bytes of requests are not answered yet, the limit is {limit}");
+            return Err(RpcStatus::resource_exhausted(reason));
         }
-        Err(RpcStatus::resource_exhausted(format!(
-            "{buffered} bytes of requests are not answered yet, the limit is {limit}"
-        )))
+        let admitted = claim.account().admit(Budget::Input, bytes);
+        admitted.map_err(|exceeded| RpcStatus::resource_exhausted(exceeded.to_string()))?;
+        claim.grow(bytes);
+        Ok(())
     }
 
     fn metered(self: &Arc<Self>, body: Incoming) -> impl Body<Data = Bytes, Error = RpcStatus> + use<> {
@@ -71,16 +76,14 @@ impl InputMeter {
             |_| RpcStatus::resource_exhausted(format!("the request has more than {bytes_max} bytes"));
         let collected = collected
             .map_err(|error| error.downcast::<RpcStatus>().map_or_else(too_large, |status| *status))?;
+        if self.claim.lock().amount() >= TURN_BYTES_MAX {
+            let account = self.claim.lock().account().clone();
+            account.wait_for_input_turn().await;
+        }
         let mut messages = framing::read_messages(collected, bytes_max);
         match (messages.message().await?, messages.message().await?) {
             (Some(message), None) => Ok(message),
             _ => Err(RpcStatus::invalid_argument("this method takes exactly one request")),
         }
-    }
-}
-
-impl Drop for InputMeter {
-    fn drop(&mut self) {
-        self.release();
     }
 }

@@ -5,6 +5,7 @@
 //! | `connection` | task that serves one HTTP/2 connection |
 //! | `service` | one call, from its headers to its response |
 //! | `input` | limits on the requests that are arriving |
+//! | `output` | the body of a response |
 //! | `methods` | table of all methods, with their rights and handlers |
 //! | `authorization` | checks who makes a call, and whether it may |
 //! | `forwarding` | calls that only the leader can serve |
@@ -24,6 +25,7 @@ mod failure;
 pub(crate) mod forwarding;
 mod input;
 mod methods;
+mod output;
 mod producing;
 mod pulling;
 mod receiving;

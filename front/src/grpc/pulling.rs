@@ -14,11 +14,16 @@ use tokio::sync::oneshot;
 
 use super::call::{Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
+use super::output::message_response;
+use crate::handlers::pull::pull_within_share;
+use crate::network::pieces::Piece;
+use crate::network::shares::{Budget, Claim};
 
 /// Passes the result of a held pull to its call.
 struct HeldPull {
     connection: u64,
     reply: Mutex<Option<oneshot::Sender<Result<PullResult, Error>>>>,
+    _claim: Claim,
 }
 
 impl HeldPull {
@@ -68,9 +73,15 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
         hold: call.poll_time(request.long_polling_timeout),
     };
     let (reply, held) = oneshot::channel();
-    let responder =
-        || Box::new(HeldPull { connection: call.connection_id, reply: Mutex::new(Some(reply)) }) as Box<_>;
-    let result = match call.context.broker.pull_service.handle_pull(&pull, || (), responder).await?.0 {
+    let account = &call.outlet.account;
+    let responder = || {
+        Box::new(HeldPull {
+            connection: call.connection_id,
+            reply: Mutex::new(Some(reply)),
+            _claim: account.claim(Budget::HeldPulls, 1),
+        }) as Box<_>
+    };
+    let result = match pull_within_share(&call.context, account, pull, || (), responder).await?.0 {
         PullOutcome::Answered(result) => result,
         PullOutcome::Held => match held.await {
             Ok(Err(Error::NotServing(_))) | Err(_) => return Err(Failure::interrupted()),
@@ -91,13 +102,15 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
         0 => call.context.stats.count_missed_get(),
         bytes => call.context.stats.count_get(result.messages, bytes),
     }
-    call.wait_to_write().await;
-    let encode = |content| Bytes::from(pb::PullMessageResponse { content: Some(content) }.encode_to_vec());
+    call.prepare_delivery(&result.records).await;
+    let encode = |content| Piece::from(pb::PullMessageResponse { content: Some(content) }.encode_to_vec());
     let mut responses = vec![encode(Content::Status(status))];
     for stored in result.records.into_iter().map(Bytes::from) {
         let records = RecordIter::new(&stored).flatten();
-        responses
-            .extend(records.map(|record| encode(Content::Message(call.message_of(&stored, &record, topic)))));
+        responses.extend(
+            records
+                .map(|record| message_response(call.message_of(&stored, &record, topic), &stored, &record)),
+        );
     }
     responses.push(encode(Content::NextOffset(result.next_offset)));
     Ok(responses)

@@ -15,7 +15,10 @@ use raftmq_message::RecordIter;
 
 use super::call::{Answer, Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
+use super::output::message_response;
+use crate::handlers::pop::receive_within_share;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX};
+use crate::network::pieces::Piece;
 
 pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) -> CallResult {
     let (context, queue) = (&call.context, call.own_queue(&request.message_queue)?);
@@ -55,14 +58,15 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
     if request.auto_renew {
         Box::pin(service.limit_unconfirmed(&receive, &call.answers)).await?;
     }
-    let popped = match service.receive(receive).await {
+    let popped = match receive_within_share(context, &call.outlet.account, receive).await {
         Err(Error::NotServing(_)) => return Err(Failure::interrupted()),
         popped => popped?.filter(|popped| !popped.batches.is_empty()),
     };
     let mut responses = match popped {
         Some(popped) => {
-            // The records are copied only when the connection can take them.
-            call.wait_to_write().await;
+            for batch in &popped.batches {
+                call.prepare_delivery(&batch.records).await;
+            }
             responses_with(call, topic, popped)
         }
         None => {
@@ -74,7 +78,7 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
     Ok(responses)
 }
 
-fn encode(content: Content) -> Bytes {
+fn encode(content: Content) -> Piece {
     pb::ReceiveMessageResponse { content: Some(content) }.encode_to_vec().into()
 }
 
@@ -91,7 +95,7 @@ fn responses_with(call: &Call, topic: &str, Popped { popped_ms, batches, .. }: P
                 system.receipt_handle =
                     Some(ReceiptHandle { is_retry, queue_id, offset, popped_ms, broker_name }.to_string());
                 system.delivery_attempt = Some(attempts_of(&record, is_retry, earlier.saturating_add(1)));
-                responses.push(encode(Content::Message(message)));
+                responses.push(message_response(message, &stored, &record));
             }
         }
     }

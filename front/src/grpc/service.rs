@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures_util::stream;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use raftmq_broker::pop::AnswerReport;
@@ -16,17 +15,19 @@ use raftmq_remoting::header::RecallHandle;
 use tokio::time::Instant;
 
 use super::authorization::Caller;
-use super::call::{Answer, Call, CallResult, Origin};
+use super::call::{Call, CallResult, Origin, holder_of};
 use super::failure::Failure;
 use super::input::InputMeter;
 use super::methods::{self, ServedBy, Traffic, spec_of};
+use super::output::response_with;
 use super::{clients, forwarding, telemetry};
 use crate::group::group_context::GroupContext;
-use crate::group::process_context::ProcessContext;
 use crate::limits::{
-    CLIENT_ID_LEN_MAX, GRPC_CALLS_MAX, GRPC_ENVELOPE_BYTES, GRPC_REQUEST_BYTES_MAX, GRPC_STRANGER_CALLS_MAX,
+    CLIENT_ID_LEN_MAX, GRPC_ENVELOPE_BYTES, GRPC_REQUEST_BYTES_MAX, GRPC_STRANGER_CALLS_MAX,
 };
 use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
+use crate::network::pieces::Piece;
+use crate::network::shares::{Budget, Claim, Holder};
 
 /// Returns the running brokers of a node.
 pub(crate) type NodeGroups = Box<dyn Fn() -> Vec<Arc<GroupContext>> + Send + Sync>;
@@ -39,12 +40,14 @@ pub(super) struct Service {
 }
 
 /// Counts a call as open until its response has been sent.
-struct OpenCall(Arc<ProcessContext>, Arc<GrpcConnection>);
+struct OpenCall {
+    claim: Option<Claim>,
+    connection: Arc<GrpcConnection>,
+}
 
 impl Drop for OpenCall {
     fn drop(&mut self) {
-        self.0.grpc_calls.sub(1);
-        self.1.open_calls.sub(1);
+        self.connection.open_calls.sub(1);
     }
 }
 
@@ -65,11 +68,11 @@ impl Service {
         };
         let admitted = method.ok_or_else(unknown).and_then(|method| Ok((method, self.open_call()?)));
         async move {
-            let (method, open) = match admitted {
+            let (method, mut open) = match admitted {
                 Ok(admitted) => admitted,
                 Err(status) => return framing::error_response(status),
             };
-            let response = match self.respond(method, metadata, body).await {
+            let response = match self.respond(method, metadata, body, &mut open).await {
                 Ok(response) => response,
                 Err(status) => return framing::error_response(status),
             };
@@ -80,8 +83,14 @@ impl Service {
                 ));
             }
             let count = move |frame: hyper::body::Frame<Bytes>| {
-                let OpenCall(_, connection) = &open;
-                frame.map_data(|bytes| connection.count_as_output(bytes))
+                // The closure has to own the whole guard.
+                let open = &open;
+                // `response_with` has counted the responses of the other methods.
+                if method == Method::Telemetry {
+                    frame.map_data(|bytes| open.connection.count_as_output(bytes))
+                } else {
+                    frame
+                }
             };
             response.map(|body| ResponseBody::new(body.map_frame(count)))
         }
@@ -90,16 +99,13 @@ impl Service {
     fn open_call(&self) -> Result<OpenCall, RpcStatus> {
         let (process, connection) = (&self.home.process, &self.connection);
         connection.active_ms.store(process.uptime_ms(), Ordering::Relaxed);
-        let (of_all, own) = (process.grpc_calls.add(1), connection.open_calls.add(1));
-        let open = OpenCall(process.clone(), connection.clone());
+        let own = connection.open_calls.add(1);
+        let open = OpenCall { claim: None, connection: connection.clone() };
         let is_stranger =
             self.home.enforced_access().is_some() && !connection.is_authenticated.load(Ordering::Relaxed);
-        // Strangers get half of the limit, so that they cannot keep users out.
-        if of_all > GRPC_CALLS_MAX
-            || is_stranger && (own > GRPC_STRANGER_CALLS_MAX || of_all > GRPC_CALLS_MAX / 2)
-        {
+        if is_stranger && own > GRPC_STRANGER_CALLS_MAX {
             return Err(RpcStatus::resource_exhausted(format!(
-                "{of_all} calls are open, {own} of them on this connection: try again later"
+                "{own} calls are open on this connection without a login: try again later"
             )));
         }
         Ok(open)
@@ -110,26 +116,34 @@ impl Service {
         method: Method,
         metadata: Metadata,
         body: Incoming,
+        open: &mut OpenCall,
     ) -> Result<Response, RpcStatus> {
+        let needs_login = self.home.enforced_access().is_some();
+        let holder = if needs_login { Holder::Strangers } else { Holder::Address(self.connection.peer.ip()) };
         let mut call = Call {
             context: self.home.clone(),
             metadata,
             peer: self.connection.peer,
             connection_id: self.connection.id,
             origin: Origin::Client(self.connection.clone()),
+            outlet: self.connection.outlet(holder),
             began: Instant::now(),
             answers: AnswerReport::default(),
             charged_bytes: 0,
             is_address_own: self.node_groups.as_ref().is_none_or(|groups| groups().len() == 1),
         };
-        let (caller, meter) = (identify(&call, method), InputMeter::new(&self.home.process));
+        let caller = self.identify(&mut call, method).await;
+        let outlet = call.outlet.clone();
+        let admitted = outlet.admit().and_then(|()| outlet.account.try_claim(Budget::GrpcCalls, 1));
+        open.claim = Some(admitted.map_err(|exceeded| RpcStatus::resource_exhausted(exceeded.to_string()))?);
+        let meter = InputMeter::new(&self.home.process, &outlet.account);
         let caller = match caller {
             Ok(caller) if method == Method::Telemetry => {
                 return Ok(telemetry::start(call, caller, (meter, body)));
             }
             Ok(caller) => caller,
             Err(failure) if method == Method::Telemetry => return Err(telemetry::stream_error(&failure)),
-            Err(failure) => return Ok(self.refuse_unread(method, &failure)),
+            Err(failure) => return Ok(self.refuse_unread(&call, method, &failure)),
         };
         let bytes_max = match spec_of(method).traffic {
             Traffic::Sends => self.home.process.limits.frame_bytes.saturating_sub(GRPC_ENVELOPE_BYTES),
@@ -138,7 +152,7 @@ impl Service {
         let encoded = Box::pin(meter.read_message(body, bytes_max)).await?;
         let request = match Request::decode(method, encoded.clone()) {
             Ok(request) => request,
-            Err(status) => return Ok(self.refuse_unread(method, &status.into())),
+            Err(status) => return Ok(self.refuse_unread(&call, method, &status.into())),
         };
         let mut brokers = self.brokers_for(&request).into_iter();
         let result = loop {
@@ -149,15 +163,38 @@ impl Service {
                 result => break result,
             }
         };
-        Ok(response_with(result.unwrap_or_else(|failure| {
+        let answer = result.unwrap_or_else(|failure| {
             count_failure(&call.context, method, &failure);
-            vec![request.failure_response(failure.status())]
-        })))
+            vec![Piece { head: request.failure_response(failure.status()), record: None }]
+        });
+        Ok(response_with(&answer, &outlet))
     }
 
-    fn refuse_unread(&self, method: Method, failure: &Failure) -> Response {
+    /// Checks who makes a call, which counts for that holder from then on.
+    async fn identify(&self, call: &mut Call, method: Method) -> Result<Caller, Failure> {
+        if call.metadata.client_id.trim().is_empty() || call.metadata.client_id.len() > CLIENT_ID_LEN_MAX {
+            let reason =
+                format!("every call needs the header x-mq-client-id, with at most {CLIENT_ID_LEN_MAX} bytes");
+            return Err(Failure::new(Code::ClientIdRequired, reason));
+        }
+        let login = || Caller::authenticate(call, method);
+        if self.home.enforced_access().is_none() {
+            return login();
+        }
+        let name = call.metadata.access_key().unwrap_or_default();
+        let claim_wait = || call.outlet.account.try_claim(Budget::GrpcCalls, 1).ok();
+        let caller =
+            self.connection.login_pauses.attempt(name, claim_wait, login).await.ok_or_else(|| {
+                Failure::new(Code::TooManyRequests, "too many logins with this name fail: check its secret")
+            })??;
+        call.outlet = self.connection.outlet(holder_of(&self.home, &call.metadata, call.peer));
+        Ok(caller)
+    }
+
+    fn refuse_unread(&self, call: &Call, method: Method, failure: &Failure) -> Response {
         count_failure(&self.home, method, failure);
-        response_with(vec![pb::StatusResponse { status: Some(failure.status()) }.encode_to_vec().into()])
+        let status = pb::StatusResponse { status: Some(failure.status()) };
+        response_with(&[status.encode_to_vec().into()], &call.outlet)
     }
 
     /// Returns the brokers of this node that a request on a shared port may be meant for.
@@ -184,12 +221,7 @@ impl Service {
         if spec.served_by == ServedBy::Any {
             return methods::handle(call, request).await;
         }
-        let output = if spec.traffic == Traffic::None {
-            0
-        } else {
-            connection.uncharged_output.swap(0, Ordering::Relaxed)
-        };
-        call.charged_bytes = encoded.len() as u64 + output;
+        call.charged_bytes = encoded.len() as u64;
         let at_leader = forwarding::execute_at_leader(call, caller, (method, request, encoded));
         let result = if spec.traffic == Traffic::Polls {
             tokio::select! {
@@ -200,24 +232,11 @@ impl Service {
         } else {
             at_leader.await
         };
-        match (&result, last_receive) {
-            (Ok(answer), Some(receive)) => receive.set_answered(answer.len()),
-            (Err(failure), _) if failure.code == Code::TooManyRequests => {
-                connection.uncharged_output.fetch_add(output, Ordering::Relaxed);
-            }
-            _ => {}
+        if let (Ok(answer), Some(receive)) = (&result, last_receive) {
+            receive.set_answered(answer.len());
         }
         result
     }
-}
-
-fn identify(call: &Call, method: Method) -> Result<Caller, Failure> {
-    if call.metadata.client_id.trim().is_empty() || call.metadata.client_id.len() > CLIENT_ID_LEN_MAX {
-        let reason =
-            format!("every call needs the header x-mq-client-id, with at most {CLIENT_ID_LEN_MAX} bytes");
-        return Err(Failure::new(Code::ClientIdRequired, reason));
-    }
-    Caller::authenticate(call, method)
 }
 
 fn named_broker(request: &Request) -> Option<String> {
@@ -231,10 +250,6 @@ fn named_broker(request: &Request) -> Option<String> {
         _ => return Some(request.queue()?.broker.as_ref()?.name.clone()),
     };
     Some(ReceiptHandle::parse(handle)?.broker_name.to_owned())
-}
-
-fn response_with(answer: Answer) -> Response {
-    framing::response(stream::iter(answer.into_iter().map(Ok)))
 }
 
 fn count_failure(context: &GroupContext, method: Method, failure: &Failure) {

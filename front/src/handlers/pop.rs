@@ -9,6 +9,7 @@ use raftmq_broker::state::{PopQueue, Receipt, attempt_number};
 use raftmq_broker::{Error, LimitReached};
 use raftmq_remoting::body::{BatchAck, BatchAckRequest};
 use raftmq_remoting::codes::response;
+use raftmq_remoting::encode::encode_header;
 use raftmq_remoting::header::{
     AckHeader, NotificationResponse, ORDERLY_REVIVE_QUEUE, PeekHeader, PollingInfoResponse, PopHeader,
     PopResponse,
@@ -17,8 +18,9 @@ use raftmq_remoting::{Command, fastjson};
 use raftmq_store::LogSlice;
 
 use crate::group::group_context::GroupContext;
-use crate::limits::BATCH_ACK_MESSAGES_MAX;
+use crate::limits::{BATCH_ACK_MESSAGES_MAX, BULK_BYTES_MIN};
 use crate::network::channel::Channel;
+use crate::network::shares::{Account, Budget};
 use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
 
 fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
@@ -65,7 +67,19 @@ async fn probe_of(
     })
 }
 
-/// Handles request 200050.
+/// Runs a receive of either protocol, unless its holder has too many waiting.
+pub(crate) async fn receive_within_share(
+    context: &GroupContext,
+    account: &Arc<Account>,
+    receive: Receive,
+) -> Result<Option<Popped>, Error> {
+    let claimed = account.try_claim(Budget::WaitingReceives, 1);
+    let _claim =
+        claimed.map_err(|_| LimitReached::WaitingReceives(context.process.limits.group.held_pulls))?;
+    context.broker.pop_service.receive(receive).await
+}
+
+/// Handles request 200050. If it succeeds, it has written the answer itself.
 pub(crate) async fn pop(
     context: Arc<GroupContext>,
     channel: Arc<Channel>,
@@ -89,7 +103,7 @@ pub(crate) async fn pop(
         ends_with_client: !header.order,
         ..probe_of(&context, &channel, PeekHeader::decode(&command)?).await?
     };
-    let popped = match context.broker.pop_service.receive(receive).await {
+    let popped = match receive_within_share(&context, channel.account(), receive).await {
         Ok(Some(popped)) => popped,
         Ok(None) | Err(Error::NotServing(_)) => {
             context.stats.count_missed_get();
@@ -100,13 +114,19 @@ pub(crate) async fn pop(
         }
         Err(error) => return Err(error.into()),
     };
-    // The records are copied only when the connection can take them.
+    let answer =
+        Command::response_to(&command, response::SUCCESS).with_ext(response_for(&header, &popped).to_ext());
+    let len = popped.batches.iter().map(PoppedBatch::bytes).sum();
+    context.stats.count_get(popped.batches.iter().map(|batch| batch.messages.len() as u64).sum(), len as u64);
+    let records: Vec<_> = popped.batches.into_iter().flat_map(|batch| batch.records).collect();
+    if len >= BULK_BYTES_MIN {
+        channel.account().wait_for_turn().await;
+    }
     channel.wait_to_write().await;
-    let body = concatenated(popped.batches.iter().flat_map(|batch| &batch.records));
-    context
-        .stats
-        .count_get(popped.batches.iter().map(|batch| batch.messages.len() as u64).sum(), body.len() as u64);
-    Ok(Reply { ext: response_for(&header, &popped).to_ext(), body: body.into() })
+    let appended = channel.append_records(command.opaque, |out| encode_header(&answer, len, out), &records);
+    appended.map_err(|error| Refusal::error(format!("the answer cannot be sent: {error}")))?;
+    channel.flush();
+    Reply::empty()
 }
 
 fn concatenated<'a>(records: impl Iterator<Item = &'a LogSlice>) -> Vec<u8> {
@@ -264,7 +284,8 @@ pub(crate) async fn notify(
     command: Command,
 ) -> HandlerResult {
     let probe = probe_of(&context, &channel, PeekHeader::decode(&command)?).await?;
-    let (has_message, is_polling_full) = match context.broker.pop_service.receive(probe).await {
+    let (has_message, is_polling_full) = match receive_within_share(&context, channel.account(), probe).await
+    {
         Ok(found) => (found.is_some(), false),
         Err(Error::NotServing(_)) => (false, false),
         Err(Error::LimitReached(LimitReached::WaitingReceives(_))) => (false, true),

@@ -15,6 +15,7 @@ use raftmq_remoting::{Command, Serialization};
 use crate::group::group_context::GroupContext;
 use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
+use crate::network::shares::{Account, Budget, Claim};
 use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
@@ -82,14 +83,13 @@ pub(crate) async fn serve_pull(
             reply_to,
             offset: header.queue_offset,
             version: header.sub_version,
+            _claim: channel.account().claim(Budget::HeldPulls, 1),
         })
     };
     let began_ms = context.process.uptime_ms();
-    let (outcome, work) = context
-        .broker
-        .pull_service
-        .handle_pull(&pull_request_from_header(channel, &header, group), &mut before_waiting, waiter)
-        .await?;
+    let pull = pull_request_from_header(channel, &header, group);
+    let (outcome, work) =
+        pull_within_share(context, channel.account(), pull, &mut before_waiting, waiter).await?;
     if let PullOutcome::Answered(result) = outcome {
         context.stats.record_get_time(context.process.uptime_ms().saturating_sub(began_ms));
         reply_to.answer(context, channel, result);
@@ -99,6 +99,29 @@ pub(crate) async fn serve_pull(
         tokio::task::yield_now().await;
     }
     Ok(())
+}
+
+/// Answers or holds a pull of either protocol. If its holder has too many held, it has to try again later.
+pub(crate) async fn pull_within_share(
+    context: &GroupContext,
+    account: &Account,
+    mut pull: PullRequest<'_>,
+    before_waiting: impl FnMut(),
+    waiter: impl FnOnce() -> Box<dyn PullResponder>,
+) -> Result<(PullOutcome, usize), Error> {
+    let service = &context.broker.pull_service;
+    let is_turned_away = !pull.hold.is_zero() && account.admit(Budget::HeldPulls, 1).is_err();
+    if is_turned_away {
+        pull.hold = Duration::ZERO;
+    }
+    let (mut outcome, work) = service.handle_pull(&pull, before_waiting, waiter).await?;
+    if let PullOutcome::Answered(result) = &mut outcome
+        && is_turned_away
+        && result.action == PullAction::NotFound
+    {
+        result.action = PullAction::RetryLater;
+    }
+    Ok((outcome, work))
 }
 
 fn pull_request_from_header<'a>(
@@ -137,6 +160,7 @@ struct PullWaiter {
     reply_to: ReplyTarget,
     offset: i64,
     version: i64,
+    _claim: Claim,
 }
 
 impl PullResponder for PullWaiter {
@@ -210,11 +234,9 @@ impl ReplyTarget {
         let is_over_hold_limit = result.action == PullAction::RetryLater;
         let mut remark =
             if is_over_hold_limit { "[BUSY]too many pulls are held" } else { result.status.rocketmq_name() };
-        if !result.records.is_empty() && channel.is_congested() {
-            // Too much output is buffered, for this client or for the whole process, so the messages are left out. The client has
-            // to pull again: at once if only its own connection is congested, and after a pause otherwise.
-            let may_retry_at_once = !channel.is_process_congested();
-            code = if may_retry_at_once { response::PULL_RETRY_IMMEDIATELY } else { response::FLOW_CONTROL };
+        if !result.records.is_empty() && channel.is_backlogged() {
+            // The client gets this answer only after it has read its backlog, so it may pull again at once.
+            code = response::PULL_RETRY_IMMEDIATELY;
             remark = "[BUSY]too many bytes wait to be sent";
             result.next_offset = result.requested_offset;
             result.records.clear();
@@ -225,11 +247,11 @@ impl ReplyTarget {
         } else {
             context.stats.count_get(result.messages, len as u64);
         }
-        channel.append(|out| self.write(out, code, remark, &result, len));
+        self.write(channel, code, remark, &result, len);
     }
 
-    /// Encodes the answer's header and records into `out`. `len` is the total size of the records.
-    fn write(self, out: &mut BytesMut, code: i32, remark: &str, result: &PullResult, len: usize) {
+    /// Appends the answer's header and records. `len` is the total size of the records.
+    fn write(self, channel: &Channel, code: i32, remark: &str, result: &PullResult, len: usize) {
         let Self { opaque, serialization } = self;
         let fields = PullResponse {
             suggest_which_broker_id: result.suggested_reader as i64,
@@ -240,15 +262,12 @@ impl ReplyTarget {
             group_sys_flag: Some(result.group_sys_flag),
             ..PullResponse::default()
         };
-        match write_pull_response_header(out, serialization, opaque, code, Some(remark), &fields, len) {
-            Ok(()) => result.records.iter().for_each(|slice| out.extend_from_slice(slice)),
-            Err(error) => {
-                Refusal::error(format!("the answer with the messages cannot be encoded: {error}")).write(
-                    out,
-                    serialization,
-                    opaque,
-                );
-            }
+        let header = |out: &mut BytesMut| {
+            write_pull_response_header(out, serialization, opaque, code, Some(remark), &fields, len)
+        };
+        if let Err(error) = channel.append_records(opaque, header, &result.records) {
+            let refusal = Refusal::error(format!("the answer with the messages cannot be encoded: {error}"));
+            channel.append(|out| refusal.write(out, serialization, opaque));
         }
     }
 }

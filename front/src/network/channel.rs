@@ -10,10 +10,12 @@
 //! |---|---|
 //! | `client_calls` | requests and commands that the broker sends to the client |
 //! | `flow_control` | limits of open requests and of buffered output |
+//! | `large_answers` | answers whose messages or bodies are not copied |
 //! | `reply_history` | answers to sends that the client has received in time or missed |
 
 mod client_calls;
 mod flow_control;
+mod large_answers;
 mod reply_history;
 #[cfg(test)]
 mod tests;
@@ -30,10 +32,14 @@ use raftmq_access::Grants;
 use raftmq_world::{CrashPolicy, PreservedConnection, WriteHalf};
 use tokio::sync::Notify;
 
-use crate::limits::{CALLS_PER_CONNECTION_MAX, Limits};
+use crate::limits::{
+    BULK_BYTES_MIN, CALLS_PER_CONNECTION_MAX, CONNECTION_IDLE_TIMEOUT, Limits, TURN_BYTES_MAX,
+    UNSHARED_BYTES_MAX,
+};
 use crate::network::calls::PendingCalls;
 use crate::network::gauge::Gauge;
 use crate::network::output_buffer::{OutputBuffer, Sink};
+use crate::network::shares::{Account, Budget, Claim};
 
 /// A client's connection with its output, its limits and its open requests.
 pub(crate) struct Channel<S: Sink = WriteHalf> {
@@ -49,10 +55,16 @@ pub(crate) struct Channel<S: Sink = WriteHalf> {
     /// Wakes tasks that wait until less output is buffered.
     drained: Notify,
     open_requests: Gauge,
-    open_bytes: Gauge,
+    open_bytes: Mutex<Claim>,
     limits: ChannelLimits,
-    /// Bytes that are buffered in the output of all channels.
-    buffered_output: Arc<Gauge>,
+    /// The account until a user logs in.
+    first_account: Arc<Account>,
+    /// The account of the first user that has logged in.
+    user_account: OnceLock<Arc<Account>>,
+    /// The connection to the member that forwards this client's requests, if one does.
+    carrier: OnceLock<Arc<Channel>>,
+    /// True if the peer is a member that takes large records from its own log.
+    accepts_positions: AtomicBool,
     /// Requests that the broker has sent to this client.
     pub(crate) calls: PendingCalls,
     /// Time at which the client last sent something, in ms since the process started.
@@ -87,30 +99,30 @@ struct ChannelLimits {
     bytes: usize,
     output_pause: usize,
     output_close: usize,
-    output_all: usize,
 }
 
 impl<S: Sink> Channel<S> {
-    /// Creates a channel. `buffered` is the process-wide count of buffered output bytes, which all channels share.
-    pub(crate) fn new(id: u64, peer: SocketAddr, sink: S, limits: &Limits, buffered: Arc<Gauge>) -> Self {
+    pub(crate) fn new(id: u64, peer: SocketAddr, sink: S, limits: &Limits, account: Arc<Account>) -> Self {
         Self {
             id,
             peer,
             sink,
-            output: Mutex::new(OutputBuffer::new(buffered.clone())),
+            output: Mutex::new(OutputBuffer::new(&account)),
             blocked: Notify::new(),
             resume: Notify::new(),
             drained: Notify::new(),
             open_requests: Gauge::default(),
-            open_bytes: Gauge::default(),
+            open_bytes: Mutex::new(account.claim(Budget::InFlight, 0)),
             limits: ChannelLimits {
                 requests: limits.requests_per_connection,
                 bytes: limits.bytes_per_connection,
                 output_pause: limits.output_bytes_pause,
                 output_close: limits.output_bytes_close,
-                output_all: limits.output_bytes,
             },
-            buffered_output: buffered,
+            first_account: account,
+            user_account: OnceLock::new(),
+            carrier: OnceLock::new(),
+            accepts_positions: AtomicBool::new(false),
             calls: PendingCalls::new(CALLS_PER_CONNECTION_MAX),
             active_ms: AtomicU64::new(0),
             closed: AtomicBool::new(false),
@@ -121,6 +133,33 @@ impl<S: Sink> Channel<S> {
             is_authenticated: AtomicBool::new(false),
             charged_output: AtomicU64::new(0),
         }
+    }
+
+    /// Returns the account for which everything counts that this connection takes.
+    pub(crate) fn account(&self) -> &Arc<Account> {
+        self.user_account.get().unwrap_or(&self.first_account)
+    }
+
+    /// Moves the connection to the account of its user. Only the first call has an effect.
+    pub(crate) fn set_user_account(&self, account: impl FnOnce() -> Arc<Account>) {
+        self.user_account.get_or_init(|| {
+            let account = account();
+            self.output.lock().move_to(&account);
+            self.open_bytes.lock().move_to(&account);
+            account
+        });
+    }
+
+    pub(crate) fn set_carrier(&self, carrier: Arc<Channel>) {
+        self.carrier.get_or_init(|| carrier);
+    }
+
+    pub(crate) fn accepts_positions(&self) -> bool {
+        self.accepts_positions.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_accepts_positions(&self) {
+        self.accepts_positions.store(true, Ordering::Relaxed);
     }
 
     /// Lets `encode` append to the output without sending it. Call [`Channel::flush`] afterwards.
@@ -134,7 +173,7 @@ impl<S: Sink> Channel<S> {
             return;
         }
         output.append(encode);
-        if output.len() > self.limits.output_close {
+        if output.memory() > self.limits.output_close {
             tracing::warn!(
                 event = "client-refused",
                 peer = %self.peer, waiting = output.len(), limit = self.limits.output_close,
@@ -144,18 +183,21 @@ impl<S: Sink> Channel<S> {
         }
     }
 
-    /// Sends the buffered output, or leaves it to the writing task if the socket is full.
+    /// Sends the buffered output, or leaves it to the writing task if the socket is full or it needs turns.
     pub(crate) fn flush(&self) {
         let mut output = self.output.lock();
         if output.is_blocked() || output.is_empty() {
             return;
         }
-        let was_full = output.len() > self.limits.output_pause;
-        if let Err(error) = self.drain(&mut output) {
+        let may_be_awaited = output.len() > UNSHARED_BYTES_MAX;
+        let needs_turns = output.has_shared_bytes()
+            || output.len() >= BULK_BYTES_MIN && self.carrier.get().is_some_and(|mux| mux.is_congested());
+        if let Err(error) = self.drain(&mut output, if needs_turns { 0 } else { usize::MAX }) {
             tracing::debug!(peer = %self.peer, %error, "write failed");
             self.close_with_output(&mut output);
         }
-        if was_full {
+        if may_be_awaited {
+            self.resume.notify_one();
             self.drained.notify_waiters();
         }
         if output.is_blocked() {
@@ -163,14 +205,14 @@ impl<S: Sink> Channel<S> {
         }
     }
 
-    /// Waits until the buffered output is at most `output_pause` bytes, then appends and flushes like [`Channel::write`].
+    /// Waits until the output is not full, then appends and flushes like [`Channel::write`].
     pub(crate) async fn write_when_drained(&self, encode: impl FnOnce(&mut BytesMut)) {
         loop {
             // Created before the check, so that a notification after the check is not missed.
             let drained = self.drained.notified();
             {
                 let mut output = self.output.lock();
-                if self.is_closed() || output.len() <= self.limits.output_pause {
+                if self.is_closed() || !self.is_full(output.len()) {
                     self.append_locked(&mut output, encode);
                     break;
                 }
@@ -186,12 +228,12 @@ impl<S: Sink> Channel<S> {
         self.flush();
     }
 
-    /// Writes until the buffer is empty or the socket is full.
-    fn drain(&self, output: &mut OutputBuffer) -> io::Result<()> {
+    /// Writes until the buffer is empty, the socket is full, or `bytes_max` bytes are written.
+    fn drain(&self, output: &mut OutputBuffer, bytes_max: usize) -> io::Result<()> {
         if let Some(preserved) = self.preserved.get() {
             output.record_byte_counts(preserved);
         }
-        output.write_to(&self.sink)
+        output.write_to(&self.sink, bytes_max)
     }
 
     /// Closes the connection. Its reading task notices that and removes it from the table of open connections.
@@ -267,7 +309,8 @@ impl Channel<WriteHalf> {
         while !self.is_closed() {
             self.blocked.notified().await;
             while !self.is_closed() && self.output.lock().is_blocked() {
-                if let Err(error) = self.write_when_possible().await {
+                // The box keeps the task of an idle connection small.
+                if let Err(error) = Box::pin(self.write_when_possible()).await {
                     tracing::debug!(peer = %self.peer, %error, "write failed");
                     self.close();
                 }
@@ -278,8 +321,15 @@ impl Channel<WriteHalf> {
     }
 
     async fn write_when_possible(&self) -> io::Result<()> {
-        self.sink.writable().await?;
-        self.drain(&mut self.output.lock())
+        // A slice of the log keeps its segment on the disk, so it must not wait for ever.
+        tokio::time::timeout(CONNECTION_IDLE_TIMEOUT, self.sink.writable()).await??;
+        self.account().wait_for_turn().await;
+        if let Some(mux) = self.carrier.get() {
+            mux.wait_to_write().await;
+        }
+        let mut output = self.output.lock();
+        let bytes_max = if output.has_shared_bytes() { TURN_BYTES_MAX } else { usize::MAX };
+        self.drain(&mut output, bytes_max)
     }
 }
 

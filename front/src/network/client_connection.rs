@@ -88,7 +88,7 @@ impl ClientConnection {
     /// Sends the client a command that needs no answer. Drops the command if too much output is buffered.
     pub(crate) fn send_oneway(&self, mut command: Command) {
         match self {
-            Self::Local(channel) if channel.is_congested() => {}
+            Self::Local(channel) if channel.is_congested() || !channel.has_share_for(&command) => {}
             Self::Local(channel) => channel.send_oneway(&mut command),
             Self::Grpc(client) => client.send_oneway(&command),
             Self::Remote(remote) if remote.mux.is_congested() => {}

@@ -2,15 +2,19 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_access::Grants;
-use tokio::sync::{Notify, watch};
+use raftmq_world::hash::HashMap;
+use tokio::sync::watch;
 
 use crate::limits::Limits;
 use crate::network::gauge::Gauge;
+use crate::network::grpc_outlet::Outlet;
+use crate::network::login_pauses::LoginPauses;
+use crate::network::shares::{Holder, Shares};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConnectionState {
@@ -28,38 +32,17 @@ pub(crate) struct GrpcConnection {
     /// The users and rights that the connection has used.
     pub(crate) grants: Mutex<Grants>,
     pub(crate) is_authenticated: AtomicBool,
-    /// No signature is checked before this time, in ms since the process started. That limits the guessing of secrets.
-    pub(crate) next_login_ms: AtomicU64,
+    pub(crate) login_pauses: LoginPauses,
     /// The time at which the last call began, in ms since the process started.
     pub(crate) active_ms: AtomicU64,
     pub(crate) open_calls: Gauge,
-    /// The bytes of output that were not counted towards a rate limit yet.
-    pub(crate) uncharged_output: AtomicU64,
     state: watch::Sender<ConnectionState>,
-    output: Gauge,
-    /// The unsent bytes of all connections.
-    buffered_output: Arc<Gauge>,
-    drained: Notify,
+    /// The output of Telemetry streams.
+    telemetry_outlet: Arc<Outlet>,
+    /// The output of all other calls.
+    outlets: Mutex<HashMap<Holder, Arc<Outlet>>>,
+    shares: Arc<Shares>,
     output_pause: usize,
-    output_all: usize,
-}
-
-/// Bytes that count as a connection's output until they are dropped.
-struct CountedOutput(Bytes, Arc<GrpcConnection>);
-
-impl AsRef<[u8]> for CountedOutput {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Drop for CountedOutput {
-    fn drop(&mut self) {
-        let Self(bytes, connection) = self;
-        connection.output.sub(bytes.len());
-        connection.buffered_output.sub(bytes.len());
-        connection.drained.notify_waiters();
-    }
 }
 
 impl GrpcConnection {
@@ -68,7 +51,7 @@ impl GrpcConnection {
         peer: SocketAddr,
         is_encrypted: bool,
         limits: &Limits,
-        buffered_output: Arc<Gauge>,
+        shares: Arc<Shares>,
     ) -> Self {
         Self {
             id,
@@ -76,16 +59,17 @@ impl GrpcConnection {
             is_encrypted,
             grants: Mutex::default(),
             is_authenticated: AtomicBool::default(),
-            next_login_ms: AtomicU64::default(),
+            login_pauses: LoginPauses::default(),
             active_ms: AtomicU64::default(),
             open_calls: Gauge::default(),
-            uncharged_output: AtomicU64::default(),
             state: watch::Sender::new(ConnectionState::Open),
-            output: Gauge::default(),
-            buffered_output,
-            drained: Notify::new(),
+            telemetry_outlet: Outlet::new(
+                shares.account(Holder::Address(peer.ip())),
+                limits.output_bytes_pause,
+            ),
+            outlets: Mutex::default(),
+            shares,
             output_pause: limits.output_bytes_pause,
-            output_all: limits.output_bytes,
         }
     }
 
@@ -103,36 +87,29 @@ impl GrpcConnection {
         let _ = self.state.subscribe().wait_for(|present| *present >= state).await;
     }
 
-    /// Counts `bytes` as unsent until they are dropped. Closes the connection if its client has stopped reading.
-    pub(crate) fn count_as_output(self: &Arc<Self>, bytes: Bytes) -> Bytes {
-        self.uncharged_output.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        self.buffered_output.add(bytes.len());
-        let waiting = self.output.add(bytes.len());
-        if waiting > self.output_all && !self.has_reached(ConnectionState::Closed) {
-            tracing::warn!(
-                event = "client-refused",
-                peer = %self.peer, waiting, limit = self.output_all,
-                "closing the connection of a client that does not read"
-            );
-            self.advance_to(ConnectionState::Closed);
-        }
-        Bytes::from_owner(CountedOutput(bytes, self.clone()))
+    pub(crate) fn outlet(&self, holder: Holder) -> Arc<Outlet> {
+        let create = |holder: &Holder| Outlet::new(self.shares.account(holder.clone()), self.output_pause);
+        self.outlets.lock().entry(holder).or_insert_with_key(create).clone()
     }
 
-    /// Returns true if a large answer has to wait. If the whole process has too much output, a connection gets one at a time.
+    /// Returns true if a holder has read none of its output since the previous call.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.outlets.lock().values().any(|outlet| outlet.is_stalled())
+    }
+
+    /// Counts bytes of a Telemetry stream as unsent until they are dropped.
+    pub(crate) fn count_as_output(&self, bytes: Bytes) -> Bytes {
+        let memory = bytes.len();
+        self.telemetry_outlet.count(bytes, memory)
+    }
+
+    /// Returns true if a Telemetry command has to wait.
     pub(crate) fn is_congested(&self) -> bool {
-        let own = self.output.get();
-        own > self.output_pause || own > 0 && self.buffered_output.get() > self.output_all
+        self.telemetry_outlet.is_congested()
     }
 
+    /// Waits until a Telemetry command can be added.
     pub(crate) async fn wait_to_write(&self) {
-        loop {
-            // Created before the check, so that a notification after the check is not missed.
-            let drained = self.drained.notified();
-            if !self.is_congested() {
-                return;
-            }
-            drained.await;
-        }
+        self.telemetry_outlet.wait_to_write().await;
     }
 }

@@ -11,6 +11,9 @@
 //! | `grpc_connection`, `grpc_client`, `grpc_clients` | a gRPC connection, a client on it, and the table of both |
 //! | `mux`, `mux_sessions` | multiplexed connection between two members, and the table of these connections |
 //! | `output_buffer` | output of one connection that its socket has not taken yet |
+//! | `grpc_outlet`, `login_pauses` | output and failed logins of each user on a gRPC connection |
+//! | `pieces` | answers whose large messages stay in the log |
+//! | `shares` | the budgets of the process, and each holder's part of them |
 
 pub(crate) mod buffers;
 pub(crate) mod calls;
@@ -21,8 +24,12 @@ pub(crate) mod gauge;
 pub(crate) mod grpc_client;
 pub(crate) mod grpc_clients;
 pub(crate) mod grpc_connection;
+pub(crate) mod grpc_outlet;
 pub(crate) mod in_flight;
+pub(crate) mod login_pauses;
 pub(crate) mod mux;
 pub(crate) mod mux_sessions;
 pub(crate) mod output_buffer;
+pub(crate) mod pieces;
 pub(crate) mod receive_history;
+pub(crate) mod shares;

@@ -25,7 +25,7 @@ use raftmq_world::hash::HashMap;
 use raftmq_world::{ReadHalf, Socket, Stream};
 use tokio::io::{AsyncReadExt, ReadBuf};
 
-use crate::limits::{CALLS_PER_MUX_MAX, READ_BYTES_MAX};
+use crate::limits::{CALLS_PER_MUX_MAX, READ_BYTES_MAX, UNSHARED_BYTES_MAX};
 use crate::network::buffers;
 use crate::network::calls::{CallError, PendingCalls};
 use crate::network::channel::Channel;
@@ -69,7 +69,7 @@ pub(crate) enum MuxEvent {
 
 /// The sending side of a multiplexed connection to another member.
 pub(crate) struct MuxSession {
-    output: Arc<Channel>,
+    pub(crate) output: Arc<Channel>,
     streams: Mutex<StreamTable>,
     calls: PendingCalls,
 }
@@ -336,7 +336,8 @@ impl MuxStream {
         if state.received_data.len() + data.len() > STREAM_WINDOW_BYTES {
             return Err(protocol_error("more data than the window allows"));
         }
-        if state.received_data.is_empty() {
+        // A few bytes that a client does not read must not keep a large buffer of the pool.
+        if state.received_data.is_empty() && data.len() > UNSHARED_BYTES_MAX {
             state.received_data = buffers::take_buffer();
         }
         state.received_data.extend_from_slice(data);
@@ -394,7 +395,10 @@ impl Socket for MuxStream {
         buf.put_slice(&state.received_data[..len]);
         state.received_data.advance(len);
         if state.received_data.is_empty() {
-            buffers::recycle(std::mem::take(&mut state.received_data));
+            let buffer = std::mem::take(&mut state.received_data);
+            if len > UNSHARED_BYTES_MAX {
+                buffers::recycle(buffer);
+            }
         }
         state.unreported_read_bytes += len;
         let should_report = state.unreported_read_bytes >= STREAM_WINDOW_BYTES / 2 && !state.is_closed;

@@ -33,6 +33,7 @@ use raftmq_world::World;
 
 use super::*;
 use crate::broker_server::vip_address;
+use crate::network::shares::Budget;
 
 mod added_queue;
 mod clocks;
@@ -59,6 +60,7 @@ mod routes;
 mod send_back;
 mod settings;
 mod shared_address;
+mod shares;
 mod slow_senders;
 mod subscription_refresh;
 mod table_limits;

@@ -119,7 +119,7 @@ async fn output_to_client_that_does_not_read_is_limited() {
     let mut greedy = f.client().await;
     greedy.write((0..1000).map(|_| pull("T", 0, 0, "*"))).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let waiting = f.broker.context.process.buffered_output.get();
+    let waiting = f.broker.context.process.shares.used(Budget::Output);
     assert!(waiting <= 1 << 20, "{waiting} bytes wait");
     client.call_ok(send("T", "others go on")).await;
     let mut answers = 0;

@@ -30,6 +30,20 @@ impl TestCluster {
         namesrv: &[String],
         world: impl Fn(u64) -> World,
     ) -> Self {
+        let advertise =
+            |config: &mut GroupConfig| address.into_iter().for_each(|at| config.client = at.into());
+        Self::start_configured(Limits::default(), world, advertise, |config| {
+            config.namesrv = namesrv.to_vec()
+        })
+        .await
+    }
+
+    pub(super) async fn start_configured(
+        limits: Limits,
+        world: impl Fn(u64) -> World,
+        configure_group: impl Fn(&mut GroupConfig),
+        configure_broker: impl Fn(&mut BrokerConfig),
+    ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let founders: Vec<_> = (1..=3).map(|id| Member { id, raft: free_address().to_string() }).collect();
         let mut members = Vec::new();
@@ -37,12 +51,11 @@ impl TestCluster {
             let world = world(id);
             let mut config = group_config(id, &founders, dir.path());
             let listen = config.client.parse().unwrap();
-            if let Some(address) = address {
-                config.client = address.to_owned();
-            }
+            configure_group(&mut config);
             let (group, state, views) = start_member_of(config, world.clone()).await;
-            let config = BrokerConfig { listen, namesrv: namesrv.to_vec(), ..broker_config(&group) };
-            let process = Arc::new(ProcessContext::new(Limits::default(), world));
+            let mut config = BrokerConfig { listen, ..broker_config(&group) };
+            configure_broker(&mut config);
+            let process = Arc::new(ProcessContext::new(limits.clone(), world));
             let broker = crate::start(config, group.clone(), state, views, process).unwrap();
             members.push((broker, group));
         }

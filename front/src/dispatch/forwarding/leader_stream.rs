@@ -9,19 +9,22 @@ use bytes::BytesMut;
 use parking_lot::Mutex;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::encode::encode_command;
+use raftmq_remoting::frame::RawFrame;
 use raftmq_remoting::{Command, Ext, frame};
 use raftmq_world::hash::HashMap;
 use raftmq_world::{ReadHalf, WriteHalf};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
 use crate::dispatch::forwarding::queue::ForwardQueue;
 use crate::dispatch::forwarding::request::{OpenRequestGuard, Request};
+use crate::dispatch::leader_replies::LeaderReplies;
 use crate::group::leader::wait_for_successor;
-use crate::limits::{CLIENT_RETRY_DELAY_MIN, ORDER_WAIT_MAX, READ_BYTES_MAX};
+use crate::limits::{CLIENT_RETRY_DELAY_MIN, ORDER_WAIT_MAX};
 use crate::network::buffers;
 use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
+use crate::network::pieces::ANSWER_IN_PIECES;
 use crate::reply::{Refusal, RefusalReason, may_be_refused};
 
 /// A client's stream to a member that leads or has led the group.
@@ -35,7 +38,7 @@ impl LeaderStream {
     pub(super) fn open(queue: &Arc<ForwardQueue>, member: u64, mux: &Arc<MuxSession>) -> Self {
         let (reader, writer) = mux.open_stream(queue.connection, queue.channel.peer).into_split();
         let in_flight: Arc<Mutex<InFlightRequests>> = Arc::default();
-        raftmq_world::spawn(receive_replies(queue.clone(), member, reader, in_flight.clone()));
+        raftmq_world::spawn(receive_replies(queue.clone(), member, mux.clone(), reader, in_flight.clone()));
         Self { writer, in_flight }
     }
 
@@ -174,12 +177,13 @@ fn write_missed_answers(waited: Duration, out: &mut BytesMut) {
 async fn receive_replies(
     queue: Arc<ForwardQueue>,
     member: u64,
+    mux: Arc<MuxSession>,
     mut reader: ReadHalf,
     in_flight: Arc<Mutex<InFlightRequests>>,
 ) {
-    let mut input = BytesMut::new();
+    let mut replies = LeaderReplies::new(queue.context.clone(), queue.channel.clone(), mux);
     let ended = tokio::select! {
-        ended = relay_replies_until_eof(&queue, &mut reader, &mut input, &in_flight) => ended,
+        ended = relay_replies_until_eof(&queue, &mut reader, &mut replies, &in_flight) => ended,
         () = wait_for_successor(&queue.context, member) => Ok(()),
     };
     if let Err(error) = ended {
@@ -210,27 +214,33 @@ fn refuse_lost(queue: &ForwardQueue, lost: Vec<Request>) {
 async fn relay_replies_until_eof(
     queue: &ForwardQueue,
     reader: &mut ReadHalf,
-    input: &mut BytesMut,
+    replies: &mut LeaderReplies,
     in_flight: &Mutex<InFlightRequests>,
 ) -> io::Result<()> {
-    loop {
-        queue.channel.wait_to_write().await;
-        reader.readable().await?;
-        input.reserve(READ_BYTES_MAX);
-        if reader.read_buf(input).await? == 0 {
-            return Ok(());
+    while replies.read_frame(reader).await? {
+        let Some((opaque, answer)) = forward_replies(queue, &mut replies.input, in_flight)? else { continue };
+        let pieces = Box::pin(replies.complete(answer)).await?;
+        let request = in_flight.lock().unanswered.remove(&opaque);
+        if request.as_ref().is_some_and(|request| !request.reply_to.is_oneway) {
+            queue.channel.append_pieces(pieces);
+            queue.channel.flush();
         }
-        forward_replies(queue, input, in_flight)?;
     }
+    Ok(())
 }
 
-/// Forwards all complete answers in `input` to the client.
+/// Forwards the complete answers in `input` to the client. It stops at one that names records by their
+/// positions, and returns that with its `opaque`.
 fn forward_replies(
     queue: &ForwardQueue,
     input: &mut BytesMut,
     in_flight: &Mutex<InFlightRequests>,
-) -> io::Result<()> {
-    let (mut ended, mut finished) = (Ok(()), None);
+) -> io::Result<Option<(i32, RawFrame)>> {
+    let (mut ended, mut finished) = (Ok(None), None);
+    if queue.channel.is_closed() {
+        // Nobody gets the answers, but a refused request still has to reach the next leader.
+        return copy_replies(queue, input, in_flight, &mut BytesMut::new(), &mut finished);
+    }
     queue.channel.append(|out| ended = copy_replies(queue, input, in_flight, out, &mut finished));
     queue.channel.flush();
     ended
@@ -244,10 +254,13 @@ fn copy_replies(
     in_flight: &Mutex<InFlightRequests>,
     out: &mut BytesMut,
     finished: &mut Option<OpenRequestGuard>,
-) -> io::Result<()> {
+) -> io::Result<Option<(i32, RawFrame)>> {
     let (mut in_flight, now) = (in_flight.lock(), Instant::now());
     while let Some(frame) = frame::decode(input, usize::MAX).map_err(io::Error::other)? {
         let (code, opaque) = Command::code_and_opaque(&frame).map_err(io::Error::other)?;
+        if code == ANSWER_IN_PIECES {
+            return Ok(Some((opaque, frame)));
+        }
         let Some(request) = in_flight.unanswered.remove(&opaque) else { continue };
         if code == response::NOT_LEADER_FOR_QUEUE {
             in_flight.rejects_requests = true;
@@ -277,5 +290,5 @@ fn copy_replies(
             None => *finished = Some(guard),
         }
     }
-    Ok(())
+    Ok(None)
 }

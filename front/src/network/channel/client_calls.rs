@@ -6,11 +6,19 @@ use bytes::BytesMut;
 use raftmq_remoting::Command;
 use raftmq_remoting::encode::{EncodeError, encode_command};
 
+use crate::limits::UNSHARED_BYTES_MAX;
 use crate::network::calls::{CallError, PendingCalls};
 use crate::network::channel::Channel;
 use crate::network::output_buffer::Sink;
+use crate::network::shares::Budget;
 
 impl<S: Sink> Channel<S> {
+    /// Returns true if the holder's share has room for a copy of the command.
+    pub(crate) fn has_share_for(&self, command: &Command) -> bool {
+        let bytes = command.body.len();
+        bytes <= UNSHARED_BYTES_MAX || self.account().admit(Budget::Output, bytes).is_ok()
+    }
+
     /// Sends the client a command that needs no answer.
     pub(crate) fn send_oneway(&self, command: &mut Command) {
         command.opaque = self.calls.next_opaque();
@@ -35,7 +43,7 @@ impl<S: Sink> Channel<S> {
         max_wait: Duration,
         encode: impl FnOnce(&Command, &mut BytesMut) -> Result<(), EncodeError>,
     ) -> Result<Command, CallError> {
-        if self.is_process_congested() {
+        if !self.has_share_for(&request) {
             return Err(CallError::Congested);
         }
         request.opaque = calls.next_opaque();

@@ -1,29 +1,32 @@
 //! Flow control of a client's connection: reading pauses while too many requests are open (unanswered), and large answers wait
 //! while too much output is buffered.
 
+use crate::limits::UNSHARED_BYTES_MAX;
 use crate::network::channel::Channel;
 use crate::network::output_buffer::Sink;
+use crate::network::shares::Budget;
 
 impl<S: Sink> Channel<S> {
     /// Counts requests and their bytes as open, until [`Channel::end_requests`] is called.
     pub(crate) fn begin_requests(&self, requests: usize, bytes: usize) {
         self.open_requests.add(requests);
-        self.open_bytes.add(bytes);
+        self.open_bytes.lock().grow(bytes);
     }
 
     /// Counts requests and their bytes as finished, and wakes the reading task.
     pub(crate) fn end_requests(&self, requests: usize, bytes: usize) {
         self.open_requests.sub(requests);
-        self.open_bytes.sub(bytes);
+        self.open_bytes.lock().shrink(bytes);
         self.resume.notify_one();
     }
 
     /// Returns true if the open requests or the buffered output have reached this connection's limits.
     pub(crate) fn is_over_limit(&self) -> bool {
+        let open_bytes = self.open_bytes.lock().amount();
         !self.is_closed()
             && (self.open_requests.get() >= self.limits.requests
-                || self.open_bytes.get() >= self.limits.bytes
-                || self.unsent_bytes() > self.limits.output_pause)
+                || open_bytes >= self.limits.bytes
+                || self.is_backlogged())
     }
 
     /// Waits until the open requests and the buffered output are below this connection's limits.
@@ -34,12 +37,12 @@ impl<S: Sink> Channel<S> {
         }
     }
 
-    /// Waits until the buffered output is at most `output_pause` bytes, so that a large answer can be added.
+    /// Waits until the output is not full, so that a large answer can be added.
     pub(crate) async fn wait_to_write(&self) {
         loop {
             // Created before the check, so that a notification after the check is not missed.
             let drained = self.drained.notified();
-            if self.is_closed() || self.unsent_bytes() <= self.limits.output_pause {
+            if self.is_closed() || !self.is_backlogged() {
                 return;
             }
             drained.await;
@@ -51,13 +54,19 @@ impl<S: Sink> Channel<S> {
         self.open_requests.get() > 0 || self.unsent_bytes() > 0
     }
 
-    /// Returns true if too much output is buffered to add a large answer now.
+    /// Returns true if the output takes too much memory to add anything that can be refused.
     pub(crate) fn is_congested(&self) -> bool {
-        self.unsent_bytes() > self.limits.output_pause || self.is_process_congested()
+        self.is_full(self.output.lock().memory())
     }
 
-    /// Returns true if all connections together have too much output buffered.
-    pub(crate) fn is_process_congested(&self) -> bool {
-        self.buffered_output.get() > self.limits.output_all
+    /// Returns true if the client has to read before it gets more messages.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.is_full(self.unsent_bytes())
+    }
+
+    /// Returns true if `bytes` of output fill this connection. Little does if its holder has no share left.
+    pub(super) fn is_full(&self, bytes: usize) -> bool {
+        bytes > self.limits.output_pause
+            || bytes > UNSHARED_BYTES_MAX && self.account().admit(Budget::Output, 0).is_err()
     }
 }

@@ -2,6 +2,7 @@ use std::io::ErrorKind;
 use std::sync::atomic::AtomicUsize;
 
 use super::*;
+use crate::network::shares::{Holder, Shares};
 
 /// A fake socket that accepts `writable_bytes` bytes and then reports that it is full.
 #[derive(Default)]
@@ -29,7 +30,7 @@ impl Sink for TestSink {
 /// Creates a channel whose fake socket accepts `writable_bytes` bytes before it blocks.
 fn channel(limits: &Limits, writable_bytes: usize) -> Channel<TestSink> {
     let sink = TestSink { writable_bytes: AtomicUsize::new(writable_bytes), ..TestSink::default() };
-    Channel::new(1, ([127, 0, 0, 1], 1).into(), sink, limits, Arc::default())
+    Channel::new(1, ([127, 0, 0, 1], 1).into(), sink, limits, Shares::new(limits).account(Holder::Strangers))
 }
 
 #[test]
@@ -41,11 +42,11 @@ fn unwritten_bytes_wait_in_order() {
         (channel.unsent_bytes(), channel.sink.written_bytes.lock().as_slice()),
         (4, b"abc".as_slice())
     );
-    assert_eq!(channel.buffered_output.get(), 4);
+    assert_eq!(channel.account().held(Budget::Output), 4);
     channel.sink.writable_bytes.store(10, Ordering::Relaxed);
-    channel.drain(&mut channel.output.lock()).unwrap();
+    channel.drain(&mut channel.output.lock(), usize::MAX).unwrap();
     assert_eq!(channel.sink.written_bytes.lock().as_slice(), b"abcdefg");
-    assert_eq!(channel.buffered_output.get(), 0);
+    assert_eq!(channel.account().held(Budget::Output), 0);
 }
 
 #[test]
@@ -56,7 +57,7 @@ fn client_that_does_not_read_is_closed_at_limit() {
     assert!(!channel.is_closed());
     channel.write(|out| out.extend_from_slice(&[0]));
     assert!(channel.is_closed() && channel.sink.shut.load(Ordering::Relaxed));
-    assert_eq!((channel.unsent_bytes(), channel.buffered_output.get()), (0, 0));
+    assert_eq!((channel.unsent_bytes(), channel.account().held(Budget::Output)), (0, 0));
     channel.write(|out| out.extend_from_slice(b"late"));
     assert_eq!(channel.unsent_bytes(), 0);
 }
@@ -78,4 +79,20 @@ async fn reading_pauses_at_limit_of_open_requests() {
     channel.begin_requests(1, limits.bytes_per_connection);
     channel.close();
     channel.wait_to_read().await;
+}
+
+#[test]
+fn shared_bytes_keep_their_place_take_no_memory_and_are_written_in_turns() {
+    let channel = channel(&Limits::default(), usize::MAX);
+    let body = vec![7; 4 * TURN_BYTES_MAX];
+    channel.append_claimed("head".into(), body.clone().into());
+    channel.write(|out| out.extend_from_slice(b"next"));
+    assert!(channel.is_backlogged() && !channel.is_congested());
+    assert!(channel.account().held(Budget::Output) < 1024);
+    for turn in 0..5 {
+        assert!(channel.sink.written_bytes.lock().len() <= turn * TURN_BYTES_MAX);
+        channel.drain(&mut channel.output.lock(), TURN_BYTES_MAX).unwrap();
+    }
+    assert!(*channel.sink.written_bytes.lock() == [b"head", &body[..], b"next"].concat());
+    assert_eq!(channel.account().held(Budget::Output), 0);
 }

@@ -49,7 +49,7 @@ async fn call_that_breaks_the_rules_of_grpc_gets_a_grpc_error() {
     assert_eq!(post(&fixture.broker, "/other.Service/Call", vec![]).await, RpcCode::Unimplemented);
     let process = &fixture.broker.context.process;
     wait_until(|| {
-        process.buffered_input.get() + process.grpc_calls.get() + process.buffered_output.get() == 0
+        [Budget::Input, Budget::GrpcCalls, Budget::Output].map(|budget| process.shares.used(budget)) == [0; 3]
     })
     .await;
     fixture.stop().await;

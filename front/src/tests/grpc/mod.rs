@@ -16,6 +16,7 @@ mod bad_input;
 mod consuming;
 mod failover;
 mod producing;
+mod shares;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
