@@ -168,6 +168,9 @@ fn every_operation_answers_as_the_description_says() {
         json!(["broker", "default"])
     );
     call("PUT /users/shop", json!({ "create": true, "secret": "12345678", "role": "view" }), 200);
+    call("PUT /users/shop", json!({ "deny": ["Topic:B=Sub"] }), 200);
+    let revoked = call("PUT /users/shop", json!({ "revoke": ["Topic:B"] }), 200).to_string();
+    assert_eq!(revoked.matches("no longer denied Topic:B=Sub").count(), 1, "{revoked}");
     assert_eq!(column(&call("GET /users", none(), 200)["items"], "role"), json!(["view"]));
     assert!(!call("GET /users/shop", none(), 200).to_string().contains("12345678"));
     call("DELETE /users/shop", none(), 200);
