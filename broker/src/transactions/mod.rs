@@ -42,4 +42,5 @@ pub use half_message_limit::HalfMessageLimit;
 pub use plan::{CheckMessage, TransactionCheck};
 pub use queries::PendingTransaction;
 pub(crate) use records::HALF_MESSAGE_GROWTH_BYTES_MAX;
+pub use records::PRODUCER_ID_PROPERTY;
 pub use service::{TransactionCounts, Transactions};

@@ -16,6 +16,9 @@ use crate::error::Error;
 pub(crate) const HALF_MESSAGE_GROWTH_BYTES_MAX: usize =
     256 + 12 + super::op_message::OP_MESSAGE_BYTES_MAX + super::op_message::OFFSET_BYTES_MAX;
 
+/// The property of a half message that has the client id of its gRPC producer. Clients do not get it.
+pub const PRODUCER_ID_PROPERTY: &str = "__PRODUCER_ID";
+
 /// RocketMQ's error text for a commit or rollback that names the wrong producer group.
 pub(super) const WRONG_GROUP: &str = "The producer group wrong";
 
@@ -93,7 +96,10 @@ impl<'a> HalfMessage<'a> {
         store_host: SocketAddr,
         out: &mut BytesMut,
     ) -> Result<(), BuildError> {
-        let list = properties::remove_all(self.record.properties(), &[names::REAL_TOPIC, names::REAL_QID]);
+        let list = properties::remove_all(
+            self.record.properties(),
+            &[names::REAL_TOPIC, names::REAL_QID, PRODUCER_ID_PROPERTY],
+        );
         let parts = RecordParts {
             sys_flag: self.record.sys_flag() | sys_flag::TRANSACTION_COMMIT,
             prepared_transaction_offset: self.record.physical_offset(),
@@ -135,8 +141,8 @@ impl<'a> HalfMessage<'a> {
 
     /// Returns the properties with `TRANSACTION_CHECK_TIMES` set to `checks`, or unchanged if that would make them too long.
     fn properties_with_check_count(&self, checks: u32) -> String {
-        let own = self.record.properties();
-        let list = properties::set(own, names::TRANSACTION_CHECK_TIMES, &checks.to_string());
-        if list.len() > PROPERTIES_LEN_MAX { own.to_owned() } else { list }
+        let own = properties::remove(self.record.properties(), PRODUCER_ID_PROPERTY);
+        let list = properties::set(&own, names::TRANSACTION_CHECK_TIMES, &checks.to_string());
+        if list.len() > PROPERTIES_LEN_MAX { own } else { list }
     }
 }

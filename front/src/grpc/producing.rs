@@ -7,9 +7,11 @@ use raftmq_broker::Error;
 use raftmq_broker::delay::TimerMessage;
 use raftmq_broker::send::{RecordBuffer, SendError, SendRequest, TopicCache};
 use raftmq_broker::state::{MessageType, RecallOutcome, Topic};
+use raftmq_broker::transactions::PRODUCER_ID_PROPERTY;
 use raftmq_grpc::pb::{self, Code, TransactionResolution};
 use raftmq_grpc::records::{SentRecord, queue_of_message_group};
 use raftmq_grpc::{ProtoMessage, name_of};
+use raftmq_message::properties;
 use raftmq_message::topic::validate_topic;
 use raftmq_raft::{BatchCompletion, MessageBatch, MessagePosition, ProposeError};
 use raftmq_remoting::header::RecallHandle;
@@ -99,13 +101,16 @@ async fn store(
     message: &pb::Message,
 ) -> Result<pb::SendResultEntry, Failure> {
     let context = &call.context;
+    // These producers have no group, so only the client id tells who can answer a check.
+    let with_producer = (record.message_type == pb::MessageType::Transaction)
+        .then(|| properties::set(&record.properties, PRODUCER_ID_PROPERTY, &call.metadata.client_id));
     let send = SendRequest {
         topic,
         queue_id: queue_id.map_or(-1, u32::cast_signed),
         sys_flag: record.sys_flag,
         born_timestamp_ms: record.born_ms.unwrap_or_else(|| context.message_time_ms()),
         flag: 0,
-        properties: &record.properties,
+        properties: with_producer.as_ref().unwrap_or(&record.properties),
         reconsume_times: 0,
         max_reconsume_times: None,
         is_batch: false,

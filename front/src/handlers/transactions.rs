@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raftmq_broker::clients::{Client, Connection};
-use raftmq_broker::transactions::{CheckMessage, EndTransaction, PendingTransaction, TransactionCheck};
+use raftmq_broker::transactions::{
+    CheckMessage, EndTransaction, PRODUCER_ID_PROPERTY, PendingTransaction, TransactionCheck,
+};
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::{RecordView, sys_flag};
 use raftmq_message::topic::TRANS_HALF_TOPIC;
@@ -54,9 +56,6 @@ pub(crate) async fn run_transaction_checks(context: Arc<GroupContext>) {
         check_with_producer(&context, &check);
     }
 }
-
-/// The property of a half message that names its gRPC producer.
-const PRODUCER_ID_PROPERTY: &str = "__PRODUCER_ID";
 
 /// Selects the producer to ask for the outcome of a half message. `times` is the number of this check.
 ///

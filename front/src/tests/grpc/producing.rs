@@ -156,3 +156,35 @@ async fn settings_name_the_collector_for_client_metrics() {
     assert_eq!(producers.iter().map(|own| (own.protocol, own.count)).collect::<Vec<_>>(), [("grpc", 1)]);
     fixture.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn own_producer_gets_every_check_on_any_member_until_it_leaves() {
+    let cluster = TestCluster::start().await;
+    let first = &cluster.members[cluster.leader().await].0;
+    create_topic_and_group(first, 1, |_| ()).await;
+    let settings =
+        [("transactionTimeOut", "50"), ("transactionCheckInterval", "50"), ("transactionCheckMax", "9999")];
+    first.change_settings(&settings).await.unwrap();
+    let half = message("half", |system| system.set_message_type(pb::MessageType::Transaction));
+    GrpcClient::connect(first, "own").await.send(half).await;
+    cluster.transfer_leadership().await;
+    let own = GrpcClient::connect(first, "own").await;
+    let (mut to_own, _) = own.open_producer().await;
+    to_own.next().await;
+    let other = GrpcClient::connect(&cluster.members[cluster.leader().await].0, "other").await;
+    let (mut to_other, _) = other.open_producer().await;
+    for _ in 0..6 {
+        tokio::select! {
+            _ = to_own.next() => {}
+            _ = to_other.next() => panic!("the other producer is asked"),
+        }
+    }
+    drop((own, to_own));
+    let Telemetry::RecoverOrphanedTransactionCommand(check) = to_other.next().await else {
+        panic!("another command")
+    };
+    assert!(check.message.unwrap().user_properties.is_empty());
+    assert_eq!(other.end_transaction("half", Commit).await, Code::Ok);
+    assert!(other.receive_one().await.user_properties.is_empty());
+    cluster.stop().await;
+}
