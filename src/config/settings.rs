@@ -226,7 +226,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         .means("The directory for the audit log. Without it, `audit` in `dir`"),
     node!("max_connections", "NUMBER", security.max_connections, |text| number(text, 1..=10_000_000)? as usize).default("20000")
         .means("The largest number of client connections, for the broker and for the name server each. \
-                Addresses with few connections may use a reserve of a quarter more"),
+                Addresses with few connections may use a reserve beyond it"),
     node!("max_connections_per_address", "NUMBER", security.max_connections_per_address, |text| number(text, 0..=10_000_000)? as usize)
         .default("0")
         .means("The largest number of those connections from one IP address; 0 for any"),
