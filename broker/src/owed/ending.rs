@@ -68,6 +68,11 @@ impl Retries {
     /// This member does not lead in `term`, or the log takes no change.
     pub async fn delete_group(&self, term: u64, group: &str, with_offsets: bool) -> Result<(), Error> {
         if !with_offsets {
+            let queue = PopQueue { group: group.to_owned(), topic: retry_topic(group), queue_id: 0 };
+            if is_shared(self.replica.state(), group, &queue.topic) {
+                // Only an offset keeps the retries that it leaves from counting as those of the other owner.
+                self.start(term, queue.key(), self.unread(&queue).start).await?;
+            }
             return self.config_manager.delete_group(term, group, None).await;
         }
         let _copying = self.copying.lock().await;
