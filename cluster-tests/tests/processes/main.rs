@@ -28,6 +28,7 @@
 //! | `shared_address` | members behind a load balancer |
 //! | `supervised` | a broker whose client sockets another process holds |
 //! | `systemd_unit` | the system calls and limits of the systemd unit |
+//! | `tenants` | every request of one tenant with the names and positions of another; rate limits |
 //! | `upgrade` | members of the last release that are upgraded to this build, and rolled back |
 //!
 //! `cargo test -p raftmq-cluster-tests --test processes expiry::` runs one module.
@@ -66,6 +67,7 @@ mod several_groups;
 mod shared_address;
 mod supervised;
 mod systemd_unit;
+mod tenants;
 mod upgrade;
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
