@@ -258,6 +258,17 @@ impl<S: Sink> Channel<S> {
         self.closed.load(Ordering::Acquire)
     }
 
+    /// Returns true if the output takes too much memory to add anything that can be refused.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.is_full(self.output.lock().memory())
+    }
+
+    /// Returns true if `bytes` of output fill this connection. Little does if its holder has no share left.
+    fn is_full(&self, bytes: usize) -> bool {
+        bytes > self.limits.output_pause
+            || bytes > UNSHARED_BYTES_MAX && self.account().admit(Budget::Output, 0).is_err()
+    }
+
     pub(crate) fn unsent_bytes(&self) -> usize {
         self.output.lock().len()
     }

@@ -1,10 +1,8 @@
 //! Flow control of a client's connection: reading pauses while too many requests are open (unanswered), and large answers wait
 //! while too much output is buffered.
 
-use crate::limits::UNSHARED_BYTES_MAX;
 use crate::network::channel::Channel;
 use crate::network::output_buffer::Sink;
-use crate::network::shares::Budget;
 
 impl<S: Sink> Channel<S> {
     /// Counts requests and their bytes as open, until [`Channel::end_requests`] is called.
@@ -54,19 +52,8 @@ impl<S: Sink> Channel<S> {
         self.open_requests.get() > 0 || self.unsent_bytes() > 0
     }
 
-    /// Returns true if the output takes too much memory to add anything that can be refused.
-    pub(crate) fn is_congested(&self) -> bool {
-        self.is_full(self.output.lock().memory())
-    }
-
     /// Returns true if the client has to read before it gets more messages.
     pub(crate) fn is_backlogged(&self) -> bool {
         self.is_full(self.unsent_bytes())
-    }
-
-    /// Returns true if `bytes` of output fill this connection. Little does if its holder has no share left.
-    pub(super) fn is_full(&self, bytes: usize) -> bool {
-        bytes > self.limits.output_pause
-            || bytes > UNSHARED_BYTES_MAX && self.account().admit(Budget::Output, 0).is_err()
     }
 }
