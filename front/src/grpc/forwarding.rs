@@ -30,7 +30,7 @@ use crate::network::calls::CallError;
 use crate::network::grpc_outlet::Outlet;
 use crate::network::mux::MuxSession;
 use crate::network::pieces::{ForwardedPiece, Piece};
-use crate::network::shares::Budget;
+use crate::network::shares::{Budget, Holder};
 use crate::reply::{Refusal, RefusalReason};
 
 /// Request code between members: the body is a [`ForwardedCall`].
@@ -266,11 +266,13 @@ pub(crate) struct ForwardedCalls {
     /// The connection id of `mux`.
     mux_number: u64,
     waiting: Arc<Mutex<HashMap<u64, AbortHandle>>>,
+    /// The holder of the latest call, as the next one is most often that holder's too.
+    latest_outlet: Mutex<Option<(Holder, Arc<Outlet>)>>,
 }
 
 impl ForwardedCalls {
     pub(crate) fn new(context: Arc<GroupContext>, (mux_number, mux): (u64, Arc<MuxSession>)) -> Self {
-        Self { context, mux, mux_number, waiting: Arc::default() }
+        Self { context, mux, mux_number, waiting: Arc::default(), latest_outlet: Mutex::default() }
     }
 
     pub(crate) fn start(&self, command: Command) {
@@ -306,10 +308,8 @@ impl ForwardedCalls {
         let method = Method::from_name(&forwarded.method)
             .filter(|method| spec_of(*method).served_by == ServedBy::Leader);
         let (method, peer) = method.zip(forwarded.client_address.parse().ok()).ok_or_else(unknown)?;
-        let process = &self.context.process;
-        let account = process.shares.account(holder_of(&self.context, &forwarded.metadata, peer));
         let call = Call {
-            outlet: Outlet::new(account, process.limits.output_bytes_pause),
+            outlet: self.outlet(holder_of(&self.context, &forwarded.metadata, peer)),
             context: self.context.clone(),
             metadata: forwarded.metadata,
             peer,
@@ -325,6 +325,16 @@ impl ForwardedCalls {
             is_address_own: false,
         };
         Ok((call, method, forwarded.number, Request::decode(method, forwarded.request)?))
+    }
+
+    fn outlet(&self, holder: Holder) -> Arc<Outlet> {
+        let process = &self.context.process;
+        let mut latest = self.latest_outlet.lock();
+        latest.take_if(|(known, _)| *known != holder);
+        let (_, outlet) = latest.get_or_insert_with(|| {
+            (holder.clone(), Outlet::new(process.shares.account(holder), process.limits.output_bytes_pause))
+        });
+        outlet.clone()
     }
 
     pub(crate) fn cancel(&self, command: &Command) {

@@ -123,7 +123,8 @@ pub(crate) async fn pop(
         channel.account().wait_for_turn().await;
     }
     channel.wait_to_write().await;
-    let appended = channel.append_records(command.opaque, |out| encode_header(&answer, len, out), &records);
+    let appended =
+        channel.append_records(command.opaque, |out| encode_header(&answer, len, out), &records, len);
     appended.map_err(|error| Refusal::error(format!("the answer cannot be sent: {error}")))?;
     channel.flush();
     Reply::empty()

@@ -265,7 +265,7 @@ impl ReplyTarget {
         let header = |out: &mut BytesMut| {
             write_pull_response_header(out, serialization, opaque, code, Some(remark), &fields, len)
         };
-        if let Err(error) = channel.append_records(opaque, header, &result.records) {
+        if let Err(error) = channel.append_records(opaque, header, &result.records, len) {
             let refusal = Refusal::error(format!("the answer with the messages cannot be encoded: {error}"));
             channel.append(|out| refusal.write(out, serialization, opaque));
         }

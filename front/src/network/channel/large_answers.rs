@@ -19,32 +19,32 @@ fn is_large(records: &LogSlice) -> bool {
 }
 
 impl<S: Sink> Channel<S> {
-    /// Appends the answer to the request with this `opaque`. Its body consists of `records`.
+    /// Appends the answer to the request with this `opaque`. Its body is the `len` bytes of `records`.
     pub(crate) fn append_records(
         &self,
         opaque: i32,
         encode_header: impl FnOnce(&mut BytesMut) -> Result<(), EncodeError>,
         records: &[LogSlice],
+        len: usize,
     ) -> Result<(), EncodeError> {
+        let mut encoded = Ok(());
+        // A copy of small messages saves system calls, but needs memory.
+        if len <= PULL_BYTES_MAX && self.account().admit(Budget::Output, len).is_ok() {
+            self.append(|out| {
+                encoded = encode_header(out)
+                    .map(|()| records.iter().for_each(|slice| out.extend_from_slice(slice)));
+            });
+            return encoded;
+        }
         if self.carrier.get().is_some_and(|mux| mux.accepts_positions()) && records.iter().any(is_large) {
             let mut header = BytesMut::new();
             encode_header(&mut header)?;
             return self.append_positions(opaque, header.into(), records);
         }
-        let copied = records.iter().filter(|slice| !is_large(slice)).map(|slice| slice.len()).sum();
-        // A copy of small messages saves system calls, but needs memory.
-        let may_copy = self.account().admit(Budget::Output, copied).is_ok();
-        let is_copied = |slice: &LogSlice| may_copy && !is_large(slice);
         let mut output = self.output.lock();
-        let mut encoded = Ok(());
         self.append_locked(&mut output, |out| encoded = encode_header(out));
         if encoded.is_ok() && !self.is_closed() {
-            for run in records.chunk_by(|a, b| is_copied(a) && is_copied(b)) {
-                match run {
-                    [slice] if !is_copied(slice) => output.append_shared(slice.clone().into()),
-                    _ => output.append(|out| run.iter().for_each(|slice| out.extend_from_slice(slice))),
-                }
-            }
+            records.iter().for_each(|slice| output.append_shared(slice.clone().into()));
         }
         encoded
     }
