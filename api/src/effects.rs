@@ -85,7 +85,7 @@ impl Request {
                 }
             ),
             Self::CopyOffsets(copy) => format!(
-                "Replace the offsets of the consumer group {} by those of {}{}.",
+                "Replace the offsets of the consumer group {} by those of {}{}. Retries are not copied.",
                 copy.group,
                 copy.source,
                 copy.topic.as_ref().map(|topic| format!(" in the topic {topic}")).unwrap_or_default()

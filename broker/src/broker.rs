@@ -150,6 +150,7 @@ impl<C: Connection> Broker<C> {
         let pop_service = Arc::new(PopService::new(
             (replica.clone(), dynamic_config.clone(), retries.clone()),
             (queues.clone(), offsets.clone(), traffic.clone()),
+            locks.clone(),
             (&limits, entry_bytes),
             env,
         ));

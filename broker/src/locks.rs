@@ -68,6 +68,12 @@ impl QueueLockManager {
         locks.has_lock(group, self.clock.now_ms(self.replica.role().term, locks))
     }
 
+    pub(crate) fn is_locked(&self, group: &str, topic: &str, queue_id: u32) -> bool {
+        let locks = &self.replica.state().locks;
+        let until_ms = locks.locked_until_ms(group, topic, queue_id);
+        until_ms.is_some_and(|until_ms| until_ms > self.clock.now_ms(self.replica.role().term, locks))
+    }
+
     /// Locks `queues` for `lease_ms`, or unlocks them if `lease_ms` is 0.
     async fn change_locks(
         &self,

@@ -154,8 +154,14 @@ impl PendingOffsets {
         queue_id: u32,
         offset: u64,
     ) -> Result<CommitOutcome, Error> {
-        // The leader sees only the commits of a group that pulls from a follower.
-        self.record_pull(group, topic, Duration::ZERO);
+        if self.committed.get(group, topic, queue_id) <= Some(offset) {
+            // The leader sees only the commits of a group that pulls from a follower.
+            self.record_pull(group, topic, Duration::ZERO);
+        } else if self.readers.is_mixed(group, topic) && !self.is_reset(group, topic, queue_id) {
+            return Err(Error::ChangeRejected(format!(
+                "consumers of {group} that pop {topic} are beyond offset {offset}: reset the group to go back"
+            )));
+        }
         let mut table = self.table();
         if table.unapplied_reset(&self.committed, group, topic, queue_id).is_some() {
             return Ok(CommitOutcome::Ignored);

@@ -46,6 +46,13 @@ impl Readers {
         ends[protocol as usize] = end.max(ends[protocol as usize]);
     }
 
+    /// Returns true if a group pulls and pops a topic at the same time, as it does while its clients change.
+    pub(crate) fn is_mixed(&self, group: &str, topic: &str) -> bool {
+        let groups = self.0.lock();
+        let ends = groups.get(group).and_then(|reads| reads.0.get(topic));
+        ends.is_some_and(|ends| ends.iter().all(|end| *end > Some(Instant::now())))
+    }
+
     pub(crate) fn forget(&self, group: &str, topic: &str) {
         self.0.lock().get_mut(group).and_then(|reads| reads.0.remove(topic));
     }

@@ -3,6 +3,7 @@
 use raftmq_api::time::Position;
 use raftmq_api::*;
 use raftmq_broker::resets::OffsetTarget;
+use raftmq_broker::retry_queues::Pair;
 use raftmq_broker::state::SubscriptionGroup;
 
 use super::local::{LocalMember, not_found, problem_of};
@@ -44,6 +45,8 @@ impl LocalMember {
         }
         if reset.queue.is_none() && self.broker().resets.skips_retries(&topic, target) {
             effect.skipped += self.pop_retry_count(&reset.group, &topic.name);
+            let pair = Pair { group: &reset.group, topic: &topic.name };
+            effect.skipped += self.broker().retries.count_sent_back(pair).map_err(problem_of)?;
         }
         match reset.queue.filter(|_| effect.queues.is_empty()) {
             Some(queue) => Err(not_found("queue", &format!("{}/{queue}", self.name()))),

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
 use raftmq_raft::Change;
 
 use super::backlog::{Backlog, topics_of};
-use super::retries::{Destination, Retries};
+use super::retries::{Destination, Retries, consumed_topic};
 use crate::error::Error;
+use crate::queues::message_at;
 use crate::retry_queues::{Pair, is_retry_queue_of, is_shared, popped_topic, popping_owners};
 use crate::state::{
     Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, RetryCutoff,
@@ -17,6 +19,8 @@ use crate::state::{
 
 /// One change has at most this many commands that remove a cutoff or a queue's leases.
 const REMOVALS_PER_CHANGE_MAX: usize = 64;
+/// The preview of a reset looks for retries among this many waiting messages of each delay level.
+const COUNTED_PER_LEVEL_MAX: usize = 100_000;
 
 fn commit_of(PopQueue { group, topic, queue_id }: PopQueue, offset: u64) -> OffsetCommit {
     OffsetCommit { group, topic, queue_id, offset }
@@ -128,7 +132,9 @@ impl Retries {
         for queue in self.queues_of(group, &retry_topic(group)) {
             let mut unread = self.unread(&queue);
             let search = (queue.clone(), topic.to_owned());
-            let last = self.on_thread(move |own| own.last_retry_of(&search.0, &search.1)).await?;
+            let last = self
+                .on_thread(move |own| own.due_retries_of(&search.0, &search.1).next_back().transpose())
+                .await?;
             let Some(last) = last else { continue };
             unread.end = last + 1;
             // The retries of other topics before that one go to the end of the queue.
@@ -145,13 +151,46 @@ impl Retries {
         Ok(resets)
     }
 
-    fn last_retry_of(&self, queue: &PopQueue, topic: &str) -> Result<Option<u64>, Error> {
-        let of_topic = |offset| {
+    /// Returns the offsets of one topic's unread retries in a queue for pulls.
+    fn due_retries_of(
+        &self,
+        queue: &PopQueue,
+        topic: &str,
+    ) -> impl DoubleEndedIterator<Item = Result<u64, Error>> {
+        let of_topic = move |offset| {
             self.read_own(queue, offset, |record| {
-                (record.property(names::RETRY_TOPIC) == Some(topic)).then_some(offset)
+                (consumed_topic(self.replica.state(), &queue.group, record)? == topic).then_some(offset)
             })
         };
-        self.unread(queue).rev().map(of_topic).find_map(Result::transpose).transpose()
+        self.unread(queue).map(of_topic).filter_map(Result::transpose)
+    }
+
+    /// Counts the messages of a topic that a group has sent back and not got again. May block on the disk.
+    ///
+    /// # Errors
+    /// A message cannot be read.
+    pub fn count_sent_back(&self, Pair { group, topic }: Pair<'_>) -> Result<u64, Error> {
+        let state = self.replica.state();
+        let store = self.replica.store();
+        let pulled = retry_topic(group);
+        let mut count = 0;
+        for queue in self.queues_of(group, &pulled) {
+            self.due_retries_of(&queue, topic).try_for_each(|due| due.map(|_| count += 1))?;
+        }
+        let is_own = |waiting: RecordView<'_>| {
+            waiting.property(names::REAL_TOPIC) == Some(&pulled)
+                && waiting.property(names::RETRY_TOPIC) == Some(topic)
+                && !state.retry_cutoffs.cancel(&waiting)
+        };
+        for queue_id in 0..state.topics.get(SCHEDULE_TOPIC).map_or(0, |levels| levels.queues()) {
+            let end = store.queue(SCHEDULE_TOPIC, queue_id).map_or(0, |queue| queue.max_offset());
+            for offset in (state.delay.next_offset_of_level(queue_id + 1)..end).take(COUNTED_PER_LEVEL_MAX) {
+                let slice = message_at(store, SCHEDULE_TOPIC, queue_id, offset)
+                    .map_err(|error| Error::Store(error.to_string()))?;
+                count += u64::from(slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_own)));
+            }
+        }
+        Ok(count)
     }
 
     /// Cancels the messages that a group has sent back and that are not due. All its other retries are

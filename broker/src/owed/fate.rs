@@ -8,7 +8,7 @@ use raftmq_store::{IndexFiles, LogSlice};
 
 use super::backlog::Backlog;
 use crate::replica::Replica;
-use crate::retry_queues::{Pair, addressee};
+use crate::retry_queues::{Pair, addressee, popped_topic};
 use crate::send::origin_message_id;
 
 /// The search for a copy reads at most this many messages of one topic.
@@ -32,7 +32,7 @@ pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &Rec
     }
     let state = replica.state();
     let search = CopySearch { replica, index, group, message };
-    let popped = Pair { group, topic: message.property(names::RETRY_TOPIC).unwrap_or(message.topic()) };
+    let popped = Pair { group, topic: popped_topic(group, message.topic()) };
     let others = [retry_topic(group), dlq_topic(group), SCHEDULE_TOPIC.to_owned()];
     let mut copies = Vec::new();
     for topic in popped.queues(state).chain(others) {

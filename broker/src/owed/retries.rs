@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{dlq_topic, retry_topic};
+use raftmq_message::topic::{DLQ_PREFIX, dlq_topic, retry_topic};
 use raftmq_world::Threads;
 use tokio::sync::Mutex;
 
@@ -18,7 +18,7 @@ use crate::queues::message_at;
 use crate::replica::{Replica, TermEntry};
 use crate::retry_queues::{Pair, addressee, is_retry_queue};
 use crate::send::{FailedDelivery, SendEncoder};
-use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL};
+use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
 
 /// One entry moves at most this many messages.
 const MOVED_PER_ENTRY_MAX: usize = 1024;
@@ -166,7 +166,8 @@ impl Retries {
 
     /// Returns the topic for the copy of a retry; `None` if it is dropped.
     fn target_of(&self, group: &str, record: &RecordView<'_>, to: &Destination) -> Option<String> {
-        let topic = Pair::of_retry(record).map(|pair| pair.topic).or(record.property(names::RETRY_TOPIC));
+        let topic = consumed_topic(self.replica.state(), group, record);
+        let topic = topic.as_deref();
         let can_be_popped = |topic: &&str| !is_retry_queue(topic) && self.replica.state().topics.has(topic);
         match to {
             Destination::Pulled { except: Some(except) } if topic == Some(except) => None,
@@ -195,6 +196,22 @@ impl Retries {
         let Some(stored) = self.replica.store().queue(&queue.topic, queue.queue_id) else { return 0..0 };
         self.replica.state().pops.cursor(queue).unwrap_or(0).max(stored.min_offset())..stored.max_offset()
     }
+}
+
+/// Returns the topic in which a group has first got a retried message. A retry names the producer's topic,
+/// even if the group has read the message among the dead letters of another group.
+pub(super) fn consumed_topic(state: &State, group: &str, retry: &RecordView<'_>) -> Option<String> {
+    if let Some(pair) = Pair::of_retry(retry) {
+        return Some(pair.topic.to_owned());
+    }
+    let named = retry.property(names::RETRY_TOPIC)?;
+    let others =
+        if state.offsets.has_begun(group, named) { Vec::new() } else { state.offsets.of_group(group) };
+    let dead_letters = others
+        .into_iter()
+        .map(|own| own.topic)
+        .find(|topic| topic.starts_with(DLQ_PREFIX) && *topic != dlq_topic(group));
+    Some(dead_letters.unwrap_or_else(|| named.to_owned()))
 }
 
 fn start_command((group, topic, queue_id): (&str, &str, u32), offset: u64) -> PopCommand {

@@ -67,6 +67,7 @@ impl Retries {
                     has_adopted = outcomes[0].is_ok();
                 }
                 for (group, reads) in &readers {
+                    outcomes.push(self.reopen(group).await.map(|()| false));
                     for (queue, to) in self.misplaced(group, reads, began.elapsed() >= FIRST_PULL_WAIT) {
                         outcomes.push(self.move_next(term, queue, to).await);
                     }
@@ -83,6 +84,14 @@ impl Retries {
                 sleep(ROUTING_INTERVAL).await;
             }
         }
+    }
+
+    /// Creates a group's deleted retry topic again, if a retry has become due since the deletion.
+    async fn reopen(&self, group: &str) -> Result<(), Error> {
+        let state = self.replica.state();
+        let name = retry_topic(group);
+        let is_lost = !state.topics.has(&name) && self.replica.store().queue(&name, 0).is_some();
+        if is_lost && state.groups.has(group) { self.open(group, &name).await } else { Ok(()) }
     }
 
     /// Returns a group's queues with retries that its consumers would not get there.

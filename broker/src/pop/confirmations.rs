@@ -4,14 +4,20 @@
 //! answer has an id, which its leases carry. A lease whose answer is *doubted* ends soon, unless a proof of
 //! its arrival comes first. The leader collects proofs in memory, and stores those of leases that last.
 
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use raftmq_world::hash::hash_of;
 use raftmq_world::{Mutation, RecentMap};
+use tokio::time::Instant;
 
 use crate::state::{LeaseTerms, PopQueue};
 
 const ANSWERS_MAX: usize = 256 * 1024;
 const PARDONS_MAX: usize = 64 * 1024;
+const UNCONNECTED_CONSUMERS_MAX: usize = 64 * 1024;
+/// Every official client sends a heartbeat within this time.
+const CALL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// The facts that a push consumer's member knows about the earlier answers for one assignment.
 #[derive(Clone, Debug, Default)]
@@ -29,9 +35,19 @@ pub(super) struct Confirmations {
     arrived: Mutex<RecentMap<u64, bool, ANSWERS_MAX>>,
     /// The first messages of orderly queues that were delivered again without using up an attempt.
     pardoned: Mutex<RecentMap<u64, (), PARDONS_MAX>>,
+    /// The time of the last call of each consumer whose proxy opens a connection for each call.
+    last_calls: Mutex<RecentMap<u64, Instant, UNCONNECTED_CONSUMERS_MAX>>,
 }
 
 impl Confirmations {
+    pub(super) fn expect_next_call(&self, consumer: (&str, u32)) {
+        self.last_calls.lock().insert(hash_of(consumer), Instant::now());
+    }
+
+    pub(super) fn is_between_calls(&self, consumer: (&str, u32)) -> bool {
+        self.last_calls.lock().get(&hash_of(consumer)).is_some_and(|at| at.elapsed() < CALL_INTERVAL_MAX)
+    }
+
     pub(super) fn set_arrived(&self, (group, owner): (&str, u32), answer: u32, has_arrived: bool) {
         self.arrived.lock().insert(hash_of((group, owner, answer)), has_arrived);
     }

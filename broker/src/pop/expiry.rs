@@ -218,8 +218,10 @@ impl<'a> Expiry<'a> {
             let members: BTreeSet<_> = (self.members_of)(&group).iter().map(|id| short_id(id)).collect();
             for (owner, count) in owners {
                 let key = (group.clone(), owner);
+                let is_present = members.contains(&owner)
+                    || self.rounds.sources.confirmations.is_between_calls((&group, owner));
                 let release_at = match earlier.remove(&key) {
-                    _ if members.contains(&owner) => now + OWNER_ABSENCE_MAX,
+                    _ if is_present => now + OWNER_ABSENCE_MAX,
                     Some(release_at) => release_at,
                     None => now.max(self.began + FIRST_HEARTBEAT_WAIT) + OWNER_ABSENCE_MAX,
                 };

@@ -18,6 +18,7 @@ use crate::filter::Filter;
 use crate::limits::{
     IN_FLIGHT_MESSAGES_MAX, IN_FLIGHT_PER_QUEUE_MAX, POP_MESSAGES_MAX, PULL_BYTES_MAX, PULL_COST_MAX,
 };
+use crate::locks::QueueLockManager;
 use crate::offsets::{PendingOffsets, initial_offset};
 use crate::pull::{PullStatus, QueueSearch, ScanResult, UnreadableReason, find, readable_topic};
 use crate::queues::QueueLookup;
@@ -43,6 +44,7 @@ pub(super) struct PlanSources {
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) queues: Arc<QueueLookup>,
     pub(super) offsets: Arc<PendingOffsets>,
+    pub(super) locks: Arc<QueueLockManager>,
     pub(super) confirmations: Arc<Confirmations>,
 }
 
@@ -261,6 +263,10 @@ impl<'a> SubscriptionPlan<'a> {
         };
         if receive.is_orderly && !Mutation::PopPastUnacknowledged.is_on() {
             if self.round.changed.contains(&self.queue_of(source)) {
+                return Ok(());
+            } else if self.sources.locks.is_locked(self.group, &topic.name, source.1) {
+                // A consumer that pulls in order has the queue, or a migration holds the group back.
+                self.looks_again = true;
                 return Ok(());
             } else if let Some(leases) = leases {
                 self.redeliver(collection, source, &leases);

@@ -25,6 +25,7 @@ use crate::limits::{
     INVISIBLE_TIME_MAX, Limits, OFFSETS_COMMAND_BYTES, POP_MESSAGES_MAX, POP_WAIT_MAX, PULL_BYTES_MAX,
     PULL_DISK_THREADS_MAX, RECEIPTS_PER_COMMAND_MAX,
 };
+use crate::locks::QueueLockManager;
 use crate::offsets::PendingOffsets;
 use crate::owed::Retries;
 use crate::pull::{QueueSearch, find, readable_topic};
@@ -48,12 +49,20 @@ impl PopService {
     pub(crate) fn new(
         (replica, dynamic_config, retries): (Arc<Replica>, Arc<DynamicConfigStore>, Arc<Retries>),
         (queues, offsets, traffic): (Arc<QueueLookup>, Arc<PendingOffsets>, Arc<Traffic>),
+        locks: Arc<QueueLockManager>,
         (limits, entry_bytes): (&Limits, usize),
         env: &BrokerEnv,
     ) -> Self {
         let parts = RoundParts {
             clock: GroupClock::new(replica.group().clone()),
-            sources: PlanSources { replica, dynamic_config, queues, offsets, confirmations: Arc::default() },
+            sources: PlanSources {
+                replica,
+                dynamic_config,
+                queues,
+                offsets,
+                locks,
+                confirmations: Arc::default(),
+            },
             inbox: Arc::default(),
             retries,
             threads: env.threads.clone(),
@@ -163,6 +172,11 @@ impl PopService {
     /// Records that an answer has reached a push consumer.
     pub fn confirm_answer(&self, group: &str, client_id: &str, answer: u32) {
         self.parts.sources.confirmations.set_arrived((group, short_id(client_id)), answer, true);
+    }
+
+    /// Keeps the leases of a consumer that is alive, although it has no connection between its calls.
+    pub fn expect_next_call(&self, group: &str, client_id: &str) {
+        self.parts.sources.confirmations.expect_next_call((group, short_id(client_id)));
     }
 
     /// Limits the leases that may never have reached their client. Otherwise they would last as long as the

@@ -73,6 +73,11 @@ impl Locks {
         self.0.read().has_lock(group, now_ms)
     }
 
+    /// Returns the end of a queue's lock in ms of the lock clock, if it has one.
+    pub(crate) fn locked_until_ms(&self, group: &str, topic: &str, queue_id: u32) -> Option<i64> {
+        Some(self.0.read().groups.get(group)?.get(&(topic.to_owned(), queue_id))?.until_ms)
+    }
+
     pub(super) fn forget_topic(&self, topic: &str) {
         self.0.write().forget_topic(topic);
     }

@@ -265,19 +265,27 @@ impl OpenReceive {
         (Self { client, assignment, id }, report)
     }
 
+    /// Returns when the client of a push receive has left, so that no message is leased to it afterwards.
+    pub(super) async fn wait_until_abandoned(receive: Option<&Self>) {
+        match receive {
+            Some(receive) => receive.client.wait_for_end().await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Two of the `responses` are the status and the time.
     pub(super) fn set_answered(self, responses: usize) {
         self.client.state.lock().receives.set_answered(self.assignment, self.id, responses > 2);
     }
 }
 
-/// Tells all members that the answer to a connection's only call has arrived. A proxy such as nginx opens a
-/// connection for each call and closes it after the answer, so no later receive can prove that.
+/// Tells all members that a connection's only call is complete. A proxy such as nginx opens a connection for
+/// each call, so its end shows that the answer has arrived, and not that the consumer has left.
 pub(super) fn confirm_only_answer(context: &GroupContext, client: &Arc<GrpcClient>) {
     let state = client.state.lock();
-    let Some((answer, (group, _))) = state.receives.only_answer().zip(state.consumer.clone()) else { return };
+    let Some((group, ConsumeType::Passively)) = state.consumer.clone() else { return };
+    let answer = state.receives.only_answer().map(|id| id.to_string()).unwrap_or_default();
     drop(state);
-    let answer = answer.to_string();
     let fields = ARRIVAL_FIELDS.into_iter().zip([&*group, &client.client_id, &answer]);
     let report = Command::request(ANSWER_ARRIVED, fields.collect());
     accept_arrival(context, &report);
@@ -287,6 +295,7 @@ pub(super) fn confirm_only_answer(context: &GroupContext, client: &Arc<GrpcClien
 /// Applies a member's report with the code [`ANSWER_ARRIVED`].
 pub(crate) fn accept_arrival(context: &GroupContext, report: &Command) {
     let [group, client_id, answer] = ARRIVAL_FIELDS.map(|name| report.ext.get(name).unwrap_or_default());
+    context.broker.pop_service.expect_next_call(&group, &client_id);
     if let Ok(answer) = answer.parse() {
         context.broker.pop_service.confirm_answer(&group, &client_id, answer);
     }

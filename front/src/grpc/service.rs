@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::authorization::Caller;
 use super::call::{Call, CallResult, Origin, holder_of};
+use super::clients::OpenReceive;
 use super::failure::Failure;
 use super::input::InputMeter;
 use super::methods::{self, ServedBy, Traffic, spec_of};
@@ -228,6 +229,7 @@ impl Service {
                 biased;
                 result = at_leader => result,
                 () = connection.wait_for(ConnectionState::Ending) => Err(Failure::interrupted()),
+                () = OpenReceive::wait_until_abandoned(last_receive.as_ref()) => Err(Failure::interrupted()),
             }
         } else {
             at_leader.await

@@ -21,7 +21,7 @@ use raftmq_remoting::body::{ConsumeMessageDirectlyResult, ConsumerRunningInfo};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::command::language;
 use raftmq_remoting::{Command, Ext, fastjson};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
 
 use crate::limits::CALLS_PER_CONNECTION_MAX;
@@ -43,6 +43,7 @@ pub(crate) struct GrpcClient {
     pub(crate) connection: Arc<GrpcConnection>,
     pub(crate) state: Mutex<ClientState>,
     pub(crate) has_ended: AtomicBool,
+    ended: Notify,
     calls: PendingCalls,
 }
 
@@ -83,13 +84,23 @@ impl GrpcClient {
             connection,
             state: Mutex::default(),
             has_ended: AtomicBool::default(),
+            ended: Notify::new(),
             calls: PendingCalls::new(CALLS_PER_CONNECTION_MAX),
         }
     }
 
     pub(crate) fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
+        self.ended.notify_waiters();
         self.calls.cancel_all();
+    }
+
+    pub(crate) async fn wait_for_end(&self) {
+        // This is created before the check, so that a notification after the check is not missed.
+        let ended = self.ended.notified();
+        if !self.has_ended.load(Ordering::Acquire) {
+            ended.await;
+        }
     }
 
     fn send(&self, command: Telemetry) -> Result<(), CallError> {

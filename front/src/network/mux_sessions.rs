@@ -19,7 +19,7 @@ pub(crate) const CLIENT_DISCONNECTED: i32 = 100_001;
 /// Request code between members, inserted into a client's forwarded requests: the client may have timed out waiting for answers
 /// to its sends. The value is far outside RocketMQ's range of codes.
 pub(crate) const REPLIES_MISSED: i32 = 100_002;
-/// Request code between members: an answer with messages has reached a push consumer.
+/// Request code between members: the answer to a connection's only call has reached a push consumer.
 pub(crate) const ANSWER_ARRIVED: i32 = 100_020;
 /// Ext field of [`REPLIES_MISSED`]: the time for which the client has waited for answers, in ms.
 pub(crate) const MISSED_MS_FIELD: &str = "missedMs";

@@ -275,3 +275,17 @@ async fn message_that_the_client_cannot_read_is_the_only_dead_letter() {
     fixture.wait_until(|f| f.broker.context.broker.queues.offset_bounds("%DLQ%G", 0) == (0, 1)).await;
     fixture.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_receive_ends_when_its_client_says_goodbye() {
+    let (fixture, client) = start_with_topic(|_| ()).await;
+    let leaving = async {
+        while fixture.broker.context.broker.pop_service.waiting_count("G", "T", None).await.unwrap() == 0 {}
+        let goodbye = pb::NotifyClientTerminationRequest { group: named("G") };
+        client.code_of(Method::NotifyClientTermination, &goodbye).await;
+        client.send(message("late", |_| ())).await;
+    };
+    let request = push_receive_for(HOUR);
+    assert_eq!(tokio::join!(client.try_receive(&request), leaving).0.0, Code::MessageNotFound);
+    fixture.stop().await;
+}

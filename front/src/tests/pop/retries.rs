@@ -108,10 +108,15 @@ async fn retries_of_both_kinds_end_with_the_backlog_and_with_the_group() {
     ] {
         let (f, mut client) = start_with(&["popped", "due", "waiting"]).await;
         fail_next(&f, &mut client).await;
-        for request in [send_back(&f, 1, "1"), send_back(&f, 2, "18"), commit("3")] {
+        // This pull keeps the due retry in the queue for pulls.
+        client.call_ok(send_back(&f, 1, "1")).await;
+        client.call_ok(pull("%RETRY%G", 0, 30_000, "*")).await;
+        for request in [send_back(&f, 2, "18"), commit("3")] {
             client.call_ok(request).await;
         }
         f.wait_until(|f| (lag(f, "G"), [0, 1, 2].map(|at| fate(f, at))) == (2, [Fate::Retrying; 3])).await;
+        let pair = raftmq_broker::retry_queues::Pair { group: "G", topic: "T" };
+        assert_eq!(f.broker.context.broker.retries.count_sent_back(pair).unwrap(), 2);
         client.call_ok(end).await;
         client
             .call_ok(put_group(&SubscriptionGroupConfig { group_name: "G".into(), ..Default::default() }))
@@ -135,5 +140,39 @@ async fn messages_that_wait_behind_a_failed_one_keep_their_attempts() {
             client.call_ok(if at < consumed { held.acknowledgement() } else { held.release() }).await;
         }
     }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_that_pulls_neither_shares_an_orderly_queue_nor_undoes_acknowledgements() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let locks = &f.broker.context.broker.locks;
+    let holder = raftmq_broker::locks::LockHolder { group: "G", client_id: "puller" };
+    locks.lock(holder, vec![("T".into(), 0)]).await.unwrap();
+    assert!(client.has_nothing_to_pop(true).await);
+    client.call_ok(pull("T", 0, 20_000, "*")).await;
+    locks.unlock(holder, vec![("T".into(), 0)]).await.unwrap();
+    let held = client.pop(PopHeader { order: true, ..pop_of(1) }).await;
+    client.call_ok(held[0].acknowledgement()).await;
+    assert!(client.call(commit("0")).await.remark.unwrap().contains("reset the group"));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reader_of_dead_letters_pops_what_it_has_sent_back() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let mut give_up = send_back(&f, 0, "-1");
+    give_up.ext.set("group", "other");
+    client.call_ok(give_up).await;
+    let of_dead_letters = || PopHeader { topic: "%DLQ%other".into(), ..pop_of(1) };
+    let held = client.pop(of_dead_letters()).await;
+    let mut retry = send_back(&f, 0, "1");
+    retry.ext.set(
+        "offset",
+        &f.group.store().queue("%DLQ%other", 0).unwrap().get(0).unwrap().physical_offset.to_string(),
+    );
+    client.call_ok(retry).await;
+    client.call_ok(held[0].acknowledgement()).await;
+    assert_eq!(bodies(&client.pop(of_dead_letters()).await), ["a"]);
     f.stop().await;
 }
