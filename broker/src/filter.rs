@@ -11,7 +11,7 @@ use raftmq_message::hash::tags_code;
 use raftmq_message::properties::{self, names::TAGS};
 
 use crate::limits::{EXPRESSION_BYTES_MAX, SQL_EXPRESSION_OPERATIONS_MAX, SQL_OPERATIONS_PER_GROUP_MAX};
-use crate::retry_queues::{addressee, is_retry_queue_of};
+use crate::retry_names::{addressee, is_retry_queue_of};
 
 /// The estimated CPU cost of parsing a record, not including its properties, in units of about 4 ns.
 const RECORD_PARSE_COST: usize = 64;

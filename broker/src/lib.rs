@@ -16,7 +16,8 @@
 //! | [`clients`] | connected producers and consumers by group, with their subscriptions |
 //! | [`queues`], [`message_search`] | reads from queues, and search for messages by key or tag |
 //! | [`owed`] | the backlog and the retries of each consumer group |
-//! | [`retry_queues`], `readers` | names and owners of retry queues; the topics that groups pull and pop |
+//! | `retry_names`, [`retry_queues`] | names and owners of retry queues |
+//! | `readers` | the topics that groups pull and pop |
 //! | [`consume_progress`], [`report`] | consumer lag, and a report on a consumer group |
 //! | [`lag`] | the lag of all consumer groups at once |
 //! | [`delay`] | delivery of delayed messages |
@@ -65,6 +66,7 @@ pub mod replica;
 pub mod report;
 pub mod resets;
 pub mod retention;
+mod retry_names;
 pub mod retry_queues;
 pub mod send;
 pub mod state;

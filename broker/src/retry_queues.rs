@@ -1,4 +1,4 @@
-//! The names and owners of retry queues.
+//! The owners of retry queues, and the rights that follow from that.
 //!
 //! Consumers that pull read all retries of their group from `%RETRY%GROUP`. Those that pop get them from one
 //! queue for each *pair* of a group and a topic, which clients call `%RETRY%GROUP_TOPIC`. That name may also
@@ -6,74 +6,13 @@
 //! there, and it gets a *spare name* if the usual one is not its alone.
 
 use raftmq_access::{Action, Actions, Need};
-use raftmq_message::RecordView;
-use raftmq_message::properties::names;
-use raftmq_message::topic::{
-    CONSUMER_GROUP_LEN_MAX, group_of_retry_topic, pop_retry_origins, pop_retry_topic,
-};
+use raftmq_message::topic::{group_of_retry_topic, pop_retry_origins};
 
-use crate::state::{State, short_id};
-
-/// A spare name has a `%` and eight hexadecimal digits after the group.
-const SPARE_MARK_LEN: usize = 9;
-
-/// A group and a topic that it pops.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pair<'a> {
-    pub group: &'a str,
-    pub topic: &'a str,
-}
-
-pub fn is_retry_queue(name: &str) -> bool {
-    group_of_retry_topic(name).is_some()
-}
-
-/// Returns true if a group's retries of either kind can be in the topic `name`.
-pub fn is_retry_queue_of(group: &str, name: &str) -> bool {
-    group_of_retry_topic(name) == Some(group) || Pair::of_queue(group, name).is_some()
-}
-
-/// Returns the topic whose pop retries a group has in `name`, and otherwise `name` itself.
-pub fn popped_topic<'a>(group: &'a str, name: &'a str) -> &'a str {
-    Pair::of_queue(group, name).map_or(name, |pair| pair.topic)
-}
-
-/// Returns the group that a message in a retry queue is meant for.
-pub fn addressee<'a>(record: &RecordView<'a>) -> Option<&'a str> {
-    let of_name = group_of_retry_topic(record.topic())?;
-    Some(Pair::of_retry(record).map_or(of_name, |pair| pair.group))
-}
-
-/// Returns the text that stands for a group in spare names. It is no longer than a group's name may be.
-fn spare_stem(group: &str) -> String {
-    format!("{group:.0$}%{1:08x}", CONSUMER_GROUP_LEN_MAX - SPARE_MARK_LEN, short_id(group))
-}
-
-fn may_be_spare_stem(stem: &str) -> bool {
-    stem.bytes().nth_back(SPARE_MARK_LEN - 1) == Some(b'%')
-}
+use crate::retry_names::may_be_spare_stem;
+pub use crate::retry_names::{Pair, addressee, is_retry_queue, is_retry_queue_of, popped_topic};
+use crate::state::State;
 
 impl<'a> Pair<'a> {
-    /// Returns the pair of `group` whose queue can have this name.
-    pub fn of_queue(group: &'a str, name: &'a str) -> Option<Self> {
-        let is_own = |stem: &str| stem == group || may_be_spare_stem(stem) && stem == spare_stem(group);
-        pop_retry_origins(name).find(|(stem, _)| is_own(stem)).map(|(_, topic)| Self { group, topic })
-    }
-
-    /// Returns the pair for which the broker has stored a pop retry; `None` for any other message.
-    pub fn of_retry(record: &RecordView<'a>) -> Option<Self> {
-        Self::of_queue(record.property(names::ORIGIN_GROUP)?, record.topic())
-    }
-
-    /// Returns the name that clients derive.
-    pub fn usual_name(self) -> String {
-        pop_retry_topic(self.group, self.topic)
-    }
-
-    fn spare_name(self) -> String {
-        pop_retry_topic(&spare_stem(self.group), self.topic)
-    }
-
     /// Returns the queues that the pair owns. Pops read the first, and the leader empties a second into it.
     pub fn queues(self, state: &State) -> impl Iterator<Item = String> {
         let names = [self.spare_name(), self.usual_name()];
@@ -150,7 +89,7 @@ pub fn require_topic<E>(
 
 #[cfg(test)]
 mod tests {
-    use raftmq_message::topic::{TOPIC_NAME_LEN_MAX, validate_topic};
+    use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, TOPIC_NAME_LEN_MAX, validate_topic};
     use raftmq_raft::Table;
 
     use super::*;
