@@ -161,6 +161,9 @@ async fn consumer_that_pulls_neither_shares_an_orderly_queue_nor_undoes_acknowle
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reader_of_dead_letters_pops_what_it_has_sent_back() {
     let (f, mut client) = start_with(&["a"]).await;
+    client
+        .call_ok(put_group(&SubscriptionGroupConfig { group_name: "G".into(), ..Default::default() }))
+        .await;
     let mut give_up = send_back(&f, 0, "-1");
     give_up.ext.set("group", "other");
     client.call_ok(give_up).await;
