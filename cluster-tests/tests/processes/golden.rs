@@ -4,6 +4,8 @@
 //! `cargo test -p raftmq-cluster-tests --test processes golden:: -- --ignored` replaces the archive of the current format. That
 //! is only allowed before a release has used the format. Later the archive must not change, as every later build has to read it.
 
+mod owed;
+
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
