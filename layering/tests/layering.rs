@@ -65,7 +65,11 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         ],
         tests_may_use: &[],
     },
-    CrateRule { name: "sim", may_use: &["src", "checks", "client", "tls", "world"], tests_may_use: &[] },
+    CrateRule {
+        name: "sim",
+        may_use: &["src", "api", "checks", "client", "grpc", "message", "remoting", "tls", "world"],
+        tests_may_use: &[],
+    },
     CrateRule {
         name: "cluster-tests",
         may_use: &["checks", "client", "grpc", "remoting", "message"],

@@ -637,6 +637,14 @@ impl Cluster {
         }
     }
 
+    /// Advances the simulation `count` times by `stride`. Long strides make idle time cheap, and delay all
+    /// network traffic by as much.
+    pub(crate) fn run_in_strides(&mut self, stride: Duration, count: u64) {
+        for _ in 0..count {
+            self.advance(stride, |_, _| true);
+        }
+    }
+
     /// Advances the simulation until `done` returns true. Returns false after the timeout.
     pub fn run_until(&mut self, timeout: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
         let end = self.now + timeout;
@@ -651,16 +659,20 @@ impl Cluster {
 
     /// Advances simulated time by [`TICK_TIME`] and runs the processes that are scheduled for this step.
     fn tick(&mut self) {
-        self.now += TICK_TIME;
+        self.advance(TICK_TIME, Self::is_scheduled);
+    }
+
+    fn advance(&mut self, time: Duration, is_scheduled: fn(&Self, HostId) -> bool) {
+        self.now += time;
         self.clock.0.store(self.now.as_nanos() as u64, Ordering::Relaxed);
         self.fabric.advance(self.now);
         for member in 0..self.nodes.len() {
-            if self.is_scheduled(member) {
+            if is_scheduled(self, member) {
                 self.supervise_node(member);
             }
         }
         for program in 0..self.programs.len() {
-            if self.is_scheduled(self.nodes.len() + program) {
+            if is_scheduled(self, self.nodes.len() + program) {
                 self.run_program(program);
             }
         }

@@ -105,6 +105,18 @@ pub(crate) async fn request_role(world: World, views: GroupViews, node: HostId, 
 
 /// Sends a request and returns the body of the answer, or `None` unless the status is 200.
 pub(crate) async fn send_request(world: &World, node: HostId, request: &str, json: &str) -> Option<String> {
+    let (status, body) = exchange(world, node, request, json, ANSWER_TIMEOUT).await?;
+    (status == 200).then_some(body)
+}
+
+/// Sends a request and returns the status and the body of the answer, or `None` if there is none in time.
+pub(crate) async fn exchange(
+    world: &World,
+    node: HostId,
+    request: &str,
+    json: &str,
+    time_limit: Duration,
+) -> Option<(u16, String)> {
     let exchange = async {
         let mut stream = world.network.connect(&format!("{}:8081", host_ip(node))).await?;
         let login = world
@@ -122,9 +134,9 @@ pub(crate) async fn send_request(world: &World, node: HostId, request: &str, jso
         stream.read_to_string(&mut answer).await?;
         std::io::Result::Ok(answer)
     };
-    let answer = timeout(ANSWER_TIMEOUT, exchange).await.ok()?.ok()?;
+    let answer = timeout(time_limit, exchange).await.ok()?.ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
-    head.starts_with("HTTP/1.1 200").then(|| body.to_owned())
+    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
 }
 
 #[cfg(test)]

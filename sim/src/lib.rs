@@ -19,6 +19,7 @@
 //! | `nemesis` | chooses random faults from the seed and injects them |
 //! | `programs` | the programs that use the cluster in normal runs |
 //! | `pop_programs` | the programs that pop and recall, in both kinds of runs |
+//! | [`owed`] | a model of what each consumer group is owed, and random sequences that test it |
 //! | `promise` | the guarantees that are checked |
 //! | `report` | the options of a run, and its report |
 //! | `retention` | checks that no message was deleted too early |
@@ -27,6 +28,7 @@
 //! | `users` | the programs that use the group while its members change |
 //! | `lease_check` | the check that two leaders never answer at the same time |
 //! | `log_copy` | the members' logs as they are on their disks |
+//! | `logging` | the log of the simulated processes |
 
 mod background;
 mod cluster;
@@ -38,9 +40,11 @@ mod fault;
 mod group_view;
 mod lease_check;
 mod log_copy;
+mod logging;
 mod membership;
 mod nemesis;
 mod network;
+pub mod owed;
 mod pop_programs;
 mod process;
 mod programs;
@@ -62,6 +66,7 @@ pub use disk::{
     DiskCopy, DiskFaults, DiskOp, DiskSize, FileContent, HostDisk, Machine, ProcessEnd, SyncLatency,
 };
 pub use fault::FaultKind;
+pub use logging::start_log;
 pub use nemesis::Nemesis;
 pub use network::{HostId, HostNetwork, LinkConditions, NetworkCounts, SimulatedNetwork, host_ip};
 pub use process::{Process, running_host};

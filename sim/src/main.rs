@@ -10,9 +10,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use raftmq_sim::{Breach, Promise, ScenarioOptions, entropy, run, running_host};
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::FormatTime;
+use raftmq_sim::{Breach, Promise, ScenarioOptions, entropy, run, start_log};
 
 #[cfg(feature = "mutations")]
 use crate::args::MutationArgs;
@@ -53,25 +51,11 @@ fn main() -> ExitCode {
     }
 }
 
-/// Begins each log line with the simulated time and the host, as the trace numbers them.
-struct SimulatedTime;
-
-impl FormatTime for SimulatedTime {
-    fn format_time(&self, out: &mut Writer<'_>) -> std::fmt::Result {
-        let (host, now) = running_host();
-        write!(out, "{:12.6} host {host}", now.as_secs_f64())
-    }
-}
-
 /// Simulates the run of one seed in this process. Returns true if none of the checked guarantees was violated.
 fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
     // The seed has to be set first, because it does not change random numbers that were drawn before.
     entropy::seed(args.seed);
-    tracing_subscriber::fmt()
-        .with_env_filter(std::env::var("RAFTMQ_LOG").unwrap_or_else(|_| "off".to_owned()))
-        .with_timer(SimulatedTime)
-        .with_writer(std::io::stderr)
-        .init();
+    start_log();
     // In production a panic ends the process, so a panic in any task is recorded here and fails the run.
     static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
     std::panic::set_hook(Box::new(|panic| {

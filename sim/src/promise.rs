@@ -20,6 +20,8 @@ pub enum Promise {
     /// Every popped message is acknowledged or becomes a dead letter, and none is delivered after its acknowledgement was
     /// confirmed. An orderly group gets a queue's messages in order.
     Popped,
+    /// A group gets every message that no operator has skipped, however its consumers and settings change.
+    Owed,
     /// A recall says truly whether its message is delivered.
     Recalled,
     /// Committed offsets never decrease.
@@ -55,13 +57,14 @@ pub enum Promise {
 }
 
 impl Promise {
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Stored,
         Self::Retained,
         Self::Delayed,
         Self::Transactions,
         Self::Consumed,
         Self::Popped,
+        Self::Owed,
         Self::Recalled,
         Self::Offsets,
         Self::Deleted,

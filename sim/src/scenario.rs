@@ -22,6 +22,7 @@ use crate::fault::FaultKind;
 use crate::log_copy::LogCopy;
 use crate::membership;
 use crate::nemesis::Nemesis;
+use crate::owed::OperatedPrograms;
 use crate::pop_programs::PopPrograms;
 use crate::programs::{
     ConsumeMode, DELAYED_TOPICS, PLAIN_PRODUCERS, PLAIN_TAG, ProducerHistories, ProgramState,
@@ -112,6 +113,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
             cluster.start_restartable_program(move |world| consume(world, number, group, mode, log.clone()));
         }
     }
+    let operated = is_checked(Promise::Owed).then(|| OperatedPrograms::start(&mut cluster, seed, may_expire));
     let begun = BegunTransactions::default();
     for _ in (0..TRANSACTION_PRODUCERS).filter(|_| is_checked(Promise::Transactions)) {
         let (shared, random, begun) = (shared.clone(), random.clone(), begun.clone());
@@ -175,6 +177,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     }
     shared.stop.store(true, Ordering::Relaxed);
     popping.iter().for_each(PopPrograms::stop_producers);
+    operated.iter().for_each(OperatedPrograms::stop);
     // From now on, expiry cannot be relied on to free space, so the disks' size limits are lifted for the remaining writes.
     (0..MEMBER_COUNT).for_each(|member| cluster.machine(member).set_size(None));
     if !cluster.run_until(PRODUCERS_END_TIMEOUT, |cluster| cluster.has_program_ended(producing)) {
@@ -246,6 +249,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     }
     operations +=
         popping.map_or(0, |popping| popping.check(&mut cluster, client_config, may_expire, &mut breaches));
+    operated.iter().for_each(|operated| operated.check(&mut cluster, &mut breaches));
     let disks_were_whole = !nemesis.has_lost_durable_data();
     if is_checked(Promise::SlowDisks) {
         check_slow_disks(&mut cluster, &mut breaches);

@@ -1,0 +1,33 @@
+//! A reference model of what each consumer group is owed, and random sequences that compare a broker with it.
+//! The broker is reached only through remoting, gRPC, `/api/v1` and the metrics.
+//!
+//! | module | content |
+//! |---|---|
+//! | `step`, `generators` | the steps of a sequence, and how they are drawn |
+//! | `actors`, `producer`, `consumer`, `operator`, `session` | execute steps, and record `event`s |
+//! | `model`, `debt`, `lifetimes` | the state of each message for each group, which events change |
+//! | `reports`, `comparison`, `violation` | the broker's reports, and their comparison with the model |
+//! | `run` | one sequence with a broker of its own |
+//! | `under_faults` | the same steps in a run of the cluster simulator |
+
+mod actors;
+mod comparison;
+mod consumer;
+mod debt;
+mod event;
+mod generators;
+mod lifetimes;
+mod model;
+mod operator;
+mod producer;
+mod reports;
+mod run;
+mod session;
+mod step;
+mod under_faults;
+mod violation;
+
+pub use run::{Outcome, run};
+pub use step::Sequence;
+pub(crate) use under_faults::OperatedPrograms;
+pub use violation::{Rule, Violation};

@@ -1,0 +1,44 @@
+//! The rules that a broker can break in a sequence.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Rule {
+    /// An acknowledged message enters its queue once and on time, and no other does.
+    Stored,
+    /// A group gets only what it is owed, when it is due.
+    NotOwed,
+    /// A message in a queue is not overtaken.
+    Order,
+    /// An answer is not empty while a message is ready.
+    Withheld,
+    /// Healthy consumers get all that is owed.
+    Lost,
+    /// Nothing is left in the broker's reports after that.
+    Leftover,
+    /// A receipt is valid exactly while its lease lasts.
+    Receipt,
+    /// A committed offset falls only by a reset.
+    Committed,
+    LagTooLow,
+    LagTooHigh,
+    InFlight,
+    Retries,
+    DeadLetters,
+    /// A message expires only when the settings allow it, and is reported if it was owed.
+    Expiry,
+    /// The broker answers, and nothing panics.
+    Service,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Violation {
+    pub rule: Rule,
+    pub what: String,
+}
+
+impl Rule {
+    pub fn broken(self, what: impl Into<String>) -> Violation {
+        Violation { rule: self, what: what.into() }
+    }
+}

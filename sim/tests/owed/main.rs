@@ -1,0 +1,32 @@
+//! Compares a simulated broker with the model of what each group is owed. `docs/testing.md` explains it.
+
+#![allow(clippy::unwrap_used, reason = "a test")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "the search is not simulated")]
+
+mod coverage;
+mod search;
+
+use std::time::{Duration, Instant, SystemTime};
+
+use raftmq_sim::owed::Sequence;
+
+const FIXED_SEEDS: u64 = 200;
+
+#[test]
+fn random_sequences_agree_with_the_model() {
+    let Ok(seconds) = std::env::var("RAFTMQ_MODEL_SECONDS") else {
+        return coverage::assert_complete(&search::run_all((0..FIXED_SEEDS).map(Sequence::of_seed)));
+    };
+    let end =
+        Instant::now() + Duration::from_secs(seconds.parse().expect("RAFTMQ_MODEL_SECONDS is a number"));
+    let first = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    println!("the seeds begin at {first}");
+    search::run_all((first..).take_while(|_| Instant::now() < end).map(Sequence::of_seed));
+}
+
+#[test]
+fn sequences_that_once_failed_agree_with_the_model() {
+    let lines =
+        include_str!("regressions.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    search::run_all(lines.map(|line| serde_json::from_str(line).unwrap()));
+}

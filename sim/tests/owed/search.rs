@@ -1,0 +1,102 @@
+//! Runs each sequence in a process of its own, which makes it repeatable, and shrinks one that fails.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use parking_lot::Mutex;
+use raftmq_sim::owed::{self, Outcome, Rule, Sequence, Violation};
+use raftmq_sim::{entropy, start_log};
+
+const SEQUENCE_VARIABLE: &str = "RAFTMQ_MODEL_SEQUENCE";
+const OUTCOME_PREFIX: &str = "outcome: ";
+
+#[test]
+#[ignore = "runs the seed or the sequence in RAFTMQ_MODEL_SEQUENCE"]
+fn one_sequence() {
+    let text = std::env::var(SEQUENCE_VARIABLE).expect("RAFTMQ_MODEL_SEQUENCE is set");
+    let sequence = text.parse().map_or_else(|_| serde_json::from_str(&text).unwrap(), Sequence::of_seed);
+    println!("sequence: {}", serde_json::to_string(&sequence).unwrap());
+    let ignored = std::env::var("RAFTMQ_MODEL_LEAVE").unwrap_or_default();
+    let ignored =
+        ignored.split_terminator(',').map(|rule| serde_json::from_value(rule.into()).unwrap()).collect();
+    // In production a panic of any task ends the process.
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("{panic}");
+        std::process::exit(1);
+    }));
+    entropy::seed(sequence.seed);
+    start_log();
+    // A new thread draws the keys of its hash maps from the seed.
+    let thread = std::thread::Builder::new().stack_size(16 << 20).spawn(|| owed::run(sequence, ignored));
+    let outcome = thread.unwrap().join().unwrap();
+    println!("{OUTCOME_PREFIX}{}", serde_json::to_string(&outcome).unwrap());
+    assert!(outcome.violation.is_none());
+}
+
+fn run_in_process(sequence: &Sequence) -> Outcome {
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args(["one_sequence", "--ignored", "--nocapture"])
+        .env(SEQUENCE_VARIABLE, serde_json::to_string(sequence).unwrap())
+        .output()
+        .unwrap();
+    match String::from_utf8_lossy(&output.stdout).lines().find_map(|line| line.strip_prefix(OUTCOME_PREFIX)) {
+        Some(outcome) => serde_json::from_str(outcome).unwrap(),
+        None => Outcome {
+            violation: Some(Rule::Service.broken(String::from_utf8_lossy(&output.stderr))),
+            steps: sequence.steps.len(),
+            ..Outcome::default()
+        },
+    }
+}
+
+/// Removes ever shorter runs of steps for as long as the same rule is broken.
+fn shrink(mut sequence: Sequence, mut violation: Violation) -> (Sequence, Violation) {
+    for length in [8, 4, 2, 1, 1] {
+        let mut end = sequence.steps.len();
+        while end > 0 {
+            let start = end.saturating_sub(length);
+            let mut shorter = sequence.clone();
+            shorter.steps.drain(start..end);
+            if let Some(same) = run_in_process(&shorter).violation.filter(|own| own.rule == violation.rule) {
+                sequence = shorter;
+                violation = same;
+            }
+            end = start;
+        }
+    }
+    (sequence, violation)
+}
+
+/// Runs sequences on all processors, and returns what they have used. Panics with the first that fails.
+pub(crate) fn run_all(sequences: impl Iterator<Item = Sequence> + Send) -> BTreeSet<String> {
+    let sequences = Mutex::new(sequences);
+    let used = Mutex::new(Vec::new());
+    let failure = Mutex::new(None);
+    let next = || sequences.lock().next().filter(|_| failure.lock().is_none());
+    let work = || {
+        while let Some(sequence) = next() {
+            let outcome = run_in_process(&sequence);
+            used.lock().push(outcome.used);
+            if let Some(violation) = outcome.violation {
+                failure.lock().get_or_insert((sequence, violation));
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+            scope.spawn(work);
+        }
+    });
+    if let Some((sequence, violation)) = failure.into_inner() {
+        let (sequence, Violation { rule, what }) = shrink(sequence, violation);
+        let steps: Vec<_> = sequence.steps.iter().map(|step| format!("  {step:?}")).collect();
+        panic!(
+            "{rule:?}: {what}\n{}\nTo repeat it:\n{SEQUENCE_VARIABLE}='{}' RAFTMQ_LOG=raftmq_sim=debug \
+             cargo test -p raftmq-sim --test owed one_sequence -- --ignored --nocapture",
+            steps.join("\n"),
+            serde_json::to_string(&sequence).unwrap(),
+        );
+    }
+    println!("{} sequences agree with the model", used.lock().len());
+    used.into_inner().into_iter().flatten().collect()
+}
