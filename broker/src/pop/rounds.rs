@@ -19,7 +19,7 @@ use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, PULL_BYTES_MAX, RECEIVES_PER_LINE_MAX};
 use crate::pull::{QueueSearch, find};
 use crate::retry_queues::{is_retry_queue, popped_topic};
-use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops};
+use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases};
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
 const NOT_READY_PAUSE: Duration = Duration::from_millis(5);
@@ -35,11 +35,13 @@ pub(super) struct Rounds<'a> {
     turn: u64,
 }
 
+type SettlementReply = oneshot::Sender<Result<Option<i64>, Error>>;
+
 /// The requests that wait for the outcome of a round.
 #[derive(Default)]
 struct Participants {
-    /// The receivers of the outcomes of the first commands.
-    settlements: Vec<oneshot::Sender<Result<Option<i64>, Error>>>,
+    /// The index of each settlement's command, and the receiver of its outcome.
+    settlements: Vec<(usize, SettlementReply)>,
     receives: Vec<(Waiter, Planned)>,
     /// The subscriptions that have other commands in the round.
     subscriptions: Vec<Subscription>,
@@ -192,7 +194,9 @@ impl<'a> Rounds<'a> {
             if let PopCommand::Acknowledge { queue, .. } | PopCommand::Postpone { queue, .. } = &command {
                 match pops.get(&queue.group, &queue.topic, queue.queue_id) {
                     Some(leases) if leases.is_orderly || is_retry_queue(&queue.topic) => {
-                        round.changed.insert(queue.clone());
+                        if round.changed.insert(queue.clone()) && leases.is_orderly && leases.count() > 1 {
+                            self.plan_proofs(round, queue, &leases);
+                        }
                     }
                     Some(_) => {}
                     None => {
@@ -205,8 +209,21 @@ impl<'a> Rounds<'a> {
                     }
                 }
             }
-            round.push(command);
-            participants.settlements.push(reply);
+            participants.settlements.push((round.push(command), reply));
+        }
+    }
+
+    /// Stores the proof of an orderly answer together with its first settlement. A new leader without that
+    /// proof would deliver the rest of the batch again while the consumer works on it.
+    fn plan_proofs(&self, round: &mut RoundPlan, queue: &PopQueue, leases: &QueueLeases) {
+        let confirmations = &self.parts.sources.confirmations;
+        for lease in leases.leases().filter(|lease| confirmations.has_new_proof(&queue.group, &lease.terms)) {
+            let terms = LeaseTerms { deliveries: 0, ..lease.terms.confirmed(round.now_ms) };
+            round.push(PopCommand::Redeliver {
+                queue: queue.clone(),
+                offsets: lease.offsets().collect(),
+                terms,
+            });
         }
     }
 
@@ -277,7 +294,8 @@ impl<'a> Rounds<'a> {
     }
 
     fn answer(&mut self, participants: Participants, outcomes: &[bool], now_ms: i64) {
-        for (reply, has_effect) in participants.settlements.into_iter().zip(outcomes) {
+        for (command, reply) in participants.settlements {
+            let Some(has_effect) = outcomes.get(command) else { continue };
             drop(
                 reply.send(Ok(
                     (*has_effect || Mutation::ConfirmLateAcknowledgement.is_on()).then_some(now_ms)
@@ -292,7 +310,7 @@ impl<'a> Rounds<'a> {
     }
 
     fn refuse(&mut self, participants: Participants, error: &Error) {
-        participants.settlements.into_iter().for_each(|reply| drop(reply.send(Err(error.clone()))));
+        participants.settlements.into_iter().for_each(|(_, reply)| drop(reply.send(Err(error.clone()))));
         participants.receives.into_iter().for_each(|(waiter, _)| waiter.answer(Err(error.clone())));
         for subscription in participants.subscriptions {
             if let Some(receivers) = self.waiting.get_mut(&subscription) {
