@@ -28,13 +28,15 @@ pub fn consumer_lags(replica: &Replica) -> Vec<TopicLag> {
     let mut lags = Vec::new();
     owed::for_each_topic(replica, |group, topic, mut backlogs| {
         let readable = replica.state().topics.get(topic).map_or(0, |topic| topic.read_queues);
+        // Messages stay in flight when their queue is removed.
+        let in_flight = backlogs.iter().map(Backlog::in_flight).sum();
         backlogs.retain(|backlog| backlog.queue_id < readable && backlog.lag() > 0);
         backlogs.shrink_to_fit();
         let lag = TopicLag {
             group: group.to_owned(),
             topic: topic.to_owned(),
             messages: backlogs.iter().map(Backlog::lag).sum(),
-            in_flight: backlogs.iter().map(Backlog::in_flight).sum(),
+            in_flight,
             age_ms: backlogs.is_empty().then_some(0),
         };
         lags.push((lag, backlogs));

@@ -113,7 +113,10 @@ impl LocalMember {
         let own_topics =
             topics.iter().map(|topic| &topic.name).filter(|topic| !topic.starts_with(RETRY_PREFIX));
         Ok(Group {
-            in_flight: leases.iter().map(|(.., leases)| leases.count() as u64).sum(),
+            in_flight: leases
+                .iter()
+                .map(|(topic, queue, _)| self.backlog(name, topic, *queue).in_flight())
+                .sum(),
             popped_topics: own_topics.filter(is_popped).cloned().collect(),
             summary: self.group_summary(&group),
             findings: Vec::new(),
