@@ -101,7 +101,7 @@ impl Retries {
         let mut moves = Vec::new();
         let mut add = |name: &str, to: Destination| {
             let queues = self.queues_of(group, name).into_iter();
-            let with_retries = queues.filter(|queue| !self.unread(queue).is_empty());
+            let with_retries = queues.filter(|queue| self.needs_reader(queue));
             moves.extend(with_retries.map(|queue| (queue, to.clone())));
         };
         for topic in reads.topics() {
@@ -121,12 +121,18 @@ impl Retries {
         moves
     }
 
+    /// Returns true if a queue has unread retries, or orderly leases, which do not leave it by themselves.
+    fn needs_reader(&self, queue: &PopQueue) -> bool {
+        let leases = self.replica.state().pops.get(&queue.group, &queue.topic, queue.queue_id);
+        !self.unread(queue).is_empty() || leases.is_some_and(|leases| leases.is_orderly)
+    }
+
     /// Moves the next retries of a queue with one entry. Returns true if more are left.
     async fn move_next(self: &Arc<Self>, term: u64, queue: PopQueue, to: Destination) -> Result<bool, Error> {
         let _copying = self.copying.lock().await;
         let pops = &self.replica.state().pops;
         let unread = self.unread(&queue);
-        if unread.is_empty() {
+        if !self.needs_reader(&queue) {
             return Ok(false);
         }
         self.start(term, queue.key(), unread.start).await?;
@@ -135,8 +141,8 @@ impl Retries {
         let Some(from) = pops.cursor(&queue).filter(|_| self.unread(&queue).start == unread.start) else {
             return Ok(false);
         };
-        let leases = pops.get(&queue.group, &queue.topic, queue.queue_id);
-        let passing = PopCommand::pass(queue, from..copies.end, leases.is_some_and(|own| own.is_orderly));
+        // No consumer takes the leased messages from here again, so they have to become retries.
+        let passing = PopCommand::pass(queue, from..copies.end, false);
         self.append(term, TermEntry { change: Some(Change::new::<Pops>(&passing)?), ..copies.entry }).await?;
         Ok(copies.end < unread.end)
     }
