@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use raftmq_message::topic::{self, dlq_topic, retry_topic};
-use raftmq_raft::Change;
+use raftmq_raft::{Change, Purpose};
 
 use crate::dynamic_config::DynamicConfigStore;
 use crate::error::{Error, LimitReached};
@@ -90,7 +90,7 @@ impl ConfigManager {
         self.store_initial_settings().await?;
         for topic in system_topics(&self.cluster, &self.broker_name, self.delay_levels) {
             match self.replica.state().topics.get(&topic.name) {
-                None => self.add_topic(topic).await?,
+                None => self.add_topic(Purpose::Ordinary, topic).await?,
                 Some(present) if has_fewer_queues(&present, &topic) => {
                     self.replica.change_table::<Topics>(&TopicCommand::Put(topic)).await?;
                 }
@@ -136,7 +136,7 @@ impl ConfigManager {
             producer_group,
             "a topic is created automatically"
         );
-        self.add_topic_if_missing(topic).await
+        self.add_topic_if_missing(Purpose::Ordinary, topic).await
     }
 
     /// Creates the retry topic of a consumer group, and the group itself if it does not exist.
@@ -144,7 +144,8 @@ impl ConfigManager {
         let group = self.create_group(group).await?;
         // A message that a consumer sends back needs a queue, even if the group is configured to have no retry queues.
         let queues = group.retry_queues.max(1);
-        self.add_topic_if_missing(Topic::new(retry_topic(&group.name), queues, READ_WRITE)).await
+        let topic = Topic::new(retry_topic(&group.name), queues, READ_WRITE);
+        self.add_topic_if_missing(Purpose::Ordinary, topic).await
     }
 
     pub async fn create_dead_letter_topic(&self, group: &str) -> Result<(), Error> {
@@ -168,7 +169,7 @@ impl ConfigManager {
         if topics.has(name) || topics.count() < max {
             let add = TopicCommand::Add { value, max: max.try_into().unwrap_or(u32::MAX) };
             let change = start.iter().try_fold(Change::new::<Topics>(&add)?, Change::with_command::<Pops>)?;
-            self.replica.propose_in_term(self.replica.leader_term()?, change).await?;
+            self.replica.propose_for(Purpose::Delivery, self.replica.leader_term()?, change).await?;
         }
         if topics.has(name) { Ok(()) } else { Err(LimitReached::Topics(self.limits().topics).into()) }
     }
@@ -206,7 +207,8 @@ impl ConfigManager {
         // deleted.
         if state.unused_groups.has(name) {
             let used = UnusedGroupCommand::Forget(vec![name.to_owned()]);
-            self.replica.change_table::<UnusedGroups>(&used).await?;
+            let term = self.replica.leader_term()?;
+            self.replica.change_table_in_term::<UnusedGroups>(Purpose::Consumption, term, &used).await?;
         }
         let absent = || Error::NoGroup(name.to_owned());
         let group = match state.groups.get(name) {
@@ -217,13 +219,15 @@ impl ConfigManager {
                 }
                 // A group with an invalid name cannot exist, so the client gets RocketMQ's error for a missing group.
                 check_group_name(name).map_err(|error| Error::InvalidGroup(Box::new(error)))?;
-                self.add_entry(SubscriptionGroup::new(name), self.limits().groups, LimitReached::Groups)
+                let group = SubscriptionGroup::new(name);
+                self.add_entry(Purpose::Consumption, group, self.limits().groups, LimitReached::Groups)
                     .await?;
                 state.groups.get(name).ok_or_else(absent)?
             }
         };
         if group.retry_queues > 0 {
-            self.add_topic_if_missing(Topic::new(retry_topic(name), group.retry_queues, READ_WRITE)).await?;
+            let topic = Topic::new(retry_topic(name), group.retry_queues, READ_WRITE);
+            self.add_topic_if_missing(Purpose::Consumption, topic).await?;
         }
         Ok(group)
     }
@@ -260,8 +264,12 @@ impl ConfigManager {
         self.replica.propose_freeing_space(term, change).await.map(drop)
     }
 
-    async fn add_topic_if_missing(&self, topic: Topic) -> Result<(), Error> {
-        if self.replica.state().topics.has(&topic.name) { Ok(()) } else { self.add_topic(topic).await }
+    async fn add_topic_if_missing(&self, purpose: Purpose, topic: Topic) -> Result<(), Error> {
+        if self.replica.state().topics.has(&topic.name) {
+            Ok(())
+        } else {
+            self.add_topic(purpose, topic).await
+        }
     }
 
     /// Creates a topic or replaces its configuration.
@@ -271,9 +279,9 @@ impl ConfigManager {
     }
 
     /// Creates a topic. Unlike `put_topic`, it leaves an existing topic unchanged.
-    async fn add_topic(&self, topic: Topic) -> Result<(), Error> {
+    async fn add_topic(&self, purpose: Purpose, topic: Topic) -> Result<(), Error> {
         self.check_topic(&topic)?;
-        self.add_entry(topic, self.limits().topics, LimitReached::Topics).await
+        self.add_entry(purpose, topic, self.limits().topics, LimitReached::Topics).await
     }
 
     /// Creates or replaces an entry of `table`. If the table already has `max` entries, a new one is refused with the error
@@ -286,7 +294,7 @@ impl ConfigManager {
         full: fn(usize) -> LimitReached,
     ) -> Result<(), Error> {
         if !table.has(value.name()) {
-            self.add_entry(value.clone(), max, full).await?;
+            self.add_entry(Purpose::Ordinary, value.clone(), max, full).await?;
             // If another request created an entry of this name first, the table holds a different value, which is replaced
             // below.
             if table.get(value.name()).as_deref() == Some(&value) {
@@ -300,12 +308,14 @@ impl ConfigManager {
     /// checked when the command is applied.
     async fn add_entry<T: Named>(
         &self,
+        purpose: Purpose,
         value: T,
         max: usize,
         full: fn(usize) -> LimitReached,
     ) -> Result<(), Error> {
         let command = NamedCommand::Add { value, max: u32::try_from(max).unwrap_or(u32::MAX) };
-        match self.replica.change_table::<NamedTable<T>>(&command).await? {
+        let term = self.replica.leader_term()?;
+        match self.replica.change_table_in_term::<NamedTable<T>>(purpose, term, &command).await? {
             AddOutcome::Full => Err(full(max).into()),
             AddOutcome::Done => Ok(()),
         }

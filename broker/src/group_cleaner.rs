@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_message::topic::{dlq_topic, is_system_group, retry_topic};
-use raftmq_raft::{Change, GroupTime};
+use raftmq_raft::{Change, GroupTime, Purpose};
 use raftmq_world::hash::HashSet;
 use raftmq_world::{Clock, Threads};
 
@@ -122,7 +122,7 @@ impl<C: Connection> GroupCleaner<C> {
         found.new.retain(|group| self.has_no_consumers(group));
         for groups in found.new.chunks(UNUSED_GROUPS_PER_CHANGE_MAX) {
             let command = UnusedGroupCommand::Add { since_ms: time.now_ms(), groups: groups.to_vec() };
-            self.replica.change_table_in_term::<UnusedGroups>(term, &command).await?;
+            self.replica.change_table_in_term::<UnusedGroups>(Purpose::Ordinary, term, &command).await?;
         }
         for group in &found.expired {
             if self.has_no_consumers(group) {
@@ -153,7 +153,7 @@ impl<C: Connection> GroupCleaner<C> {
         // group's pending offsets are discarded before and after the deletion.
         let _rounds_paused = self.offsets.pause_proposals().await;
         self.offsets.discard_group(group);
-        let outcome = self.replica.propose_in_term(term, change).await;
+        let outcome = self.replica.propose_for(Purpose::Consumption, term, change).await;
         self.offsets.discard_group(group);
         outcome?;
         tracing::info!(group, "an unused consumer group is deleted");

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raftmq_message::migration::LOCK_HOLDER;
 use raftmq_message::topic::validate_group;
+use raftmq_raft::Purpose;
 use raftmq_world::hash::HashSet;
 use tokio::time::Instant;
 
@@ -114,7 +115,7 @@ impl QueueLockManager {
         let now_ms = self.clock.now_ms(term, &self.replica.state().locks);
         let (group, client_id) = (group.to_owned(), client_id.to_owned());
         let request = QueueLockRequest { group, client_id, queues, now_ms, lease_ms };
-        self.replica.change_table_in_term::<Locks>(term, &request).await
+        self.replica.change_table_in_term::<Locks>(Purpose::Consumption, term, &request).await
     }
 
     /// Enforces the limit on the number of locks. If the request could take the total above `self.max`, `queues` is reduced to

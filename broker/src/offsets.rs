@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use raftmq_raft::{Change, Role, RoleState};
+use raftmq_raft::{Change, Purpose, Role, RoleState};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
@@ -387,7 +387,13 @@ impl PendingOffsets {
         // Applied resets are cleared first, because the replicated table ignores commits for a queue with a pending reset.
         for batch in clears {
             self.check_leading(replica, term)?;
-            replica.change_table_in_term::<Offsets>(term, &OffsetCommand::ClearResets(batch)).await?;
+            replica
+                .change_table_in_term::<Offsets>(
+                    Purpose::Consumption,
+                    term,
+                    &OffsetCommand::ClearResets(batch),
+                )
+                .await?;
         }
         let mut outcome = Ok(());
         for batch in commits {
@@ -399,7 +405,7 @@ impl PendingOffsets {
                     outcome = Err(error.into());
                 }
                 // Invariant 8: clients get their acknowledgements only after this proposal has succeeded.
-                Ok(change) => match replica.propose_in_term(term, change).await {
+                Ok(change) => match replica.propose_for(Purpose::Consumption, term, change).await {
                     Ok(_) => self.remove_pending(&batch),
                     Err(error) => outcome = Err(error),
                 },

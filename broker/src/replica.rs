@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use raftmq_raft::{
     BatchCompletion, Change, FeatureLevel, Group, MessageBatch, MessagePosition, Outcomes, ProposeError,
-    Role, RoleState, Table,
+    Purpose, Role, RoleState, Table,
 };
 use raftmq_store::Store;
 use tokio::sync::{oneshot, watch};
@@ -239,29 +239,30 @@ impl Replica {
 
     /// Changes a replicated table through the Raft log. Returns after this member has applied the change.
     pub async fn change_table<T: Table>(&self, command: &T::Command) -> Result<T::Outcome, Error> {
-        self.change_table_in_term::<T>(self.leader_term()?, command).await
+        self.change_table_in_term::<T>(Purpose::Ordinary, self.leader_term()?, command).await
     }
 
     /// Changes a replicated table, but only while `term` is the current term, because a decision that was right in that term
     /// may be wrong in the next one.
     pub async fn change_table_in_term<T: Table>(
         &self,
+        purpose: Purpose,
         term: u64,
         command: &T::Command,
     ) -> Result<T::Outcome, Error> {
-        let outcomes = self.propose_in_term(term, Change::new::<T>(command)?).await?;
+        let outcomes = self.propose_for(purpose, term, Change::new::<T>(command)?).await?;
         outcomes.first::<T>().ok_or_else(|| Error::OutcomeUnknown("it is of another change".to_owned()))
     }
 
     /// Proposes a change of one or more replicated tables. It is appended only while `term` is the current term.
-    pub async fn propose_in_term(&self, term: u64, change: Change) -> Result<Outcomes, Error> {
-        self.await_outcome(Box::pin(self.group.propose_in_term(term, change))).await
+    pub async fn propose_for(&self, purpose: Purpose, term: u64, change: Change) -> Result<Outcomes, Error> {
+        self.await_outcome(Box::pin(self.group.propose_for(purpose, term, change))).await
     }
 
     /// Proposes a change that lets disk space be freed. It is appended only while `term` is the current term. Members accept
     /// it even if their disks are full.
     pub async fn propose_freeing_space(&self, term: u64, change: Change) -> Result<Outcomes, Error> {
-        self.await_outcome(Box::pin(self.group.propose_freeing_space(term, change))).await
+        self.propose_for(Purpose::FreeingSpace, term, change).await
     }
 
     /// Runs a proposal and waits at most `PROPOSE_TIMEOUT` for its outcome. Fails at once unless this member serves as leader.

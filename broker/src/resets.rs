@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use raftmq_raft::Purpose;
 use raftmq_store::Boundary;
 
 use crate::error::Error;
@@ -153,7 +154,13 @@ impl OffsetResetter {
     /// Proposes resets. Fails if `term` has ended, as newer offsets may have been committed in the next term.
     async fn reset_offsets(&self, term: u64, group: &str, resets: Vec<OffsetCommit>) -> Result<(), Error> {
         for batch in split_into_batches(resets.into_iter()) {
-            self.replica.change_table_in_term::<Offsets>(term, &OffsetCommand::Reset(batch.clone())).await?;
+            self.replica
+                .change_table_in_term::<Offsets>(
+                    Purpose::FreeingSpace,
+                    term,
+                    &OffsetCommand::Reset(batch.clone()),
+                )
+                .await?;
             self.offsets.discard(&batch);
             self.retries.forget_void_leases(term, group).await?;
             let reset = batch.iter().map(|reset| (reset.group.as_str(), reset.topic.as_str()));

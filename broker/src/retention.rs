@@ -22,12 +22,12 @@ mod full_disks;
 mod needed_messages;
 mod scan;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_raft::{Change, DiskReport, GroupTime, Outcomes, ProposeError};
+use raftmq_raft::{DiskReport, GroupTime, Purpose};
 use raftmq_store::TimerIndex;
 use raftmq_world::{Clock, Threads};
 use tokio::sync::Notify;
@@ -51,8 +51,8 @@ const SCAN_INTERVAL_DIVISOR: u32 = 8;
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// Interval of scans while a disk is fuller than `diskSpaceCleanForciblyRatio` allows, or the log [grows fast](grows_fast).
 const URGENT_SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// Time limit for committing the log entry that tells all members which messages have expired.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// One change lets at most this many topics expire. With the longest names it fits the smallest segment.
+const TOPICS_PER_CHANGE_MAX: usize = 200;
 /// Messages that expired unconsumed are counted for at most this many pairs of consumer group and topic.
 const UNCONSUMED_LOSSES_MAX: usize = 1024;
 
@@ -217,10 +217,13 @@ impl Retention {
         }
     }
 
-    /// Proposes a change that members accept even with full disks, as expired segments free disk space.
-    async fn propose(&self, term: u64, change: Change) -> Result<Outcomes, ProposeError> {
-        let proposed = Box::pin(self.replica.group().propose_freeing_space(term, change));
-        tokio::time::timeout(PROPOSE_TIMEOUT, proposed).await.unwrap_or(Err(ProposeError::OutcomeUnknown))
+    /// Returns once the command is applied. Full disks accept the expiry of segments, which frees space.
+    async fn propose(&self, term: u64, command: ExpiryCommand) -> Result<(), Error> {
+        let purpose = match command {
+            ExpiryCommand::Log(_) => Purpose::FreeingSpace,
+            ExpiryCommand::Topics(_) => Purpose::Ordinary,
+        };
+        self.replica.change_table_in_term::<ExpiryOffsets>(purpose, term, &command).await
     }
 
     /// Records the reason why expired segments are kept, and logs it if it differs from that of the previous scan.
@@ -239,14 +242,20 @@ impl Retention {
         group.allow_term_entries_on_full_disk(
             decision.hold.as_ref().is_some_and(|hold| hold.until_leader_acts),
         );
-        self.set_hold(decision.hold);
+        self.set_hold(decision.hold.clone());
         // Cancel a forced deletion if the disk's usage has dropped below the limit since the scan began.
         if decision.forced_by.is_some_and(|full| !full.is_still_full(&group.disks())) {
             return;
         }
-        let Some(change) = self.expiry_change(decision.log, decision.topics) else { return };
-        if let Err(error) = self.propose(term, change).await {
-            return tracing::debug!(%error, "expired offsets were not committed; the next scan repeats them");
+        if let Err(error) = self.expire(term, decision).await {
+            tracing::debug!(%error, "expired offsets were not committed; the next scan repeats them");
+        }
+    }
+
+    /// Lets the segments expire, then the topics in several changes, and counts the losses of each change.
+    async fn expire(&self, term: u64, decision: ExpiryDecision) -> Result<(), Error> {
+        if let Some(below) = decision.log {
+            self.propose(term, ExpiryCommand::Log(below)).await?;
         }
         if let Some(FullDisk { disk: DiskReport { node, used }, limit }) = decision.forced_by {
             tracing::warn!(
@@ -255,19 +264,15 @@ impl Retention {
                 "messages are deleted before their time, as the disk of node {node} is {used} % full and the limit is {limit} %"
             );
         }
-        self.add_losses(decision.losses);
-    }
-
-    /// Returns the replicated change that expires all messages below the physical offset `log`, and those of each topic in
-    /// `topics` below that topic's offset; `None` if there is nothing to change.
-    fn expiry_change(&self, log: Option<u64>, topics: Vec<(String, u64)>) -> Option<Change> {
-        let topics = (!topics.is_empty()).then_some(ExpiryCommand::Topics(topics));
-        let expiry = log.map(ExpiryCommand::Log).into_iter().chain(topics);
-        match Change::from_commands::<ExpiryOffsets>(expiry) {
-            Ok(change) => change,
-            Err(error) => {
-                tracing::error!(event = "internal-error", %error, "the list of expired topics does not fit into a log entry");
-                None
+        let mut losses = decision.losses;
+        let mut remaining: BTreeSet<_> = decision.topics.iter().map(|(name, _)| name).collect();
+        let mut chunks = decision.topics.chunks(TOPICS_PER_CHANGE_MAX);
+        loop {
+            self.add_losses(losses.extract_if(.., |loss| !remaining.contains(&loss.topic)).collect());
+            let Some(topics) = chunks.next() else { return Ok(()) };
+            self.propose(term, ExpiryCommand::Topics(topics.to_vec())).await?;
+            for (name, _) in topics {
+                remaining.remove(name);
             }
         }
     }

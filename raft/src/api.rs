@@ -345,3 +345,17 @@ pub enum ProposeError {
     #[error("stopped: {0}")]
     Stopped(String),
 }
+
+/// The purpose of a change, which decides how much of a full disk it may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// The change is refused whenever messages are.
+    Ordinary,
+    /// The change lets clients work off stored messages. They can make any number of such changes, so these
+    /// leave the space that the next two purposes need.
+    Consumption,
+    /// The change prepares a message that the leader stores, and is accepted whenever that message is.
+    Delivery,
+    /// The leader or an operator frees disk space. The change may use all of the reserve.
+    FreeingSpace,
+}

@@ -52,7 +52,8 @@ mod types;
 
 pub use api::{
     BatchCompletion, DiskStatus, GroupConfig, GroupStatus, Member, MemberStatus, MessageBatch, NameLookup,
-    NameLookupResult, ProposeError, RaftCounters, RegisteredBroker, Role, RoleState, StartError, StopReason,
+    NameLookupResult, ProposeError, Purpose, RaftCounters, RegisteredBroker, Role, RoleState, StartError,
+    StopReason,
 };
 pub use clock::GroupTime;
 pub use endpoint::Endpoint;

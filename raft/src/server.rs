@@ -223,7 +223,7 @@ impl GroupServer {
             has_hello,
             granted,
             follows: request_handler.follows_leader(&request.vote),
-            has_disk_space: request_handler.group_disk_space.check_own_disk().is_ok(),
+            disk_space: request_handler.group_disk_space.level_to_report(),
             disk_used: request_handler.store.disk_used_percent(),
             is_preferred: request_handler.followers.is_preferred(),
             write_latency: request_handler.leases.write_latency.typical_latency(),

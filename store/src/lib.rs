@@ -42,6 +42,7 @@ pub use files::directory::Identity;
 pub use files::mapped_file_queue::{MappedFileQueue, PositionedFile};
 pub use files::open_files::OpenFiles;
 pub use files::slotted_record::{OpenedRecord, SlottedRecord};
+pub use files::space_need::SpaceNeed;
 pub use log::commit_log::{AppendedFrame, CommitLog, NewEntry};
 pub use log::disk_space::{DiskFull, DiskState, default_disk_reserve};
 pub use log::flush::{ASYNC_FLUSH_INTERVAL, FlushMode};

@@ -23,6 +23,7 @@ use crate::dispatch::snapshot::SegmentSnapshot;
 use crate::dispatch::snapshots::{SegmentSnapshots, StateEncoder};
 use crate::error::StoreError;
 use crate::files::directory::{self, Identity};
+use crate::files::space_need::SpaceNeed;
 use crate::log::commit_log::{AppendedFrame, CommitLog, NewEntry};
 use crate::log::disk_space::{DiskFull, DiskSpace, DiskState};
 use crate::log::flush::{FlushMode, FlushStep, Flusher};
@@ -253,14 +254,21 @@ impl Store {
         let checkpoint_step = CheckpointStep::new(
             checkpoints.clone(),
             snapshots.clone(),
-            views,
+            views.clone(),
             flusher.clone(),
             (disk.clone(), &dir),
             failures.reporter(),
         );
         let reput_step = ReputStep::new(reput.clone(), checkpoints.clone(), clock, failures.reporter());
-        let preallocate_step =
-            PreallocateStep::new(log.clone(), disk_space.clone(), stop.clone(), world.clock.clone());
+        let unwritten =
+            Box::new(move || views.iter().fold(SpaceNeed::default(), |sum, view| sum + view.unwritten()));
+        let preallocate_step = PreallocateStep::new(
+            log.clone(),
+            disk_space.clone(),
+            unwritten,
+            stop.clone(),
+            world.clock.clone(),
+        );
         preallocate_step.check_disk_space();
         let store = Self {
             log,
@@ -405,6 +413,17 @@ impl Store {
             self.log.preallocated_bytes(),
             self.log.segments.allocation_bytes(),
         )
+    }
+
+    /// True if commands of this size can be appended without taking the [last space](Self::last_space_bytes).
+    pub fn has_spare_space_for(&self, bytes: u64) -> bool {
+        let needed = bytes.saturating_mul(2).saturating_add(self.last_space_bytes());
+        self.disk_space.has_spare_space_for(needed, self.log.preallocated_bytes())
+    }
+
+    /// Returns the space in the log that a full disk keeps for the entries that free it.
+    pub fn last_space_bytes(&self) -> u64 {
+        self.log.segments.allocation_bytes() / 2
     }
 
     /// Calls back when everything appended so far is as durable as the flush mode demands.

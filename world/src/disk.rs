@@ -72,6 +72,15 @@ pub trait DiskFile: Send + Sync + Debug {
     fn next_data(&self, position: u64) -> io::Result<Option<Range<u64>>>;
 }
 
+/// The inodes of a file system. Each file and each directory takes one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InodeUsage {
+    /// Files and directories that can still be created.
+    pub free: u64,
+    /// Free and used inodes together.
+    pub all: u64,
+}
+
 /// The space of a file system in bytes, without the part that is reserved for the superuser.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskUsage {
@@ -155,6 +164,11 @@ pub trait Disk: Send + Sync + Debug {
 
     /// Returns the free and used space of the file system of `dir`. A quota may allow less than that.
     fn usage(&self, dir: &Path) -> io::Result<DiskUsage>;
+
+    /// Returns the inodes of the file system of `dir`; `None` if it has no limit or does not report one.
+    fn inodes(&self, _dir: &Path) -> Option<InodeUsage> {
+        None
+    }
 
     /// Takes an exclusive lock on the file at `path`, and creates the file and its directory if they are missing. Returns `None`
     /// if another process has the lock. The lock is released when the returned value is dropped or the process ends.

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{Disk, DiskFile, DiskUsage, WriteWatch};
+use crate::disk::{Disk, DiskFile, DiskUsage, InodeUsage, WriteWatch};
 
 /// A [`Disk`] on top of another one, to which it forwards all operations that it does not override.
 #[allow(missing_docs, reason = "as in `Disk`")]
@@ -42,6 +42,9 @@ pub trait DiskLayer: Send + Sync + Debug {
     }
     fn usage(&self, dir: &Path) -> io::Result<DiskUsage> {
         self.below().usage(dir)
+    }
+    fn inodes(&self, dir: &Path) -> Option<InodeUsage> {
+        self.below().inodes(dir)
     }
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
         self.below().read(path)
@@ -81,6 +84,9 @@ impl<T: DiskLayer> Disk for T {
     }
     fn usage(&self, dir: &Path) -> io::Result<DiskUsage> {
         DiskLayer::usage(self, dir)
+    }
+    fn inodes(&self, dir: &Path) -> Option<InodeUsage> {
+        DiskLayer::inodes(self, dir)
     }
     fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send>>> {
         self.below().lock(path)

@@ -57,7 +57,7 @@ use std::sync::Arc;
 pub use acceptor::{Accepted, Acceptor, ConnectionLimit, ConnectionPermit, LimitPolicy};
 pub use clock::{Clock, SystemClock};
 pub use credentials::Credentials;
-pub use disk::{Disk, DiskFile, DiskUsage, PAGE_BYTES, WriteWatch, data_end};
+pub use disk::{Disk, DiskFile, DiskUsage, InodeUsage, PAGE_BYTES, WriteWatch, data_end};
 pub use disk_layer::{DiskLayer, FileLayer};
 pub use histogram::{Histogram, HistogramCounts};
 pub use inherited::{inherit_sockets, is_inherited, unused_listeners};

@@ -17,7 +17,7 @@ use memmap2::{Mmap, MmapOptions, UncheckedAdvice};
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, flock};
 use rustix::io::Errno;
 
-use crate::disk::{Disk, DiskFile, DiskUsage, PAGE_BYTES, WriteWatch};
+use crate::disk::{Disk, DiskFile, DiskUsage, InodeUsage, PAGE_BYTES, WriteWatch};
 use crate::occupant::Occupant;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -443,6 +443,11 @@ impl Disk for OsDisk {
         }
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
         Ok(DiskUsage { free: bytes(space.f_bavail), all: bytes(all) })
+    }
+
+    fn inodes(&self, dir: &Path) -> Option<InodeUsage> {
+        let space = rustix::fs::statvfs(dir).ok()?;
+        (space.f_files > 0).then_some(InodeUsage { free: space.f_favail, all: space.f_files })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send>>> {

@@ -1,7 +1,6 @@
 //! Lists and ends the leases of popped messages on one broker, and sets request modes.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
@@ -83,11 +82,8 @@ impl LocalMember {
         tracing::info!(group, topic, queue_id, offset, ?end, "an operator ends a lease");
         let (queue, service) = (PopQueue { group, topic, queue_id }, &self.broker().pop_service);
         let has_ended = match end {
-            LeaseEnd::Acknowledge => service.acknowledge(&queue, &[receipt]).await,
-            LeaseEnd::Release => service
-                .change_invisible_time(queue, receipt, Duration::ZERO, false)
-                .await
-                .map(|time| time.is_some()),
+            LeaseEnd::Acknowledge => service.acknowledge_as_operator(queue, receipt).await,
+            LeaseEnd::Release => service.release_as_operator(queue, receipt).await,
         };
         has_ended.map_err(problem_of)?.then_some(()).ok_or(missing)
     }

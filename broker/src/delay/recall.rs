@@ -6,7 +6,7 @@
 use raftmq_message::properties::names;
 use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_message::{RecordView, timer};
-use raftmq_raft::{Change, ProposeError};
+use raftmq_raft::{Change, ProposeError, Purpose};
 use raftmq_store::{Store, StoreError};
 use raftmq_world::Mutation;
 
@@ -70,7 +70,7 @@ impl DeliveryDriver {
     async fn propose_recall(self, term: u64, change: Change) -> Result<RecallOutcome, ProposeError> {
         let _no_delivery =
             if Mutation::RecallDuringDelivery.is_on() { None } else { Some(self.recall_lock.read().await) };
-        let proposed = self.replica.group().propose_in_term(term, change).await;
+        let proposed = self.replica.group().propose_for(Purpose::Consumption, term, change).await;
         if matches!(proposed, Err(ProposeError::OutcomeUnknown)) {
             // The role's channel closes only with the member.
             let _ = self.replica.watch_role().wait_for(|role| role.term != term).await;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{DLQ_PREFIX, dlq_topic, retry_topic};
+use raftmq_raft::Purpose;
 use raftmq_world::Threads;
 use tokio::sync::Mutex;
 
@@ -101,7 +102,9 @@ impl Retries {
     /// Gives a group an offset in a queue, unless it has one.
     pub(super) async fn start(&self, term: u64, queue: (&str, &str, u32), offset: u64) -> Result<(), Error> {
         if self.replica.state().offsets.get(queue.0, queue.1, queue.2).is_none() {
-            self.replica.change_table_in_term::<Pops>(term, &start_command(queue, offset)).await?;
+            self.replica
+                .change_table_in_term::<Pops>(Purpose::Consumption, term, &start_command(queue, offset))
+                .await?;
         }
         Ok(())
     }

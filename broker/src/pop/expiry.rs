@@ -19,7 +19,7 @@ use super::inbox::{DeadLetterRequest, TermsChange};
 use super::parts::RoundParts;
 use crate::error::{Error, LimitReached};
 use crate::limits::LEASE_END_BYTES_MAX;
-use crate::replica::TermEntry;
+use crate::replica::{Replica, TermEntry};
 use crate::send::MessageCopy;
 use crate::state::{PopCommand, PopQueue, Pops, Receipt, short_id};
 use crate::term_entry::{TermEntryOutcome, append_in_term};
@@ -244,8 +244,13 @@ impl<'a> Expiry<'a> {
         let next: Vec<_> = ended.iter().take(ENDED_PER_ENTRY_MAX).cloned().collect();
         let copying = self.rounds.threads.run(move || {
             let mut copies = Vec::new();
+            let copy_limit = copy_limit(&replica);
             for ended in next {
-                let copy = ended.copy(&replica, &retries);
+                let copy = if copy_limit.is_some_and(|limit| is_stored_from(&replica, &ended, limit)) {
+                    Err("the disks are full".to_owned())
+                } else {
+                    ended.copy(&replica, &retries).map_err(|error| error.to_string())
+                };
                 let bytes =
                     LEASE_END_BYTES_MAX + copy.iter().flatten().map(|copy| copy.record.len()).sum::<usize>();
                 if bytes > bytes_left && !copies.is_empty() {
@@ -272,7 +277,7 @@ impl<'a> Expiry<'a> {
                     .await
                     .map(|()| Some(copy))
                     .map_err(|error| error.to_string()),
-                other => other.map_err(|error| error.to_string()),
+                other => other,
             };
             match copy {
                 Ok(copy) => ready.push((ended, copy)),
@@ -329,4 +334,20 @@ impl<'a> Expiry<'a> {
         }
         None
     }
+}
+
+/// Returns the end of the oldest segment while the disks are full. Only messages before it are copied then,
+/// because other copies would take the space that its expiry needs.
+fn copy_limit(replica: &Replica) -> Option<u64> {
+    replica.group().check_disk_space().err()?;
+    let store = replica.store();
+    let start = replica.state().expiry_offsets.log_expiry_offset().max(store.min_physical_offset());
+    Some(store.next_segment(start).map_or(start, |(end, _)| end))
+}
+
+/// Returns true if a message is known to be at or after a physical offset. May block on the disk.
+fn is_stored_from(replica: &Replica, ended: &Ended, physical_offset: u64) -> bool {
+    let queue = replica.store().queue(&ended.queue.topic, ended.queue.queue_id);
+    let unit = queue.and_then(|queue| queue.get(ended.offset));
+    unit.is_some_and(|unit| unit.physical_offset >= physical_offset)
 }

@@ -34,6 +34,8 @@ pub(super) enum Input {
     Revise(Revision),
     Receive(Waiter),
     Settle(Settlement),
+    /// An operator's settlement, which may use disk space that consumers may not.
+    Intervene(Settlement),
     /// These topics may have messages for waiting receives.
     Arrived(Vec<Arc<str>>),
     /// A thread has loaded the next messages of a queue of the subscription: of its retry topic if the flag is set.
@@ -97,6 +99,13 @@ impl Inbox {
         let (reply, outcome) = oneshot::channel();
         self.send(Input::Settle((Box::new(command), reply)))?;
         outcome.await.unwrap_or(Err(NotServing::NoLeader.into()))
+    }
+
+    /// Has an operator's command proposed in a round without consumers. Returns true if it had its effect.
+    pub(super) async fn intervene(&self, command: TimedCommand) -> Result<bool, Error> {
+        let (reply, outcome) = oneshot::channel();
+        self.send(Input::Intervene((command, reply)))?;
+        Ok(outcome.await.map_err(|_| NotServing::NoLeader)??.is_some())
     }
 
     pub(super) async fn revise(&self, group: &str, change: TermsChange) -> Result<(), Error> {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use raftmq_raft::{Change, ProposeError, Role};
+use raftmq_raft::{Change, ProposeError, Purpose, Role};
 use raftmq_world::Mutation;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -30,6 +30,8 @@ pub(super) struct Rounds<'a> {
     term: u64,
     waiting: Waiting,
     settlements: VecDeque<Settlement>,
+    /// The settlements of operators.
+    interventions: VecDeque<Settlement>,
     revisions: Vec<Revision>,
     /// Counts the receives, each of which begins at another queue.
     turn: u64,
@@ -55,6 +57,7 @@ impl<'a> Rounds<'a> {
             term,
             waiting: Waiting::default(),
             settlements: VecDeque::new(),
+            interventions: VecDeque::new(),
             revisions: Vec::new(),
             turn: 0,
         }
@@ -66,7 +69,8 @@ impl<'a> Rounds<'a> {
         let (mut role, mut next_sweep, term) = (replica.watch_role(), Instant::now(), self.term);
         let is_over = |role: &raftmq_raft::RoleState| role.role != Role::Leader || role.term != term;
         while !is_over(&replica.role()) && !replica.is_stopping() && !self.expiry.is_outcome_unknown() {
-            if self.settlements.is_empty() && self.revisions.is_empty() && self.waiting.due_count() == 0 {
+            let is_settled = self.settlements.is_empty() && self.interventions.is_empty();
+            if is_settled && self.revisions.is_empty() && self.waiting.due_count() == 0 {
                 tokio::select! {
                     biased;
                     Some(input) = inputs.recv() => self.accept(input),
@@ -102,6 +106,7 @@ impl<'a> Rounds<'a> {
             Input::Revise(revision) => self.revisions.push(revision),
             Input::Receive(waiter) => self.waiting.add(waiter),
             Input::Settle(settlement) => self.settlements.push_back(settlement),
+            Input::Intervene(settlement) => self.interventions.push_back(settlement),
             Input::Arrived(topics) => {
                 topics.iter().for_each(|topic| self.waiting.mark_topic_due(state, topic))
             }
@@ -151,26 +156,29 @@ impl<'a> Rounds<'a> {
                         });
                     }
                     if round.is_full() {
-                        self.propose(std::mem::replace(&mut round, new_round()).commands).await?;
+                        let full = std::mem::replace(&mut round, new_round());
+                        self.propose(Purpose::Consumption, full.commands).await?;
                     }
                 }
             }
         }
-        self.propose(round.commands).await.map(drop)
+        self.propose(Purpose::Consumption, round.commands).await.map(drop)
     }
 
     async fn run_round(&mut self, now_ms: i64) {
         let (mut round, mut participants) =
             (RoundPlan::new(now_ms, self.parts.bytes_max), Participants::default());
-        self.plan_settlements(&mut round, &mut participants);
+        let purpose =
+            if self.interventions.is_empty() { Purpose::Consumption } else { Purpose::FreeingSpace };
+        self.plan_settlements(purpose, &mut round, &mut participants);
         let mut unfinished = Vec::new();
         for _ in 0..self.waiting.due_count() {
-            if round.is_full() {
+            if round.is_full() || purpose == Purpose::FreeingSpace {
                 break;
             }
             unfinished.extend(self.plan_next_subscription(&mut round, &mut participants));
         }
-        let outcomes = self.propose(std::mem::take(&mut round.commands)).await;
+        let outcomes = self.propose(purpose, std::mem::take(&mut round.commands)).await;
         match outcomes {
             Ok(outcomes) => {
                 let unblocked = round
@@ -187,9 +195,14 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    fn plan_settlements(&mut self, round: &mut RoundPlan, participants: &mut Participants) {
-        let pops = &self.parts.sources.replica.state().pops;
-        while let Some((command, reply)) = self.settlements.pop_front_if(|_| !round.is_full()) {
+    fn settlements_for(&mut self, purpose: Purpose) -> &mut VecDeque<Settlement> {
+        if purpose == Purpose::FreeingSpace { &mut self.interventions } else { &mut self.settlements }
+    }
+
+    fn plan_settlements(&mut self, purpose: Purpose, round: &mut RoundPlan, participants: &mut Participants) {
+        let parts = self.parts;
+        let pops = &parts.sources.replica.state().pops;
+        while let Some((command, reply)) = self.settlements_for(purpose).pop_front_if(|_| !round.is_full()) {
             let command = command(round.now_ms);
             if let PopCommand::Acknowledge { queue, .. } | PopCommand::Postpone { queue, .. } = &command {
                 match pops.get(&queue.group, &queue.topic, queue.queue_id) {
@@ -275,11 +288,11 @@ impl<'a> Rounds<'a> {
     }
 
     /// Returns the outcome of each command. There is no timeout: the next round must not be planned before the outcome is known.
-    async fn propose(&self, commands: Vec<PopCommand>) -> Result<Vec<bool>, Error> {
+    async fn propose(&self, purpose: Purpose, commands: Vec<PopCommand>) -> Result<Vec<bool>, Error> {
         let replica = &self.parts.sources.replica;
         let earliest_ms = commands.iter().filter_map(visible_ms).min();
         let Some(change) = Change::from_commands::<Pops>(commands)? else { return Ok(Vec::new()) };
-        match Box::pin(replica.group().propose_in_term(self.term, change)).await {
+        match Box::pin(replica.group().propose_for(purpose, self.term, change)).await {
             Ok(outcomes) => {
                 self.expiry.scan_by(earliest_ms.unwrap_or(i64::MAX));
                 Ok(outcomes.all::<Pops>().collect())

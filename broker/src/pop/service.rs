@@ -208,6 +208,24 @@ impl PopService {
         committed_in_time(inbox.revise(group, doubt)).await
     }
 
+    /// Acknowledges a message for an operator. Returns false if it is not in flight from that delivery.
+    pub async fn acknowledge_as_operator(&self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
+        let command = PopCommand::Acknowledge { queue, receipts: vec![receipt] };
+        committed_in_time(self.parts.inbox.intervene(Box::new(|_| command))).await
+    }
+
+    /// Ends a lease for an operator, without counting an attempt. Returns false if there is no such lease.
+    pub async fn release_as_operator(&self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
+        let command = move |since_ms| PopCommand::Postpone {
+            queue,
+            receipt,
+            since_ms,
+            invisible_ms: 0,
+            is_attempt: false,
+        };
+        committed_in_time(self.parts.inbox.intervene(Box::new(command))).await
+    }
+
     async fn settle(
         &self,
         command: impl FnOnce(i64) -> PopCommand + Send + Sync + 'static,

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use raftmq_message::RecordView;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
-use raftmq_store::{ConsumeQueue, Store, StoreError, TimerIndex};
+use raftmq_store::{ConsumeQueue, Store, StoreError, TimerEntry, TimerIndex};
 
 use crate::owed::{self, Backlog};
 use crate::replica::Replica;
+use crate::state::Recall;
 
 /// The reason for keeping a segment that would otherwise expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,9 +64,16 @@ pub(super) fn needed_by_leader(
         need(first, &format!("messages of delay level {level}"));
     }
     let progress = state.delay.timer_progress();
-    need(timers.first_physical_after((progress.due_ms, progress.offset)), "delayed messages");
+    let is_recalled = |due_ms, offset| state.recalls.has(Recall { due_ms, offset });
+    let is_needed = |entry: &TimerEntry| !is_recalled(entry.due_ms, entry.queue_offset);
+    need(timers.first_physical_after((progress.due_ms, progress.offset), is_needed), "delayed messages");
     if let Some(queue) = store.queue(TIMER_TOPIC, 0) {
-        let first = physical_offset_of(store, &queue, (TIMER_TOPIC, 0), progress.scanned)?;
+        let mut offset = progress.scanned.max(queue.min_offset());
+        // The tags code of a timer message is its due time.
+        while queue.get(offset).is_some_and(|unit| is_recalled(unit.tags_code, offset)) {
+            offset += 1;
+        }
+        let first = physical_offset_of(store, &queue, (TIMER_TOPIC, 0), offset)?;
         need(first, "delayed messages");
     }
     // An orderly queue keeps its leases for as long as no consumer comes, so its messages count only as unconsumed.

@@ -1,5 +1,6 @@
 //! Tests of the deletion of expired messages, and of full disks.
 
+use raftmq_broker::state::{Topic, TopicCommand, Topics};
 use raftmq_testkit::FakeUsageDisk;
 
 use super::*;
@@ -12,14 +13,14 @@ const BODY_BYTES: usize = 100 << 10;
 const MESSAGE_COUNT: u8 = 36;
 
 /// A running member of a Raft group, whose free disk space the test controls.
-struct TestMember {
-    broker: BrokerServer,
-    group: Group,
-    disk: FakeUsageDisk,
+pub(super) struct TestMember {
+    pub(super) broker: BrokerServer,
+    pub(super) group: Group,
+    pub(super) disk: FakeUsageDisk,
 }
 
 /// Starts a group in which each member has its own [`FakeUsageDisk`]. `kept` is the retention time.
-async fn start_group(nodes: u64, kept: Duration, dir: &Path) -> Vec<TestMember> {
+pub(super) async fn start_group(nodes: u64, kept: Duration, dir: &Path) -> Vec<TestMember> {
     let founders: Vec<_> = (1..=nodes).map(|id| Member { id, raft: free_address().to_string() }).collect();
     let mut members = Vec::new();
     for id in 1..=nodes {
@@ -38,11 +39,11 @@ async fn start_group(nodes: u64, kept: Duration, dir: &Path) -> Vec<TestMember> 
 }
 
 /// Returns the index of the member that serves as the leader, if any.
-fn leader(members: &[TestMember]) -> Option<usize> {
+pub(super) fn leader(members: &[TestMember]) -> Option<usize> {
     members.iter().position(|member| member.broker.context.leader_term().is_ok())
 }
 
-async fn fill_segments(leader: &TestMember) {
+pub(super) async fn fill_segments(leader: &TestMember) {
     let mut client = Client::connect(leader.broker.address).await;
     for n in 0..MESSAGE_COUNT {
         let header = SendHeader { properties: "".into(), ..send_header("T") };
@@ -58,7 +59,7 @@ async fn send_delayed(leader: &TestMember, properties: &str) {
     Client::connect(leader.broker.address).await.call_ok(delayed).await;
 }
 
-async fn stop_members(members: Vec<TestMember>) {
+pub(super) async fn stop_members(members: Vec<TestMember>) {
     for member in members {
         member.broker.shutdown().await;
         member.group.shutdown().await;
@@ -177,5 +178,35 @@ async fn corrupt_snapshot_deletes_nothing_and_stops_no_member() {
     assert_eq!(member.group.store().min_physical_offset(), 0, "nothing has expired yet");
     wait_until(|| member.group.store().min_physical_offset() == 2 * SEGMENT_BYTES).await;
     assert_eq!(member.group.status().stopped, None);
+    stop_members(members).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_topics_expire_at_once_than_one_change_holds() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = start_group(1, RETENTION_TIME, dir.path()).await;
+    wait_until(|| leader(&members).is_some()).await;
+    let member = &members[0];
+    let broker = &member.broker.context.broker;
+    // Outside the hours of deletion, only the requested scan lets messages expire.
+    let hour = ((member.group.clock().now_ms() / 3_600_000 + 12) % 24).to_string();
+    broker.dynamic_config.change_settings(&broker.replica, &[("deleteWhen", &hour)]).await.unwrap();
+    let names: Vec<_> = (0..=raftmq_raft::CHANGE_BYTES_MAX / 127).map(|n| format!("{n:0127}")).collect();
+    let mut client = Client::connect(member.broker.address).await;
+    for names in names.chunks(100) {
+        let put = |name: &String| {
+            let attributes = [("retention.ms".to_owned(), "1".to_owned())].into();
+            TopicCommand::Put(Topic { attributes, ..Topic::new(name, 1, 6) })
+        };
+        let change = raftmq_raft::Change::from_commands::<Topics>(names.iter().map(put));
+        member.group.propose(change.unwrap().unwrap()).await.unwrap();
+        client.write(names.iter().map(|name| send(name, "x"))).await;
+        for _ in names {
+            assert_eq!(client.read_answer().await.code, response::SUCCESS);
+        }
+    }
+    let has_expired = |name: &String| member.broker.state().expiry_offsets.topic_expiry_offset(name) > 0;
+    assert!(!names.iter().any(has_expired));
+    wait_until(|| broker.retention.request_scan().is_ok() && names.iter().all(has_expired)).await;
     stop_members(members).await;
 }

@@ -10,7 +10,7 @@ use raftmq_world::{Clock, Stream};
 use tokio::time::{Instant, sleep};
 
 use super::handle::Group;
-use crate::api::{MessageBatch, ProposeError};
+use crate::api::{MessageBatch, ProposeError, Purpose};
 use crate::clock::{GroupTime, TimestampClock};
 use crate::server::StreamHandler;
 use crate::state::member_identity::node_of;
@@ -40,18 +40,28 @@ impl Group {
 
     /// Proposes a change to the replicated tables. Returns when it is applied on this member.
     pub async fn propose(&self, change: Change) -> Result<Outcomes, ProposeError> {
-        self.inner.change_proposer.propose(change, None, false).await
+        self.inner.change_proposer.propose(change, None, Purpose::Ordinary).await
     }
 
     /// Proposes a change that is valid in one term only: a leader of another term may have changed the state on which the change
     /// is based.
     pub async fn propose_in_term(&self, term: u64, change: Change) -> Result<Outcomes, ProposeError> {
-        self.inner.change_proposer.propose(change, Some(term), false).await
+        self.propose_for(Purpose::Ordinary, term, change).await
     }
 
     /// Proposes a change that frees disk space, so it is accepted even if the disks are full.
     pub async fn propose_freeing_space(&self, term: u64, change: Change) -> Result<Outcomes, ProposeError> {
-        self.inner.change_proposer.propose(change, Some(term), true).await
+        self.propose_for(Purpose::FreeingSpace, term, change).await
+    }
+
+    /// Proposes a change that is valid in one term only. Its purpose decides whether full disks accept it.
+    pub async fn propose_for(
+        &self,
+        purpose: Purpose,
+        term: u64,
+        change: Change,
+    ) -> Result<Outcomes, ProposeError> {
+        self.inner.change_proposer.propose(change, Some(term), purpose).await
     }
 
     /// Returns true once the group has accepted this directory as a voter or learner.

@@ -120,8 +120,12 @@ fn new_member(
     let MemberDirectory { store, member_identity, clocks, leases, members, desired_roles, state, .. } =
         directory;
     let StartedRaftCore { raft, snapshot_installer, stop_reason, tasks } = core;
-    let group_disk_space =
-        Arc::new(GroupDiskSpace::new(member_identity.id(), store.clone(), world.clock.clone()));
+    let group_disk_space = Arc::new(GroupDiskSpace::new(
+        member_identity.id(),
+        store.clone(),
+        members.clone(),
+        world.clock.clone(),
+    ));
     let followers =
         Arc::new(Followers::new(world.clock.clone(), config.is_preferred, leases.write_latency.clone()));
     let change_proposer = ChangeProposer::new(

@@ -12,22 +12,25 @@
 //! the deletion of a segment is waiting for them, term entries may use half of the reserve. At other times they wait for free
 //! space, so that the reserve remains available to the changes that free disk space.
 //!
+//! Consumers go on while this member and a majority have spare space for their changes: see [`Purpose`].
+//!
 //! If a voter's disk is too full, messages are deleted before they expire. To avoid needless deletion, outdated reports and those
 //! of learners are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_store::{DiskFull, FrameKind, Store};
 use raftmq_world::{Clock, Mutation};
 
-use crate::api::ProposeError;
+use crate::api::{ProposeError, Purpose};
 use crate::leadership::joint_config::JointConfig;
-use crate::network::wire::AppendRequest;
+use crate::network::wire::{AppendRequest, SpaceLevel};
 use crate::state::member_identity::node_of;
+use crate::tables::members::Members;
 use crate::types::{Entry, NodeId, Payload, entry_id};
 
 /// A voter without a report for this long counts as having no disk space. This matters only while another voter has reported a
@@ -47,10 +50,25 @@ pub struct DiskReport {
 pub(crate) struct GroupDiskSpace {
     own: NodeId,
     store: Arc<Store>,
+    members: Arc<Members>,
     clock: Arc<dyn Clock>,
     follower_space: Mutex<FollowerSpace>,
     /// True while expired messages cannot be deleted until this leader has appended term entries (see the module documentation).
     term_entries_free_space: AtomicBool,
+    /// The size of the admitted changes whose outcome is awaited.
+    admitted_bytes: AtomicU64,
+}
+
+/// Counts a change as in flight until it is dropped.
+pub(crate) struct AdmittedChange<'a> {
+    total: &'a AtomicU64,
+    bytes: u64,
+}
+
+impl Drop for AdmittedChange<'_> {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 /// Disk reports of a leader's followers. Empty while this member does not lead.
@@ -64,9 +82,15 @@ struct FollowerSpace {
 #[derive(Clone, Copy, Debug)]
 struct FollowerDiskReport {
     received_at: Duration,
-    has_space: bool,
+    level: SpaceLevel,
     /// In percent, as in [`DiskReport::used`].
     used: u8,
+}
+
+impl FollowerDiskReport {
+    fn has_space(&self) -> bool {
+        self.level == SpaceLevel::Messages
+    }
 }
 
 impl FollowerSpace {
@@ -81,18 +105,17 @@ impl FollowerSpace {
         others.map(|(id, report)| DiskReport { node: node_of(*id), used: report.used })
     }
 
-    /// Checks that a majority can store new entries.
+    /// Checks that a majority has the space level `needed`.
     ///
     /// Silent members alone never cause an error; some member must have reported a full disk. A leader that does not hear from a
     /// majority loses its lease, which already stops its writes.
-    fn check_majority(&self, own: NodeId, now: Duration) -> Result<(), ProposeError> {
-        let full = |id: &&NodeId| self.reports.get(*id).is_some_and(|report| !report.has_space);
+    fn check_majority(&self, own: NodeId, needed: SpaceLevel, now: Duration) -> Result<(), ProposeError> {
+        let full = |id: &&NodeId| self.reports.get(*id).is_some_and(|report| report.level < needed);
         let has_reported_space = |id: &&NodeId| {
             **id == own
-                || self
-                    .reports
-                    .get(*id)
-                    .is_some_and(|report| report.has_space && now < report.received_at + DISK_REPORT_TIMEOUT)
+                || self.reports.get(*id).is_some_and(|report| {
+                    report.level >= needed && now < report.received_at + DISK_REPORT_TIMEOUT
+                })
         };
         let lacks_space = |voter_set: &BTreeSet<NodeId>| {
             voter_set.iter().any(|id| full(&id))
@@ -120,7 +143,7 @@ impl FollowerSpace {
         let is_full = |id: &NodeId| {
             self.reports
                 .get(id)
-                .is_some_and(|report| !report.has_space && now < report.received_at + DISK_REPORT_TIMEOUT)
+                .is_some_and(|report| !report.has_space() && now < report.received_at + DISK_REPORT_TIMEOUT)
         };
         let mut full = self.joint_config.voters();
         full.retain(|id| *id != own && is_full(id) && lacks_entries(*id));
@@ -129,13 +152,15 @@ impl FollowerSpace {
 }
 
 impl GroupDiskSpace {
-    pub(crate) fn new(own: NodeId, store: Arc<Store>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(own: NodeId, store: Arc<Store>, members: Arc<Members>, clock: Arc<dyn Clock>) -> Self {
         Self {
             own,
             store,
+            members,
             clock,
             follower_space: Mutex::default(),
             term_entries_free_space: AtomicBool::new(false),
+            admitted_bytes: AtomicU64::new(0),
         }
     }
 
@@ -144,9 +169,49 @@ impl GroupDiskSpace {
         self.store.check_disk_space()
     }
 
+    /// Returns this member's space level, as far as every possible leader can read it.
+    pub(crate) fn level_to_report(&self) -> SpaceLevel {
+        if self.check_own_disk().is_ok() {
+            SpaceLevel::Messages
+        } else if self.members.level() >= SpaceLevel::FEATURE_LEVEL && self.store.has_spare_space_for(0) {
+            SpaceLevel::Consumers
+        } else {
+            SpaceLevel::Exhausted
+        }
+    }
+
+    /// Checks that there is space for a change of `bytes` bytes.
+    pub(crate) fn admit_change(
+        &self,
+        purpose: Purpose,
+        bytes: u64,
+    ) -> Result<AdmittedChange<'_>, ProposeError> {
+        let earlier = self.admitted_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let admitted = AdmittedChange { total: &self.admitted_bytes, bytes };
+        match purpose {
+            Purpose::Ordinary => self.check_new_proposal()?,
+            Purpose::Consumption => self.check_consumption(earlier, bytes)?,
+            Purpose::Delivery => self.check_term_entry(earlier + bytes)?,
+            Purpose::FreeingSpace => self.check_space_freeing_command(bytes)?,
+        }
+        Ok(admitted)
+    }
+
+    /// Checks the space for a consumer's change that follows changes of `earlier` bytes in flight.
+    fn check_consumption(&self, earlier: u64, bytes: u64) -> Result<(), ProposeError> {
+        let Err(disk_full) = self.check_new_proposal() else { return Ok(()) };
+        // The followers' reports do not count the entries that are on their way, so these have to be few.
+        let undispatched = self.store.log().end().saturating_sub(self.store.dispatched_physical_offset());
+        let is_far_ahead = earlier.max(undispatched) > self.store.last_space_bytes() / 4;
+        if is_far_ahead || !self.store.has_spare_space_for(earlier + bytes) {
+            return Err(disk_full);
+        }
+        self.follower_space.lock().check_majority(self.own, SpaceLevel::Consumers, self.clock.monotonic())
+    }
+
     /// Checks that there is room for a table change of `bytes` bytes whose effect is to free disk space. Such a change may use
     /// the disk's reserve.
-    pub(crate) fn check_space_freeing_command(&self, bytes: u64) -> Result<(), ProposeError> {
+    fn check_space_freeing_command(&self, bytes: u64) -> Result<(), ProposeError> {
         let disk_full = || {
             ProposeError::DiskFull(
                 "the disk is full, and its reserve has no space for the change either: free disk space"
@@ -159,7 +224,7 @@ impl GroupDiskSpace {
     /// Checks that this member and a majority have disk space for a new proposal.
     pub(crate) fn check_new_proposal(&self) -> Result<(), ProposeError> {
         self.check_own_disk().map_err(|disk_full| ProposeError::DiskFull(disk_full.to_string()))?;
-        self.follower_space.lock().check_majority(self.own, self.clock.monotonic())
+        self.follower_space.lock().check_majority(self.own, SpaceLevel::Messages, self.clock.monotonic())
     }
 
     /// Checks that there is space for a term entry (see the module documentation) of this many bytes.
@@ -186,7 +251,7 @@ impl GroupDiskSpace {
         let report = |id: &NodeId| {
             follower_space.reports.get(id).copied().unwrap_or(FollowerDiskReport {
                 received_at: now,
-                has_space: true,
+                level: SpaceLevel::Messages,
                 used: 0,
             })
         };
@@ -202,11 +267,11 @@ impl GroupDiskSpace {
     }
 
     /// Stores a follower's disk report. `used` is in percent, as in [`DiskReport::used`].
-    pub(crate) fn record_report(&self, member: NodeId, has_space: bool, used: u8) {
-        let report = FollowerDiskReport { received_at: self.clock.monotonic(), has_space, used };
+    pub(crate) fn record_report(&self, member: NodeId, level: SpaceLevel, used: u8) {
+        let report = FollowerDiskReport { received_at: self.clock.monotonic(), level, used };
         let Some(before) = self.follower_space.lock().reports.insert(member, report) else { return };
         let node = node_of(member);
-        match (before.has_space, has_space) {
+        match (before.has_space(), report.has_space()) {
             (true, false) => tracing::warn!(event = "disk-full", node, "the disk of node {node} is full"),
             (false, true) => tracing::info!(node, "the disk of node {node} has free space again"),
             _ => {}
@@ -215,7 +280,7 @@ impl GroupDiskSpace {
 
     /// Returns true if a follower's last report says that its disk has space; false without a report.
     pub(crate) fn has_space(&self, member: NodeId) -> bool {
-        self.follower_space.lock().reports.get(&member).is_some_and(|report| report.has_space)
+        self.follower_space.lock().reports.get(&member).is_some_and(FollowerDiskReport::has_space)
     }
 
     /// Returns the other voters whose disks are full and that are missing entries from this leader's log, if they are a majority.
@@ -273,7 +338,8 @@ mod tests {
     fn follower_space(voter_sets: &[&[NodeId]], full: &[NodeId], silent: &[NodeId]) -> FollowerSpace {
         let report = |id: NodeId| {
             let at = if silent.contains(&id) { NOW - DISK_REPORT_TIMEOUT } else { NOW };
-            (id, FollowerDiskReport { received_at: at, has_space: !full.contains(&id), used: 0 })
+            let level = if full.contains(&id) { SpaceLevel::Consumers } else { SpaceLevel::Messages };
+            (id, FollowerDiskReport { received_at: at, level, used: 0 })
         };
         let joint_config = JointConfig::from(voter_sets);
         let reports = joint_config.voters().into_iter().map(report).collect();
@@ -300,10 +366,14 @@ mod tests {
             (five, &[2, 3], &[4], false),
             (&[&[1, 2, 3], &[1, 4, 5]], &[4, 5], &[], false),
         ] {
-            let result = follower_space(voter_sets, full, silent).check_majority(1, NOW);
+            let result =
+                follower_space(voter_sets, full, silent).check_majority(1, SpaceLevel::Messages, NOW);
             assert_eq!(result.is_ok(), is_accepted, "{voter_sets:?} {full:?} {silent:?}");
         }
-        let reason = follower_space(three, &[2, 3], &[]).check_majority(1, NOW).unwrap_err().to_string();
+        let reason = follower_space(three, &[2, 3], &[])
+            .check_majority(1, SpaceLevel::Messages, NOW)
+            .unwrap_err()
+            .to_string();
         assert!(reason.ends_with("are full: 2, 3"), "{reason}");
     }
 
@@ -333,7 +403,7 @@ mod tests {
     #[test]
     fn disks_of_learners_and_of_silent_members_do_not_count() {
         let mut follower_space = follower_space(&[&[1, 2, 3]], &[], &[3]);
-        let learner = FollowerDiskReport { received_at: NOW, has_space: true, used: 95 };
+        let learner = FollowerDiskReport { received_at: NOW, level: SpaceLevel::Messages, used: 95 };
         follower_space.reports.insert(4, learner);
         follower_space.reports.values_mut().for_each(|report| report.used = 95);
         let disks: Vec<_> = follower_space.disks(1, NOW).collect();

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use raftmq_store::FRAME_HEADER_BYTES;
 use tokio::sync::oneshot;
 
-use crate::api::ProposeError;
+use crate::api::{ProposeError, Purpose};
 use crate::leadership::disk_space::GroupDiskSpace;
 use crate::log::proposer::propose_error;
 use crate::network::hello::PeerRegistry;
@@ -66,12 +66,12 @@ impl ChangeProposer {
     }
 
     /// Proposes a change, and returns when it is applied on this member. If `term` is given, the change is appended only in that
-    /// term. Set `frees_space` for a change that frees disk space; it is then accepted even if the disks are full.
+    /// term.
     pub(crate) async fn propose(
         &self,
         change: Change,
         term: Option<u64>,
-        frees_space: bool,
+        purpose: Purpose,
     ) -> Result<Outcomes, ProposeError> {
         // Invariant 7 (ARCHITECTURE.md): a change that accompanies messages, such as the progress of delayed delivery, must share
         // their log entry.
@@ -87,11 +87,7 @@ impl ChangeProposer {
             )));
         }
         self.check_level(&change)?;
-        if frees_space {
-            self.group_disk_space.check_space_freeing_command((FRAME_HEADER_BYTES + size) as u64)?;
-        } else {
-            self.group_disk_space.check_new_proposal()?;
-        }
+        let _admitted = self.group_disk_space.admit_change(purpose, (FRAME_HEADER_BYTES + size) as u64)?;
         let (responder, outcome) = oneshot::channel();
         let stopped = |what: &str| ProposeError::Stopped(what.to_owned());
         let is_stale = Arc::new(AtomicBool::new(false));

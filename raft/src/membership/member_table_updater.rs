@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
-use crate::api::{ProposeError, RoleState};
+use crate::api::{ProposeError, Purpose, RoleState};
 use crate::clock::Clocks;
 use crate::log::change_proposer::ChangeProposer;
 use crate::network::hello::PeerRegistry;
@@ -114,7 +114,7 @@ impl MemberTableUpdater {
         let change = Change::new::<Members>(command).map_err(|e| ProposeError::Refused(e.to_string()))?;
         // The change may use the space reserved on full disks, because recording the expiry of messages, which frees space, may
         // need a higher feature level.
-        self.change_proposer.propose(change, None, true).await?;
+        self.change_proposer.propose(change, None, Purpose::FreeingSpace).await?;
         if let MembersCommand::RaiseLevel(level) = command {
             tracing::info!(level, "the group uses this feature level from now on");
         }

@@ -10,13 +10,21 @@ const LOW_SPACE: u64 = RESERVE - 1;
 
 /// Starts three members, each on its own disk whose free space the test can set.
 pub(super) async fn start_on_disks(dir: &Path) -> (Vec<RunningMember>, Vec<FakeUsageDisk>) {
+    start_at_level(dir, 1).await
+}
+
+/// Does the same for members whose release reads the feature level `level`.
+pub(super) async fn start_at_level(
+    dir: &Path,
+    level: FeatureLevel,
+) -> (Vec<RunningMember>, Vec<FakeUsageDisk>) {
     let members = members();
     let disks: Vec<_> = members.iter().map(|_| FakeUsageDisk::default()).collect();
     let mut groups = Vec::new();
     for (member, disk) in members.iter().zip(&disks) {
         let config =
             GroupConfig { disk_reserve_bytes: Some(RESERVE), ..group_config(member.id, &members, dir) };
-        groups.push(try_start(config, 1, disk.world()).await.unwrap());
+        groups.push(try_start(config, level, disk.world()).await.unwrap());
     }
     (groups, disks)
 }

@@ -1,6 +1,8 @@
 //! Tests of changes that free disk space while the disks are full.
 
-use super::full_disk::{RESERVE, start_on_disks};
+use raftmq_raft::Purpose;
+
+use super::full_disk::{RESERVE, start_at_level, start_on_disks};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,6 +28,48 @@ async fn change_that_frees_space_is_accepted_when_all_disks_are_full() {
         for group in &groups {
             wait_until("the change", || group.plain.get() == 7).await;
         }
+        stop_all(&groups).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumers_leave_the_last_space_of_full_followers() {
+    // Before level 7, a follower cannot report that it has space for consumers.
+    for level in [6, 7] {
+        let dir = tempfile::tempdir().unwrap();
+        let (groups, disks) = start_at_level(dir.path(), level).await;
+        wait_until("the level", || groups.iter().all(|group| group.feature_level() == level)).await;
+        let leader = wait_for_leader(&groups).await;
+        let term = leader.status().term;
+        let followers = other_members(&groups, &leader);
+        followers.iter().for_each(|member| disks[member.status().node_id as usize - 1].set_free_bytes(0));
+        wait_until("full disks", || leader.check_disk_space().is_err()).await;
+        let consume =
+            || leader.propose_for(Purpose::Consumption, term, PlainTable::change(&SumCommand::Add(1)));
+        assert_eq!(consume().await.is_ok(), level == 7);
+        // Messages take the followers' space faster than changes would.
+        leader.allow_term_entries_on_full_disk(true);
+        followers
+            .iter()
+            .for_each(|member| disks[member.status().node_id as usize - 1].set_free_bytes(RESERVE / 4));
+        while followers.iter().all(|member| member.store().has_spare_space_for(0)) {
+            let (filler, outcome) = batch(0, &["x".repeat(leader.store().last_space_bytes() as usize / 8)]);
+            leader.submit(MessageBatch { term: Some(term), ..filler });
+            timeout(TIMEOUT, outcome).await.unwrap().unwrap().unwrap();
+        }
+        let refused = timeout(TIMEOUT, async {
+            loop {
+                if let Err(error) = consume().await
+                    && leader.store().dispatched_physical_offset() == leader.store().log().end()
+                {
+                    break error;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        });
+        assert!(matches!(refused.await.unwrap(), ProposeError::DiskFull(_)));
+        let freeing = leader.propose_freeing_space(term, PlainTable::change(&SumCommand::Add(7)));
+        timeout(TIMEOUT, freeing).await.unwrap().unwrap();
         stop_all(&groups).await;
     }
 }

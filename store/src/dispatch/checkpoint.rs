@@ -366,11 +366,23 @@ impl CheckpointStep {
         self.flusher.flush_with_watermarks(Box::new(move |flushed| checkpoints.set_flush_result(flushed)));
         Ok(Next::Wait)
     }
+
+    /// Repeats a checkpoint that has failed on a full disk if a view can make space. Returns `failed` if not.
+    fn retry_with_more_space(&mut self, failed: StoreError) -> Result<Next, StoreError> {
+        let make_space = |made: bool, view: &Arc<dyn View>| view.make_space().map(|more| made || more);
+        if !failed.is_disk_full() || !self.views.iter().try_fold(false, make_space)? {
+            return Err(failed);
+        }
+        if let Some(checkpoint) = self.in_progress.take() {
+            self.checkpoints.postpone(checkpoint);
+        }
+        Ok(Next::WaitFor(DISK_FULL_PAUSE))
+    }
 }
 
 impl Step for CheckpointStep {
     fn step(&mut self) -> Next {
-        let failed = match self.advance() {
+        let failed = match self.advance().or_else(|failed| self.retry_with_more_space(failed)) {
             Ok(next) => return next,
             Err(failed) => failed,
         };

@@ -205,6 +205,10 @@ impl MappedFileQueue {
         self.file_len
     }
 
+    pub(crate) fn disk(&self) -> &dyn Disk {
+        &**self.files.disk()
+    }
+
     pub fn dir(&self) -> &Path {
         &self.dir
     }

@@ -8,6 +8,7 @@
 //! | `slotted_record` | small record whose replacement survives a crash |
 //! | `reserve_file` | file that holds disk space for emergencies |
 //! | `block_set` | set of log blocks, such as those that are in the page cache or were verified recently |
+//! | `space_need` | blocks and inodes that buffered data will take |
 
 pub(crate) mod block_set;
 pub(crate) mod directory;
@@ -15,3 +16,4 @@ pub(crate) mod mapped_file_queue;
 pub(crate) mod open_files;
 pub(crate) mod reserve_file;
 pub(crate) mod slotted_record;
+pub(crate) mod space_need;

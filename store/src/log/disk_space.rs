@@ -14,14 +14,18 @@
 //!
 //! Freeing disk space needs some space itself. So commands (entries that change the replicated state) may use the reserve, and a
 //! [file](ReserveFile) occupies part of it to keep it from other programs.
+//!
+//! Inodes have a reserve too. The blocks and inodes that the views' buffers will take do not count as free.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use raftmq_world::{Disk, DiskUsage};
+use raftmq_world::{Disk, DiskUsage, InodeUsage};
 
 use crate::files::reserve_file::ReserveFile;
+use crate::files::space_need::{DISK_BLOCK_BYTES, SpaceNeed};
 
 /// The disk counts as full unless the log has room for this many bytes. That covers the entries that can arrive before the next
 /// check, such as eight entries of the maximum size of 8 MiB that are being replicated.
@@ -41,6 +45,8 @@ const VIEW_SPACE_RATIO: u64 = 64;
 /// Once a disk counts as full, it stays so until its free space exceeds the reserve by the reserve divided by this number. This
 /// keeps small changes, such as replacing a checkpoint, from switching the state back and forth.
 const HYSTERESIS_RATIO: u64 = 8;
+/// With fewer free inodes than this, free blocks are of no use, as a new segment may get no file.
+const USABLE_INODES_MIN: u64 = 4;
 
 /// Returns the number of bytes to keep free on a disk of `all` bytes, unless an operator has chosen another number.
 pub fn default_disk_reserve(all: u64) -> u64 {
@@ -49,10 +55,12 @@ pub fn default_disk_reserve(all: u64) -> u64 {
 
 /// The reason why no entries are accepted: too little disk space.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(test, derive(Default))]
 #[error(
     "{free} bytes are free below {}, on a disk of {all}; the reserve is {reserve}, and the log has \
-     {preallocated} bytes preallocated",
-    dir.display()
+     {preallocated} bytes preallocated; queues and timers have {unwritten} bytes to write{}",
+    dir.display(),
+    inodes.map(|inodes| format!("; {inodes}")).unwrap_or_default()
 )]
 /// Describes a disk that has too little free space. All sizes are in bytes.
 pub struct DiskFull {
@@ -61,6 +69,40 @@ pub struct DiskFull {
     all: u64,
     reserve: u64,
     preallocated: u64,
+    unwritten: u64,
+    /// Set if there are too few inodes.
+    inodes: Option<InodeBudget>,
+}
+
+/// The free inodes of a file system, and the claims on them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct InodeBudget {
+    free: u64,
+    unwritten: u64,
+    reserve: u64,
+}
+
+impl InodeBudget {
+    /// Keeps an inode free for each block of the reserve, or fewer on a file system with few inodes.
+    fn new(usage: InodeUsage, unwritten: u64, reserve_bytes: u64) -> Self {
+        let reserve = (usage.all / SMALL_DISK_RESERVE_RATIO).min(reserve_bytes / DISK_BLOCK_BYTES);
+        Self { free: usage.free, unwritten, reserve }
+    }
+
+    fn leaves(&self, kept: u64) -> bool {
+        self.free >= self.unwritten + kept.max(USABLE_INODES_MIN)
+    }
+}
+
+impl fmt::Display for InodeBudget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { free, unwritten, reserve } = self;
+        write!(
+            f,
+            "only {free} inodes are free, of which new queues and timers need {unwritten} and the reserve \
+             is {reserve}, so delete topics or other files"
+        )
+    }
 }
 
 /// The state of the disk of a data directory at the last check.
@@ -108,7 +150,7 @@ struct SpaceCheck {
     allocatable_with_half_reserve: u64,
     /// The space that the log may still allocate if the whole reserve may be used too.
     allocatable_with_reserve: u64,
-    /// Free space on the disk.
+    /// Free space on the disk; 0 if it has no inodes left.
     free: u64,
     /// The space that is kept free.
     reserve: u64,
@@ -136,7 +178,8 @@ impl DiskSpace {
     /// Deletes the reserve file if the disk is full, so that the writes during startup succeed.
     pub(crate) fn make_space_for_start(&self) {
         if let Ok(usage) = self.disk.usage(&self.dir) {
-            self.reserve_file.create_or_remove(usage.free, self.reserve_of(usage.all), false);
+            let free = usable_bytes(usage, self.disk.inodes(&self.dir));
+            self.reserve_file.create_or_remove(free, self.reserve_of(usage.all), false);
         }
     }
 
@@ -192,35 +235,48 @@ impl DiskSpace {
             || needed <= preallocated.saturating_add(last_check.allocatable_with_reserve)
     }
 
+    /// Returns whether the log can grow by `bytes` while half of the reserve stays free.
+    pub(crate) fn has_spare_space_for(&self, bytes: u64, preallocated: u64) -> bool {
+        let last_check = self.last_check.read();
+        last_check.disk_full.is_none()
+            || bytes <= preallocated.saturating_add(last_check.allocatable_with_half_reserve)
+    }
+
     /// Measures the free space and updates `last_check`. Returns whether the log may allocate another piece in advance.
-    pub(crate) fn refresh(&self, log: LogSpace) -> bool {
+    pub(crate) fn refresh(&self, log: LogSpace, unwritten: SpaceNeed) -> bool {
         let Ok(usage) = self.disk.usage(&self.dir) else {
             // The disk did not report its free space, so the result of the previous check stays valid. If the disk has a problem,
             // the next write reports it.
             return true;
         };
         let reserve = self.reserve_of(usage.all);
-        let allocatable = |kept| log.allocatable_bytes(usage.free, kept);
-        let (allocatable_with_half_reserve, allocatable_with_reserve) =
-            (allocatable(reserve / 2), allocatable(0));
-        let allocatable = allocatable(reserve);
-        let was_full = self.last_check.read().disk_full.is_some();
-        let is_full = is_full(usage.free, reserve, log, was_full);
+        let inodes = self.disk.inodes(&self.dir);
+        let free = usable_bytes(usage, inodes);
+        let unclaimed = free.saturating_sub(unwritten.bytes);
+        let inodes = inodes.map(|inodes| InodeBudget::new(inodes, unwritten.inodes, reserve));
+        let has_half_of_inodes = inodes.is_none_or(|inodes| inodes.leaves(inodes.reserve / 2));
+        let shared = if has_half_of_inodes { unclaimed } else { 0 };
         let mut last_check = self.last_check.write();
-        let DiskUsage { free, all } = usage;
-        let disk_full_error =
-            || DiskFull { dir: self.dir.clone(), free, all, reserve, preallocated: log.preallocated };
-        let (disk_full, used_percent) = (is_full.then(disk_full_error), log.used_percent(free));
-        let state = Some(DiskState { usage, reserve_bytes: reserve, log_bytes: log.allocated });
+        let was_full = last_check.disk_full.is_some();
+        let scarce_inodes = inodes.filter(|inodes| !inodes.leaves(with_hysteresis(inodes.reserve, was_full)));
+        let is_full = scarce_inodes.is_some() || is_full(unclaimed, reserve, log, was_full);
         *last_check = SpaceCheck {
-            disk_full,
-            allocatable,
-            allocatable_with_half_reserve,
-            allocatable_with_reserve,
+            disk_full: is_full.then(|| DiskFull {
+                dir: self.dir.clone(),
+                free: usage.free,
+                all: usage.all,
+                reserve,
+                preallocated: log.preallocated,
+                unwritten: unwritten.bytes,
+                inodes: scarce_inodes,
+            }),
+            allocatable: log.allocatable_bytes(unclaimed, reserve),
+            allocatable_with_half_reserve: log.allocatable_bytes(shared, reserve / 2),
+            allocatable_with_reserve: log.allocatable_bytes(free, 0),
             free,
             reserve,
-            used_percent,
-            state,
+            used_percent: log.used_percent(usage.free),
+            state: Some(DiskState { usage, reserve_bytes: reserve, log_bytes: log.allocated }),
         };
         match &last_check.disk_full {
             Some(disk_full) if !was_full => {
@@ -236,7 +292,7 @@ impl DiskSpace {
             ),
             _ => {}
         }
-        usage.free >= reserve.saturating_add(log.allocation_unit)
+        shared >= reserve.saturating_add(log.allocation_unit)
     }
 }
 
@@ -254,11 +310,21 @@ impl LogSpace {
     }
 }
 
+/// Returns the free bytes that new files can use.
+fn usable_bytes(usage: DiskUsage, inodes: Option<InodeUsage>) -> u64 {
+    if inodes.is_some_and(|inodes| inodes.free < USABLE_INODES_MIN) { 0 } else { usage.free }
+}
+
+/// Returns the amount that has to be free for a disk not to count as full.
+fn with_hysteresis(reserve: u64, was_full: bool) -> u64 {
+    if was_full { reserve + reserve / HYSTERESIS_RATIO } else { reserve }
+}
+
 /// Returns whether the disk has too little space. `was_full` is the result of the previous check.
 fn is_full(free: u64, reserve: u64, log: LogSpace, was_full: bool) -> bool {
     let in_flight = IN_FLIGHT_BYTES.min(log.allocation_unit.saturating_mul(IN_FLIGHT_ALLOCATIONS));
-    let kept = if was_full { reserve + reserve / HYSTERESIS_RATIO } else { reserve };
-    free < kept || log.preallocated.saturating_add(log.allocatable_bytes(free, reserve)) < in_flight
+    free < with_hysteresis(reserve, was_full)
+        || log.preallocated.saturating_add(log.allocatable_bytes(free, reserve)) < in_flight
 }
 
 #[cfg(test)]
@@ -301,7 +367,7 @@ mod tests {
         let accepts = |bytes, preallocated| disk_space.has_space_for(bytes, preallocated, 32 * MIB);
         assert!(accepts(1 << 40, 0), "the disk is not full");
         let set_free = |free| {
-            let disk_full = Some(DiskFull { dir: "/".into(), free, all: 0, reserve: 0, preallocated: 0 });
+            let disk_full = Some(DiskFull::default());
             let (allocatable_with_half_reserve, reserve) = (MIB, 256 * MIB);
             *disk_space.last_check.write() = SpaceCheck {
                 disk_full,
@@ -327,7 +393,7 @@ mod tests {
     fn command_may_use_reserve() {
         let disk_space = DiskSpace::new(Arc::new(raftmq_world::OsDisk), Path::new("/"), Some(256 * MIB));
         let set_allocatable = |allocatable_with_reserve| {
-            let disk_full = Some(DiskFull { dir: "/".into(), free: 0, all: 0, reserve: 0, preallocated: 0 });
+            let disk_full = Some(DiskFull::default());
             *disk_space.last_check.write() =
                 SpaceCheck { disk_full, allocatable_with_reserve, ..SpaceCheck::default() };
         };

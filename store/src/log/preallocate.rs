@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use raftmq_world::{Clock, Next, Step};
 
+use crate::files::space_need::SpaceNeed;
 use crate::log::commit_log::CommitLog;
 use crate::log::disk_space::{DiskSpace, LogSpace};
 
@@ -23,10 +24,14 @@ const IDLE_STEPS_MAX: u32 = 64;
 /// While the log does not grow, the free disk space is checked at this interval.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Returns the disk space that the views' buffers will take.
+pub(crate) type UnwrittenViews = Box<dyn Fn() -> SpaceNeed + Send>;
+
 /// The background task that prepares the log's space.
 pub(crate) struct PreallocateStep {
     log: Arc<CommitLog>,
     disk_space: Arc<DiskSpace>,
+    unwritten_views: UnwrittenViews,
     stop: Arc<AtomicBool>,
     /// True if the last preparation failed.
     has_failed: bool,
@@ -42,12 +47,14 @@ impl PreallocateStep {
     pub(crate) fn new(
         log: Arc<CommitLog>,
         disk_space: Arc<DiskSpace>,
+        unwritten_views: UnwrittenViews,
         stop: Arc<AtomicBool>,
         clock: Arc<dyn Clock>,
     ) -> Self {
         Self {
             log,
             disk_space,
+            unwritten_views,
             stop,
             has_failed: false,
             steps_until_retry: 0,
@@ -70,12 +77,13 @@ impl PreallocateStep {
 
     /// Checks the free disk space. Returns whether there is enough to allocate more space ahead of the log's end.
     pub(crate) fn check_disk_space(&self) -> bool {
-        self.disk_space.refresh(LogSpace {
+        let log = LogSpace {
             allocated: self.log.allocated_bytes(),
             preallocated: self.log.preallocated_bytes(),
             allocation_unit: self.log.segments.allocation_bytes(),
             can_allocate: !self.has_failed,
-        })
+        };
+        self.disk_space.refresh(log, (self.unwritten_views)())
     }
 }
 

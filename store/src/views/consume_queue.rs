@@ -18,6 +18,7 @@ mod unit;
 mod unit_log;
 mod unsynced_queues;
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,6 +29,7 @@ use crate::error::StoreError;
 use crate::files::block_set::BLOCK_BYTES;
 use crate::files::mapped_file_queue::{MappedFileQueue, PositionedFile, name_of};
 use crate::files::open_files::OpenFiles;
+use crate::files::space_need::{SpaceNeed, lacks_inodes};
 pub use by_time::Boundary;
 pub(crate) use low_watermark::LowWatermark;
 use repair::UnitFiles;
@@ -50,6 +52,9 @@ const BUFFER_WAIT_BYTES: usize = 800 * BUFFER_WRITE_BYTES;
 /// After reput has written the buffer, it keeps an allocation of up to this many bytes for reuse. A checkpoint frees the
 /// allocation whatever its size, because there may be very many queues.
 const BUFFER_CAPACITY_KEPT: usize = 4 * BUFFER_WRITE_BYTES;
+
+/// A queue's first file needs up to this many new directories: its own and its topic's.
+const NEW_DIRECTORIES_MAX: u64 = 2;
 
 /// The positions of one queue's messages in the log.
 #[derive(Debug)]
@@ -90,6 +95,8 @@ struct Tail {
     /// True if the queue's topic was dropped. Then nothing is appended, and the units do not count towards the total of all
     /// queues.
     is_dropped: bool,
+    /// The disk space for the published units of `buffer`, as the total of all queues counts it.
+    unwritten: SpaceNeed,
 }
 
 /// Tracks which changes to the queue's files still need a sync.
@@ -541,6 +548,7 @@ impl ConsumeQueue {
                 self.mark_unsynced(&mut tail);
             }
             self.set_max_offset(tail.next);
+            self.count_unwritten(&mut tail);
             (tail.next, tail.buffer.len())
         };
         if buffered_bytes >= BUFFER_WRITE_BYTES {
@@ -549,10 +557,31 @@ impl ConsumeQueue {
             let guard = self.sync_state.try_lock();
             let guard =
                 guard.or_else(|| (buffered_bytes >= BUFFER_WAIT_BYTES).then(|| self.sync_state.lock()));
-            guard
-                .map_or(Ok(()), |mut sync_state| self.write_buffer(&mut sync_state, BUFFER_CAPACITY_KEPT))?;
+            match guard.map_or(Ok(()), |mut state| self.write_buffer(&mut state, BUFFER_CAPACITY_KEPT)) {
+                // The units stay in the buffer, as dispatch has to reach the entry that frees space.
+                Err(error) if error.is_disk_full() && buffered_bytes < BUFFER_WAIT_BYTES => {}
+                written => written?,
+            }
         }
         Ok(next)
+    }
+
+    /// Brings this queue's part of the space that all buffers need up to date.
+    fn count_unwritten(&self, tail: &mut Tail) {
+        let buffered = self.written_end() * UNIT_BYTES..self.max_offset() * UNIT_BYTES;
+        let need = SpaceNeed::of_append(buffered, self.files.file_len(), NEW_DIRECTORIES_MAX);
+        if need != tail.unwritten {
+            self.unsynced_queues.adjust_unwritten(std::mem::replace(&mut tail.unwritten, need), need);
+        }
+    }
+
+    /// Fails like a full disk if another file would take one of the spare inodes.
+    fn check_inodes(&self) -> Result<(), StoreError> {
+        if self.unsynced_queues.store_dir.get().is_some_and(|dir| lacks_inodes(self.files.disk(), dir)) {
+            let error = io::Error::new(io::ErrorKind::StorageFull, "too few inodes are free");
+            return Err(StoreError::io("create a file in", self.dir())(error));
+        }
+        Ok(())
     }
 
     /// Marks the queue to be written and synced by the next checkpoint.
@@ -610,6 +639,7 @@ impl ConsumeQueue {
             tail.buffer.shrink_to_fit();
         }
         self.written.store((position + units.len() as u64) / UNIT_BYTES, Ordering::Release);
+        self.count_unwritten(&mut tail);
         Ok(())
     }
 
@@ -629,6 +659,7 @@ impl ConsumeQueue {
                     found
                 }
                 None => {
+                    self.check_inodes()?;
                     let creation = if self.files.range().is_none() {
                         UnsyncedCreation::Directory
                     } else {
@@ -751,6 +782,7 @@ impl ConsumeQueue {
         let mut tail = self.tail.lock();
         *sync_state = state;
         self.written.store(next, Ordering::Release);
+        self.unsynced_queues.adjust_unwritten(tail.unwritten, SpaceNeed::default());
         let Tail { is_listed, is_grown, is_dropped, .. } = *tail;
         *tail = Tail { next, last_physical, is_listed, is_grown, is_dropped, ..Tail::default() };
         self.set_max_offset(next);
@@ -773,6 +805,7 @@ impl ConsumeQueue {
         let mut tail = self.tail.lock();
         *sync_state = SyncState::default();
         self.written.store(0, Ordering::Release);
+        self.unsynced_queues.adjust_unwritten(tail.unwritten, SpaceNeed::default());
         *tail = Tail { is_dropped: true, ..Tail::default() };
         self.max_offset.store(0, Ordering::Release);
         self.files.forget_files();

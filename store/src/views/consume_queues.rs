@@ -15,6 +15,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::error::StoreError;
 use crate::files::mapped_file_queue::name_of;
 use crate::files::open_files::OpenFiles;
+use crate::files::space_need::{SpaceNeed, is_exhausted};
 use crate::views::arrivals::{ArrivalListener, Arrivals};
 use crate::views::consume_queue::{
     ConsumeQueue, LowWatermark, UnitLog, UnsyncedCreation, UnsyncedQueues, UnsyncedRange,
@@ -213,6 +214,24 @@ impl ConsumeQueues {
             }
         }
         Ok(of_topic)
+    }
+
+    /// Removes the files of queues without units, which a checkpoint wrote before it ran out of space.
+    fn remove_empty_queues(&self, dirs: &TopicDirs, table: &mut Table) -> Result<(), StoreError> {
+        table.retain(|_, queues| {
+            queues.retain(|_, queue| queue.max_offset() > 0);
+            !queues.is_empty()
+        });
+        let remove = |dir: &PathBuf| self.files.disk().remove_all(dir).map_err(StoreError::io("remove", dir));
+        for (topic, topic_dir) in dirs {
+            let Some(queues) = table.get(topic.as_str()) else {
+                remove(topic_dir)?;
+                continue;
+            };
+            let is_empty = |dir: &&PathBuf| name_of(dir).parse().is_ok_and(|id| !queues.contains_key(&id));
+            self.list_dir(topic_dir)?.iter().filter(is_empty).try_for_each(remove)?;
+        }
+        Ok(())
     }
 
     fn list_dir(&self, dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
@@ -465,6 +484,21 @@ impl View for ConsumeQueues {
         self.dropped_topics.flush(&**self.files.disk(), &self.dir)
     }
 
+    fn unwritten(&self) -> SpaceNeed {
+        self.unsynced_queues.unwritten()
+    }
+
+    /// Removes the queues of dropped topics. The drops are not forgotten, so that new queues never get a
+    /// directory that the last checkpoint knows.
+    fn make_space(&self) -> Result<bool, StoreError> {
+        let Some(last) = self.dropped_topics.last_pending() else { return Ok(false) };
+        match self.dropped_topics.clean_up(&**self.files.disk(), &self.dir, last + 1) {
+            Err(error) if !error.is_disk_full() => Err(error),
+            // The list of drops need not be written, as it may name queues that are gone.
+            _ => Ok(true),
+        }
+    }
+
     fn clean_up(&self, physical_offset: u64, _recorded: &ViewCounters) -> Result<(), StoreError> {
         self.max_offsets.clean_up(&**self.files.disk(), &self.dir)?;
         let removed = self.dropped_topics.clean_up(&**self.files.disk(), &self.dir, physical_offset)?;
@@ -494,6 +528,7 @@ impl View for ConsumeQueues {
     fn recover(&self, physical_limit: u64, recorded: &ViewCounters) -> Result<(), StoreError> {
         // Starts watching for write errors. That is done here because this view is the first one to write at startup.
         self.files.watch_writes(&self.store_dir);
+        self.unsynced_queues.store_dir.get_or_init(|| self.store_dir.clone());
         self.arrivals.clear();
         self.hidden_topics.write().clear();
         self.hidden_count.store(0, Ordering::Release);
@@ -502,7 +537,11 @@ impl View for ConsumeQueues {
         self.newly_dropped.lock().clear();
         let dirs = self.dropped_topics.recover(&**self.files.disk(), &self.dir, physical_limit)?;
         let restored = self.restore_from_checkpoint(&dirs, physical_limit, recorded.get("units"))?;
-        *self.table.write() = restored.map_or_else(|| self.open_from_files(dirs, physical_limit), Ok)?;
+        let mut table = restored.map_or_else(|| self.open_from_files(dirs.clone(), physical_limit), Ok)?;
+        if is_exhausted(&**self.files.disk(), &self.store_dir) {
+            self.remove_empty_queues(&dirs, &mut table)?;
+        }
+        *self.table.write() = table;
         Ok(())
     }
 

@@ -73,6 +73,11 @@ impl DroppedTopics {
         self.0.lock().last_drops.get(topic).copied().unwrap_or(0)
     }
 
+    /// Returns the physical offset of the last drop whose queues are not removed yet.
+    pub(crate) fn last_pending(&self) -> Option<u64> {
+        self.0.lock().dropped.last().map(|dropped| dropped.physical_offset)
+    }
+
     /// Adds a topic that the command at physical offset `at` drops, with its queues.
     pub(crate) fn add(&self, dir: &Path, topic: &str, at: u64, queues: Vec<Arc<ConsumeQueue>>) {
         queues.iter().for_each(|queue| queue.mark_dropped());

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use crate::error::StoreError;
 use crate::files::mapped_file_queue::{MappedFileQueue, PositionedFile, offset_name};
 use crate::files::open_files::OpenFiles;
+use crate::files::space_need::SpaceNeed;
 use crate::views::view::{CommittedRecord, Extractor, View, ViewCounters};
 pub use entry::TimerEntry;
 use entry::{ENTRY_BYTES, slot_of, slot_start_ms};
@@ -39,6 +40,8 @@ const SLOT_PENDING_ENTRIES_MAX: usize = 4096;
 /// checkpoint usually writes them first. Each entry that exceeds the limit causes one slot to be written, in round-robin order.
 /// If delays are spread over three days (4,320 slots), such a write has 121 entries on average.
 const PENDING_ENTRIES_MAX: usize = 524_288;
+/// A search reads this many entries of a slot, and twice as many each time that it finds nothing.
+const FIRST_SEARCH_ENTRIES: u64 = 128;
 
 /// Returns the time at which a message is due, in ms since 1970; `None` if it has no due time.
 pub type DueTimeFunction = fn(&CommittedRecord<'_>) -> Option<i64>;
@@ -313,30 +316,43 @@ impl TimerIndex {
     }
 
     /// Returns the lowest physical offset of the messages that sort later than `after`, a pair of due time and queue offset.
-    /// Reads all entries in the slot of `after`. If that slot is corrupt, all of its messages are assumed to sort later.
-    pub fn first_physical_after(&self, after: (i64, u64)) -> Option<u64> {
-        let id = slot_of(after.0);
+    /// Only messages that `is_needed` accepts count, or all messages of a corrupt slot. May read the disk.
+    pub fn first_physical_after(
+        &self,
+        after: (i64, u64),
+        is_needed: impl Fn(&TimerEntry) -> bool,
+    ) -> Option<u64> {
+        let counts = |entry: &TimerEntry| (entry.due_ms, entry.queue_offset) > after && is_needed(entry);
+        let start_of = |(id, slot): (u64, &Slot)| (slot.first_physical, id);
+        let mut slots: Vec<_> = self.state.lock().needed_slots(slot_of(after.0)).map(start_of).collect();
+        slots.sort_unstable();
         let mut first = None;
-        let mut take = |entry: &TimerEntry| {
-            if (entry.due_ms, entry.queue_offset) > after {
-                first = first.into_iter().chain([entry.physical_offset]).min();
+        for (start, id) in slots {
+            if first.is_some_and(|first| first <= start) {
+                break;
             }
-        };
-        let (later, minute) = {
-            let state = self.state.lock();
-            let later = state.needed_slots(id + 1).map(|(_, slot)| slot.first_physical).min();
-            let minute = state.needed_slots(id).next().filter(|(found, _)| *found == id).map(|(_, slot)| {
-                slot.pending.iter().for_each(&mut take);
-                (slot.files.clone(), slot.written, slot.first_physical)
-            });
-            (later, minute)
-        };
-        if let Some((files, written, first_physical)) = minute
-            && read(&files, id, written, |entry| take(&entry), Err).is_err()
-        {
-            first = Some(first_physical);
+            first = first.into_iter().chain(self.first_in_slot(id, counts).unwrap_or(Some(start))).min();
         }
-        first.into_iter().chain(later).min()
+        first
+    }
+
+    /// Returns the physical offset of a slot's first message that `counts` accepts.
+    fn first_in_slot(
+        &self,
+        id: u64,
+        counts: impl Fn(&TimerEntry) -> bool,
+    ) -> Result<Option<u64>, StoreError> {
+        let content_of = |slot: &Slot| (slot.files.clone(), slot.written, slot.pending.clone());
+        let Some((files, written, pending)) = self.state.lock().slots.get(&id).map(content_of) else {
+            return Ok(None);
+        };
+        let mut first = None;
+        let mut searched = 0;
+        while first.is_none() && searched < written {
+            searched = (searched * 2).max(FIRST_SEARCH_ENTRIES).min(written);
+            read(&files, id, searched, |entry| first = first.or_else(|| Some(entry).filter(&counts)), Err)?;
+        }
+        Ok(first.or_else(|| pending.into_iter().find(counts)).map(|entry| entry.physical_offset))
     }
 
     /// Returns the start time of the first slot that has entries, searching from the slot of `due_ms` on.
@@ -383,6 +399,15 @@ impl View for TimerIndex {
             }
         }
         Ok(())
+    }
+
+    fn unwritten(&self) -> SpaceNeed {
+        let state = self.state.lock();
+        let slots = state.slots.values().take_while(|_| state.pending > 0);
+        slots.filter(|slot| !slot.pending.is_empty()).fold(SpaceNeed::default(), |sum, slot| {
+            let buffered = slot.written * ENTRY_BYTES..slot.len() * ENTRY_BYTES;
+            sum + SpaceNeed::of_append(buffered, self.file_len(), 1)
+        })
     }
 
     fn clean_up(&self, _: u64, recorded: &ViewCounters) -> Result<(), StoreError> {

@@ -14,6 +14,7 @@ use raftmq_message::properties;
 use raftmq_message::record::RecordView;
 
 use crate::error::StoreError;
+use crate::files::space_need::SpaceNeed;
 
 /// At most this many property names are looked up together in one pass over a record. Any other name needs a pass of its own.
 const PROPERTIES_MAX: usize = 8;
@@ -54,6 +55,18 @@ pub trait View: fmt::Debug + Send + Sync {
 
     /// Makes all records added so far with [`put`](Self::put) durable. The checkpoint can be written after that.
     fn flush(&self) -> Result<(), StoreError>;
+
+    /// Returns the disk space that the next [flush](Self::flush) will take. It does not count as free. A view
+    /// with a small, fixed need leaves it to the reserve.
+    fn unwritten(&self) -> SpaceNeed {
+        SpaceNeed::default()
+    }
+
+    /// Removes files without waiting for a checkpoint, because the disk has no space for one. Returns true if
+    /// there were any. A crash before the next checkpoint may then cause a rebuild of the views.
+    fn make_space(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
 
     /// Called when the checkpoint at `physical_offset` is durable, to remove the files that only earlier checkpoints needed.
     /// `recorded` are the counters in the new checkpoint.

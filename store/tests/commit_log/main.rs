@@ -9,6 +9,7 @@ mod crash_images;
 mod custom_view;
 mod expiry;
 mod failing_disk;
+mod few_inodes;
 mod followers;
 mod large_segments;
 mod manual_scheduler;

@@ -6,6 +6,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::fields::{put_boot_id, put_log_id, put_ms, put_text, put_vote};
 use super::message::{Message, MessageKind, WireError, put_message};
+use crate::tables::table::FeatureLevel;
 use crate::types::{NodeId, TypeConfig, Vote};
 
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
@@ -137,6 +138,33 @@ pub(crate) fn read_lease_requests(message: Message) -> Result<Vec<LeaseRequest>,
     Ok(requests)
 }
 
+/// The entries for which a member's disk has space. Each level includes the lower ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SpaceLevel {
+    #[default]
+    Exhausted,
+    /// Messages are refused, but the changes of consumers fit.
+    Consumers,
+    Messages,
+}
+
+impl SpaceLevel {
+    /// Releases before this feature level read the byte as a flag, and refuse [`Self::Consumers`].
+    pub(crate) const FEATURE_LEVEL: FeatureLevel = 7;
+
+    fn to_byte(self) -> u8 {
+        match self {
+            Self::Exhausted => 0,
+            Self::Messages => 1,
+            Self::Consumers => 2,
+        }
+    }
+
+    fn from_byte(byte: u8) -> Option<Self> {
+        [Self::Exhausted, Self::Consumers, Self::Messages].into_iter().find(|level| level.to_byte() == byte)
+    }
+}
+
 /// A member's reply to a lease request, which also reports the member's state to the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaseReply {
@@ -149,8 +177,7 @@ pub(crate) struct LeaseReply {
     pub(crate) granted: Option<Duration>,
     /// True if the member's openraft instance follows the leader that has sent the request.
     pub(crate) follows: bool,
-    /// True if the member's disk has space for new entries.
-    pub(crate) has_disk_space: bool,
+    pub(crate) disk_space: SpaceLevel,
     /// The member's disk usage in percent: the size of its log relative to the space available to the log.
     pub(crate) disk_used: u8,
     /// True if the member's node is a preferred leader of the group.
@@ -168,16 +195,12 @@ pub(crate) fn put_lease_replies(out: &mut BytesMut, id: u64, replies: &[LeaseRep
             out.put_u64_le(member);
             put_boot_id(out, boot);
             put_ms(out, reply.granted.unwrap_or_default());
-            let flags = [
-                reply.member.is_some(),
-                reply.has_hello,
-                reply.follows,
-                reply.has_disk_space,
-                reply.is_preferred,
-            ];
+            let flags = [reply.member.is_some(), reply.has_hello, reply.follows];
             for flag in flags {
                 out.put_u8(u8::from(flag));
             }
+            out.put_u8(reply.disk_space.to_byte());
+            out.put_u8(u8::from(reply.is_preferred));
             out.put_u8(reply.disk_used);
             put_ms(out, reply.write_latency);
         }
@@ -200,7 +223,8 @@ pub(crate) fn read_lease_replies(message: Message) -> Result<Vec<LeaseReply>, Wi
             has_hello: reader.flag("hello flag")?,
             granted: Some(granted).filter(|granted| !granted.is_zero()),
             follows: reader.flag("leader")?,
-            has_disk_space: reader.flag("disk space")?,
+            disk_space: SpaceLevel::from_byte(reader.u8("disk space")?)
+                .ok_or(WireError::Bad { kind, what: "disk space" })?,
             is_preferred: reader.flag("preference")?,
             disk_used: reader.u8("disk")?,
             write_latency: reader.duration_ms("write")?,

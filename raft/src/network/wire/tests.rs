@@ -109,7 +109,7 @@ fn leases_of_several_groups_read_back() {
         has_hello: true,
         granted: Some(requested),
         follows: true,
-        has_disk_space: true,
+        disk_space: SpaceLevel::Messages,
         disk_used: 77,
         is_preferred: true,
         write_latency: Duration::from_millis(12),

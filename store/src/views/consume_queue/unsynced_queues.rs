@@ -1,11 +1,13 @@
 //! Lists the ConsumeQueues that have changed since the last checkpoint, so that a checkpoint need not look at all of them.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 
 use super::unit_log::UnitLog;
+use crate::files::space_need::SpaceNeed;
 
 /// State that all queues of a `ConsumeQueues` table share: which of them have changed, and the total number of units. `Q` is the
 /// queue type.
@@ -17,6 +19,10 @@ pub(crate) struct UnsyncedQueues<Q> {
     queues: Mutex<Vec<Weak<Q>>>,
     /// Queues whose maximum offset has changed since the last checkpoint began. Each one is listed once here too.
     grown: Mutex<Vec<Weak<Q>>>,
+    /// The disk space that the buffered units of all queues will take.
+    unwritten: Mutex<SpaceNeed>,
+    /// The data directory, which exists before a queue's own does. Set when the table is recovered.
+    pub(crate) store_dir: OnceLock<PathBuf>,
     /// The log that corrupt units are rebuilt from. Set after the log is opened.
     pub(crate) log: OnceLock<Box<dyn UnitLog>>,
 }
@@ -27,6 +33,8 @@ impl<Q> Default for UnsyncedQueues<Q> {
             units: AtomicU64::new(0),
             queues: Mutex::default(),
             grown: Mutex::default(),
+            unwritten: Mutex::default(),
+            store_dir: OnceLock::new(),
             log: OnceLock::new(),
         }
     }
@@ -41,6 +49,17 @@ impl<Q> UnsyncedQueues<Q> {
     /// Returns the sum of the maximum offsets of all queues, synced or not, except those of dropped topics.
     pub(crate) fn unit_count(&self) -> u64 {
         self.units.load(Ordering::Relaxed)
+    }
+
+    /// Updates the total for a queue whose buffer needed `before` and needs `now`.
+    pub(crate) fn adjust_unwritten(&self, before: SpaceNeed, now: SpaceNeed) {
+        let mut total = self.unwritten.lock();
+        total.bytes = (total.bytes + now.bytes).saturating_sub(before.bytes);
+        total.inodes = (total.inodes + now.inodes).saturating_sub(before.inodes);
+    }
+
+    pub(crate) fn unwritten(&self) -> SpaceNeed {
+        *self.unwritten.lock()
     }
 
     pub(crate) fn add(&self, queue: Weak<Q>) {
@@ -67,5 +86,6 @@ impl<Q> UnsyncedQueues<Q> {
         self.units.store(0, Ordering::Relaxed);
         self.queues.lock().clear();
         self.grown.lock().clear();
+        *self.unwritten.lock() = SpaceNeed::default();
     }
 }

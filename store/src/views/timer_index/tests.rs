@@ -141,7 +141,11 @@ proptest! {
             for after in model.iter().map(|e| (e.due_ms, e.queue_offset)).chain([(0, 0)]) {
                 let behind = model.iter().filter(|e| (e.due_ms, e.queue_offset) > after);
                 let first = behind.map(|e| e.physical_offset).min();
-                prop_assert_eq!(index.first_physical_after(after), first);
+                prop_assert_eq!(index.first_physical_after(after, |_| true), first);
+                let is_odd = |e: &TimerEntry| e.queue_offset % 2 == 1;
+                let odd = model.iter().filter(|e| (e.due_ms, e.queue_offset) > after && is_odd(e));
+                let first = odd.map(|e| e.physical_offset).min();
+                prop_assert_eq!(index.first_physical_after(after, is_odd), first);
             }
         }
     }
@@ -407,7 +411,7 @@ fn start_counts_corrupt_entries() {
                 assert!(index.is_corrupt());
                 assert!(matches!(index.read_due((0, 0), i64::MAX, 100, 10), Err(StoreError::Corrupt { .. })));
                 // The log must keep every message that a corrupt entry may refer to.
-                assert!(index.first_physical_after((0, 0)).unwrap() <= entry(1, 0).physical_offset);
+                assert!(index.first_physical_after((0, 0), |_| true).unwrap() <= entry(1, 0).physical_offset);
             }
         }
     }

@@ -1,0 +1,96 @@
+//! Tests that consumers and operators end pending messages while the disk is full.
+
+use raftmq_broker::state::{OffsetCommand, Offsets, PopQueue, Receipt};
+use raftmq_raft::{Change, Purpose};
+
+use super::*;
+use crate::tests::retention::{TestMember, fill_segments, leader, start_group, stop_members};
+
+async fn start_alone(dir: &Path) -> (TestMember, Client) {
+    let mut members = start_group(1, Duration::from_secs(1), dir).await;
+    wait_until(|| leader(&members).is_some()).await;
+    let client = Client::connect(members[0].broker.address).await;
+    (members.remove(0), client)
+}
+
+async fn fill_disk(member: &TestMember) {
+    fill_segments(member).await;
+    wait_until(|| member.broker.context.broker.retention.hold().is_some()).await;
+    member.disk.set_free_bytes(0);
+    wait_until(|| member.group.check_disk_space().is_err()).await;
+    assert_eq!(member.group.store().min_physical_offset(), 0);
+}
+
+/// Proposes changes without an effect, until not even the smallest one is accepted for a consumer.
+async fn use_up_consumers_space(member: &TestMember) {
+    for bytes in [10_000, 100, 0] {
+        let change = || Change::new::<Offsets>(&OffsetCommand::ForgetGroup("x".repeat(bytes))).unwrap();
+        let term = member.group.role().term;
+        while member.group.propose_for(Purpose::Consumption, term, change()).await.is_ok() {
+            member.broker.context.replica.wait_until_visible().await;
+        }
+    }
+}
+
+async fn stop_after_expiry(member: TestMember) {
+    wait_until(|| member.group.store().min_physical_offset() > 0).await;
+    stop_members(vec![member]).await;
+}
+
+fn offset_request(code: i32, more: &[(&'static str, &'static str)]) -> Command {
+    let queue = [("consumerGroup", "H"), ("group", "H"), ("topic", "T"), ("queueId", "0")];
+    Command::request(code, queue.iter().chain(more).copied().collect())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_pop_acknowledge_commit_and_recall() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, mut client) = start_alone(dir.path()).await;
+    client.store(&["a"]).await;
+    let timer = client.call_ok(send_with("UNIQ_KEY=K;TIMER_DELAY_SEC=9000;", "timer")).await;
+    fill_disk(&member).await;
+
+    let held = client.pop(pop_of(1)).await;
+    client.call_ok(held[0].acknowledgement()).await;
+    member.broker.context.create_group("H").await.unwrap();
+    client.call_ok(offset_request(request::UPDATE_CONSUMER_OFFSET, &[("commitOffset", "1")])).await;
+    assert_eq!(["G", "H"].map(|group| member.broker.state().offsets.get(group, "T", 0)), [Some(1); 2]);
+    let handle = SendResponse::decode(&timer).unwrap().recall_handle.unwrap().into_owned();
+    let recall = RecallHeader { topic: "T".into(), handle };
+    client.call_ok(Command::request(request::RECALL_MESSAGE, recall.to_ext())).await;
+    wait_until(|| member.group.store().min_physical_offset() > 0).await;
+
+    member.disk.set_free_bytes(1 << 40);
+    wait_until(|| member.group.check_disk_space().is_ok()).await;
+    let end = client.query_queue_field(request::GET_MAX_OFFSET, "T", "offset").await;
+    client.call_ok(send_with("UNIQ_KEY=L;TIMER_DELAY_MS=100;", "later")).await;
+    assert_eq!(message_bodies(&client.call_ok(pull("T", end, 8000, "*")).await.body), [b"later"]);
+    stop_members(vec![member]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operators_and_expiry_have_space_that_consumers_cannot_take() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, mut client) = start_alone(dir.path()).await;
+    let broker = &member.broker.context.broker;
+    client.store(&["a", "b"]).await;
+    let held = client.pop(pop_of(2)).await;
+    for group in ["H", "I"] {
+        assert_eq!(client.pop(PopHeader { consumer_group: group.into(), ..pop_of(1) }).await.len(), 1);
+    }
+    fill_disk(&member).await;
+    use_up_consumers_space(&member).await;
+    assert_eq!(client.call_for_code(held[0].acknowledgement()).await, response::SERVICE_NOT_AVAILABLE);
+
+    let queue = PopQueue { group: "G".into(), topic: "T".into(), queue_id: 0 };
+    let popped_ms = member.broker.state().pops.get("G", "T", 0).unwrap().get(0).unwrap().popped_ms;
+    let receipt = |offset| Receipt { offset, popped_ms };
+    assert!(broker.pop_service.acknowledge_as_operator(queue.clone(), receipt(0)).await.unwrap());
+    assert!(broker.pop_service.release_as_operator(queue, receipt(1)).await.unwrap());
+    let reset = [("timestamp", "0"), ("offset", "2"), ("isForce", "true")];
+    client.call_ok(offset_request(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
+    broker.retries.delete_group(member.group.role().term, "I", true).await.unwrap();
+    assert_eq!(member.broker.state().offsets.get("H", "T", 0), Some(2));
+    wait_until(|| member.group.store().queue("%RETRY%G_T", 0).is_some()).await;
+    stop_after_expiry(member).await;
+}
