@@ -222,6 +222,11 @@ impl AccessControl {
         }
     }
 
+    /// Returns false while a user is over its limit of bytes.
+    pub fn has_bytes_left(&self, user: &User) -> bool {
+        self.rate_limiter.has_bytes_left(user, self.clock.monotonic())
+    }
+
     /// Returns the value of a cookie that every node accepts as this user for `lifetime_ms`, or until its secret changes.
     pub fn new_cookie(&self, user: &User, lifetime_ms: i64) -> String {
         let text = format!("{}.{}", URL_SAFE_NO_PAD.encode(&user.name), self.clock.now_ms() + lifetime_ms);

@@ -42,6 +42,11 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
+    pub(crate) fn has_bytes_left(&self, user: &User, now: Duration) -> bool {
+        let rate = user.limits.bytes_per_second;
+        self.buckets.lock().get_mut(&user.name).is_none_or(|[_, volume]| volume.has_room(rate, now))
+    }
+
     pub(crate) fn charge(&self, user: &User, bytes: u64, now: Duration) {
         if let Some([_, volume]) = self.buckets.lock().get_mut(&user.name) {
             // The time for which the request has waited must not pay for its bytes.

@@ -12,7 +12,7 @@ use crate::limits::{Limits, REGISTRATION_BYTES_MAX, TableLimits};
 use crate::names::check_group_name;
 use crate::perm;
 use crate::replica::Replica;
-use crate::retry_queues::is_retry_queue;
+use crate::retry_queues::{is_for_pops_only, is_retry_queue};
 use crate::state::{
     AddOutcome, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand, OffsetCommit, Offsets,
     POP_FEATURE_LEVEL, PopCommand, Pops, Removal, Removals, RequestMode, RequestModes, SubscriptionGroup,
@@ -219,6 +219,7 @@ impl ConfigManager {
                 }
                 // A group with an invalid name cannot exist, so the client gets RocketMQ's error for a missing group.
                 check_group_name(name).map_err(|error| Error::InvalidGroup(Box::new(error)))?;
+                self.reset_inherited_retry_topic(&group.name).await?;
                 let group = SubscriptionGroup::new(name);
                 self.add_entry(Purpose::Consumption, group, self.limits().groups, LimitReached::Groups)
                     .await?;
@@ -232,8 +233,19 @@ impl ConfigManager {
         Ok(group)
     }
 
+    /// Gives a new group's retry topic the default settings, if a pair has used that name and changed them.
+    async fn reset_inherited_retry_topic(&self, group: &str) -> Result<(), Error> {
+        let state = self.replica.state();
+        let plain = Topic::new(retry_topic(group), 1, READ_WRITE);
+        if is_for_pops_only(state, &plain.name) && state.topics.get(&plain.name).as_deref() != Some(&plain) {
+            Box::pin(self.put_topic(plain)).await?;
+        }
+        Ok(())
+    }
+
     /// Creates a subscription group or replaces its configuration.
     pub async fn put_group(&self, group: SubscriptionGroup) -> Result<(), Error> {
+        self.reset_inherited_retry_topic(&group.name).await?;
         self.put_entry(&self.replica.state().groups, group, self.limits().groups, LimitReached::Groups).await
     }
 

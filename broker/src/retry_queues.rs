@@ -54,6 +54,11 @@ pub(crate) fn pulling_owner<'a>(state: &State, name: &'a str) -> Option<&'a str>
     group_of_retry_topic(name).filter(exists)
 }
 
+/// Returns true if a retry queue belongs to pairs alone, so that it must get no message for a group's pulls.
+pub(crate) fn is_for_pops_only(state: &State, name: &str) -> bool {
+    pulling_owner(state, name).is_none() && !popping_owners(state, name).is_empty()
+}
+
 /// Returns true if a retry queue has another owner than `group`.
 pub(crate) fn is_shared(state: &State, group: &str, name: &str) -> bool {
     pulling_owner(state, name).is_some_and(|owner| owner != group)

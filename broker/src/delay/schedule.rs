@@ -7,9 +7,11 @@
 
 use std::ops::Range;
 
+use crate::retry_queues::is_for_pops_only;
 use crate::state::{DelayProgress, Recall, State};
 use bytes::BytesMut;
 use raftmq_message::RecordView;
+use raftmq_message::properties::names;
 use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_store::{LogSlice, Store, StoreError, TimerEntry, TimerIndex, Unit};
 
@@ -101,7 +103,7 @@ pub(super) trait DelayedMessageSource {
     /// see [`TimerIndex::next_slot_ms`].
     fn next_timer_slot_ms(&self, due_ms: i64) -> Option<i64>;
     fn is_recalled(&self, message: Recall) -> bool;
-    /// Returns true for a retry that an operator has skipped.
+    /// Returns true for a retry that an operator has skipped, or whose deleted group's topic is now another's.
     fn is_cancelled(&self, _message: &raftmq_message::RecordView<'_>) -> bool {
         false
     }
@@ -166,7 +168,8 @@ impl DelayedMessageSource for StoreSource<'_> {
     }
 
     fn is_cancelled(&self, message: &raftmq_message::RecordView<'_>) -> bool {
-        self.state.retry_cutoffs.cancel(message)
+        let target = message.property(names::REAL_TOPIC).unwrap_or_default();
+        self.state.retry_cutoffs.cancel(message) || is_for_pops_only(self.state, target)
     }
 }
 

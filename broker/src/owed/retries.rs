@@ -87,7 +87,14 @@ impl Retries {
 
     /// Returns the queue for a pair's next retry.
     pub(crate) fn queue_for(&self, pair: Pair<'_>) -> String {
-        if self.is_upgraded() { pair.unshared_queue(self.replica.state()) } else { pair.usual_name() }
+        let state = self.replica.state();
+        let usual = pair.usual_name();
+        if !self.is_upgraded() {
+            return usual;
+        }
+        // Another group's retries may have become due there after the topic was deleted.
+        let has_leftovers = !state.topics.has(&usual) && self.replica.store().queue(&usual, 0).is_some();
+        if has_leftovers { pair.spare_name() } else { pair.unshared_queue(state) }
     }
 
     /// Creates a topic for a group's retries or dead letters. A pair gets its offset in the same change and

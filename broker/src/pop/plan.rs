@@ -31,7 +31,7 @@ use crate::state::{LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, 
 /// One receive in this many reads the retry topic first, as in RocketMQ. The others read it last.
 const RETRY_FIRST_ONE_IN: u64 = 5;
 /// The searches of one round stop at this cost, so that other tasks get their turn.
-const ROUND_COST_MAX: usize = 2 * PULL_COST_MAX;
+pub(super) const ROUND_COST_MAX: usize = 2 * PULL_COST_MAX;
 /// The cost of looking at one queue, in the units of [`PULL_COST_MAX`].
 const QUEUE_COST: usize = 64;
 /// A command has at most this many bytes besides its names, and at most `NUMBER_BYTES` for each number in its list.
@@ -55,7 +55,7 @@ pub(super) struct RoundPlan {
     /// The orderly and retry queues whose leases this round changes. Their receives look again afterwards.
     pub(super) changed: HashSet<PopQueue>,
     bytes_left: usize,
-    cost: usize,
+    pub(super) cost: usize,
 }
 
 impl RoundPlan {

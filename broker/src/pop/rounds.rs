@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::expiry::ExpirySchedule;
 use super::inbox::{Input, Revision, Settlement, TermsChange};
 use super::parts::RoundParts;
-use super::plan::{ColdSearch, Planned, RoundPlan, SubscriptionPlan};
+use super::plan::{ColdSearch, Planned, ROUND_COST_MAX, RoundPlan, SubscriptionPlan};
 use super::request::Receive;
-use super::waiting::{Receivers, Subscription, Waiter, Waiting};
+use super::waiting::{OVERTAKING_MAX, Receivers, Subscription, Waiter, Waiting};
 use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, PULL_BYTES_MAX, RECEIVES_PER_LINE_MAX};
 use crate::pull::{QueueSearch, find};
@@ -247,6 +247,7 @@ impl<'a> Rounds<'a> {
         participants: &mut Participants,
     ) -> Option<Subscription> {
         let (subscription, receivers) = self.waiting.take_due()?;
+        let cost_before = round.cost;
         let commands_before = round.commands.len();
         let mut plan =
             SubscriptionPlan::new(&self.parts.sources, round, &subscription, receivers.loaded.take());
@@ -278,6 +279,7 @@ impl<'a> Rounds<'a> {
         }
         let SubscriptionPlan { cold, looks_again, has_more, .. } = plan;
         receivers.looks_again |= looks_again;
+        receivers.is_costly = round.cost - cost_before >= ROUND_COST_MAX / OVERTAKING_MAX;
         if let Some(search) = cold.filter(|_| !receivers.is_loading) {
             receivers.is_loading = self.parts.start_loading(subscription.clone(), search);
         }

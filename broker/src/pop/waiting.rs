@@ -13,6 +13,10 @@ use crate::state::State;
 /// A topic and a group, in this order so that the groups of a topic are neighbours.
 pub(super) type Subscription = (String, String);
 
+/// This many subscriptions with new receives may go before a costly one. They cannot fill a round, so the
+/// costly one is still served.
+pub(super) const OVERTAKING_MAX: usize = 16;
+
 pub(super) struct Waiter {
     pub(super) receive: Receive,
     pub(super) deadline: Instant,
@@ -49,6 +53,8 @@ pub(super) struct Receivers {
     pub(super) is_loading: bool,
     /// The queue whose next messages were just loaded: of the retry topic if the flag is set.
     pub(super) loaded: Option<(bool, u32)>,
+    /// True if the last plan took a good part of a round, as it does with a costly filter.
+    pub(super) is_costly: bool,
     is_due: bool,
 }
 
@@ -70,8 +76,18 @@ impl Waiting {
 
     pub(super) fn add(&mut self, waiter: Waiter) {
         let subscription = waiter.subscription();
-        self.subscriptions.entry(subscription.clone()).or_default().new.push_back(waiter);
-        self.mark_due(&subscription);
+        let receivers = self.subscriptions.entry(subscription.clone()).or_default();
+        receivers.new.push_back(waiter);
+        let reach = if receivers.is_costly { 0 } else { OVERTAKING_MAX };
+        let was_due = std::mem::replace(&mut receivers.is_due, true);
+        let is_costly = |other| self.subscriptions.get(other).is_some_and(|other| other.is_costly);
+        match self.due.iter().take(reach).position(is_costly) {
+            Some(at) => {
+                self.due.retain(|other| !was_due || *other != subscription);
+                self.due.insert(at.min(self.due.len()), subscription);
+            }
+            None => self.due.extend((!was_due).then_some(subscription)),
+        }
     }
 
     pub(super) fn count(&self, subscription: &Subscription, queue_id: Option<u32>) -> usize {

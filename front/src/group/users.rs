@@ -16,7 +16,7 @@ use raftmq_remoting::{Command, signature};
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
 use crate::network::grpc_connection::ConnectionState;
-use crate::reply::Refusal;
+use crate::reply::{Refusal, RefusalReason};
 
 /// A member of a group without users checks at this interval whether it can store the first ones.
 const INITIAL_USERS_INTERVAL: Duration = Duration::from_millis(50);
@@ -81,6 +81,18 @@ impl GroupContext {
             let bytes = channel.uncharged_output();
             channel.charge_output(bytes);
             access.charge(payer, bytes);
+        }
+    }
+
+    /// Refuses a request that was admitted together with others, whose answers have used up its user's rate.
+    pub(crate) fn check_bytes_left(&self, channel: &Channel) -> Result<(), Refusal> {
+        self.charge_output(channel);
+        match self.enforced_access().zip(channel.grants.lock().payer.as_ref()) {
+            Some((access, payer)) if !access.has_bytes_left(payer) => Err(Refusal::unavailable(
+                "[RATE_LIMIT]earlier answers have used up the user's bytes: slow down, or raise its limit",
+            )
+            .because(RefusalReason::Busy)),
+            _ => Ok(()),
         }
     }
 

@@ -36,7 +36,7 @@ const ARRIVAL_FIELDS: [&str; 3] = ["group", "clientId", "answer"];
 /// Returns the client that makes a call, which is added if it is new on its connection.
 pub(super) fn client_of(call: &Call) -> Result<Arc<GrpcClient>, Failure> {
     let (context, limits) = (&call.context, &call.context.process.limits.group);
-    if let Some(client) = context.grpc_clients.find(call.connection_id, &call.metadata.client_id) {
+    if let Some(client) = context.grpc_clients.find(call.connection_id, &call.metadata) {
         return Ok(client);
     }
     let connection = call.connection().filter(|connection| !connection.has_reached(ConnectionState::Closed));
@@ -66,7 +66,7 @@ pub(super) fn consume_type_of(client_type: ClientType) -> Result<Option<ConsumeT
 /// not confirmed.
 pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<OpenReceive>, Failure> {
     let context = &call.context;
-    let known = || context.grpc_clients.find(call.connection_id, &call.metadata.client_id);
+    let known = || context.grpc_clients.find(call.connection_id, &call.metadata);
     match request {
         Request::Heartbeat(heartbeat) => match consume_type_of(heartbeat.client_type())? {
             Some(kind) => drop(record_consumer(call, (request.group(), kind), None)?),

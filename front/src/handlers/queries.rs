@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use raftmq_broker::limits::PULL_BYTES_MAX;
 use raftmq_broker::message_search::KeyQuery;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::{ConsumeQueueData, QueryConsumeQueueResponse};
@@ -15,6 +16,7 @@ use crate::group::group_context::GroupContext;
 use crate::handlers::convert::subscription_data;
 use crate::limits::{KEY_QUERY_MESSAGES_MAX, REPORTED_QUEUE_ENTRIES_MAX, UNIQUE_KEY_QUERY_MESSAGES_MAX};
 use crate::network::channel::Channel;
+use crate::network::shares::Budget;
 use crate::reply::{HandlerResult, Refusal, Reply, json};
 
 /// Handles request 33: returns the message at a physical offset.
@@ -65,13 +67,14 @@ pub(crate) async fn query_message(
             if channel.is_congested() {
                 return Err(Refusal::busy("too many bytes wait to be sent"));
             }
-            find_messages(context, &query, is_tag)
+            context.check_bytes_left(&channel)?;
+            find_messages(context, &channel, &query, is_tag)
         })
         .await
 }
 
 /// Replies with the messages that match `query`. If `is_tag` is true, searches by tag instead of by message key.
-fn find_messages(context: &GroupContext, query: &KeyQuery, is_tag: bool) -> HandlerResult {
+fn find_messages(context: &GroupContext, channel: &Channel, query: &KeyQuery, is_tag: bool) -> HandlerResult {
     let by_key = &context.broker.message_search;
     let found = if is_tag { by_key.find_by_tag(query)? } else { by_key.find(query)? };
     if found.is_empty() {
@@ -84,7 +87,12 @@ fn find_messages(context: &GroupContext, query: &KeyQuery, is_tag: bool) -> Hand
         // Offsets fit in 63 bits, so the conversion is lossless.
         index_last_update_phyoffset: last_physical as i64,
     };
-    let mut body = BytesMut::with_capacity(found.iter().map(|record| record.len()).sum());
+    let bytes = found.iter().map(|record| record.len()).sum();
+    if bytes > PULL_BYTES_MAX {
+        // The share is checked before the copy takes its memory.
+        channel.account().admit(Budget::Output, bytes).map_err(Refusal::busy)?;
+    }
+    let mut body = BytesMut::with_capacity(bytes);
     found.iter().for_each(|record| body.extend_from_slice(record));
     Ok(Reply { ext: fields.to_ext(), body: body.freeze() })
 }

@@ -32,11 +32,19 @@ use crate::network::receive_history::ReceiveHistory;
 /// The output of a Telemetry stream. The connection limits its bytes.
 pub(crate) type TelemetrySender = mpsc::UnboundedSender<Result<Bytes, RpcStatus>>;
 
+/// The user and the client id. A proxy may carry several users on one connection, and each chooses its ids.
+pub(crate) type ClientKey = (Option<String>, String);
+
+pub(crate) fn client_key(metadata: &Metadata) -> ClientKey {
+    (metadata.access_key().map(str::to_owned), metadata.client_id.clone())
+}
+
 /// One client on one connection. Several clients of a process may share a connection.
 pub(crate) struct GrpcClient {
     /// The number by which the registry of clients knows this one, in the range of the connections' ids.
     pub(crate) id: u64,
     pub(crate) client_id: String,
+    pub(crate) key: ClientKey,
     pub(crate) language: u8,
     /// RocketMQ's number for the version of the client library.
     pub(crate) version: i32,
@@ -79,6 +87,7 @@ impl GrpcClient {
         Self {
             id,
             client_id: metadata.client_id.clone(),
+            key: client_key(metadata),
             language: language::language_number(language.as_bytes()),
             version: version_number(&metadata.client_version),
             connection,

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use raftmq_grpc::Metadata;
 use raftmq_world::hash::HashMap;
 
-use crate::network::grpc_client::GrpcClient;
+use crate::network::grpc_client::{ClientKey, GrpcClient, client_key};
 use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
 
 #[derive(Default)]
@@ -16,8 +17,8 @@ pub(crate) struct GrpcClients(Mutex<Table>);
 struct Table {
     connections: HashMap<u64, Arc<GrpcConnection>>,
     is_turning_away: bool,
-    /// The clients by the id of their connection, and by their client id.
-    by_connection: BTreeMap<u64, BTreeMap<String, Arc<GrpcClient>>>,
+    /// The clients by the id of their connection, and by their user and client id.
+    by_connection: BTreeMap<u64, BTreeMap<ClientKey, Arc<GrpcClient>>>,
     by_id: HashMap<u64, Arc<GrpcClient>>,
 }
 
@@ -58,8 +59,8 @@ impl GrpcClients {
         self.0.lock().by_id.get(&id).cloned()
     }
 
-    pub(crate) fn find(&self, connection: u64, client_id: &str) -> Option<Arc<GrpcClient>> {
-        self.0.lock().by_connection.get(&connection)?.get(client_id).cloned()
+    pub(crate) fn find(&self, connection: u64, caller: &Metadata) -> Option<Arc<GrpcClient>> {
+        self.0.lock().by_connection.get(&connection)?.get(&client_key(caller)).cloned()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<GrpcClient>> {
@@ -75,17 +76,14 @@ impl GrpcClients {
     ) -> Option<Arc<GrpcClient>> {
         let Table { by_connection, by_id, .. } = &mut *self.0.lock();
         let of_connection = by_connection.get(&client.connection.id);
-        if let Some(present) = of_connection.and_then(|clients| clients.get(&client.client_id)) {
+        if let Some(present) = of_connection.and_then(|clients| clients.get(&client.key)) {
             return Some(present.clone());
         }
         if of_connection.map_or(0, BTreeMap::len) >= of_connection_max || by_id.len() >= max {
             return None;
         }
         let client = Arc::new(client);
-        by_connection
-            .entry(client.connection.id)
-            .or_default()
-            .insert(client.client_id.clone(), client.clone());
+        by_connection.entry(client.connection.id).or_default().insert(client.key.clone(), client.clone());
         by_id.insert(client.id, client.clone());
         Some(client)
     }
@@ -97,7 +95,7 @@ impl GrpcClients {
         else {
             return false;
         };
-        of_connection.remove(&client.client_id);
+        of_connection.remove(&client.key);
         if of_connection.is_empty() {
             by_connection.remove(&client.connection.id);
         }

@@ -179,3 +179,24 @@ async fn reader_of_dead_letters_pops_what_it_has_sent_back() {
     assert_eq!(bodies(&client.pop(of_dead_letters()).await), ["a"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pair_and_group_with_one_name_inherit_nothing_from_each_other() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let mut retry = send_back(&f, 0, "1");
+    retry.ext.set("group", "G_T");
+    client.call_ok(retry).await;
+    client.call_ok(request_with(request::DELETE_SUBSCRIPTIONGROUP, &[("groupName", "G_T")])).await;
+    client.call_ok(request_with(request::DELETE_TOPIC_IN_BROKER, &[("topic", "%RETRY%G_T")])).await;
+    fail_next(&f, &mut client).await;
+    f.wait_until(|f| f.state.delay.next_offset_of_level(1) == 1).await;
+    let broker = &f.broker.context.broker;
+    broker.replica.wait_until_visible().await;
+    let queue = client.pop(pop_of(1)).await.remove(0).ack.topic;
+    assert_eq!(broker.queues.offset_bounds(&queue, 0), (0, 1));
+
+    broker.config_manager.put_topic(raftmq_broker::state::Topic::new(&queue, 1, 0)).await.unwrap();
+    broker.config_manager.create_group(queue.strip_prefix("%RETRY%").unwrap()).await.unwrap();
+    assert_eq!(f.state.topics.get(&queue).unwrap().perm, 6);
+    f.stop().await;
+}
