@@ -268,7 +268,9 @@ impl Server {
         }
         drop(reserved);
         // A caller that has not authenticated yet must leave memory for the registrations of brokers.
-        let claim = self.input_bytes.try_claim(peer.ip(), whole, !is_stranger);
+        // All such callers count as one holder, so that they take nothing from a user at the same address.
+        let holder = if is_stranger { std::net::Ipv4Addr::UNSPECIFIED.into() } else { peer.ip() };
+        let claim = self.input_bytes.try_claim(holder, whole, !is_stranger);
         claim
             .map(Some)
             .ok_or_else(|| format!("no memory for a frame of {whole} bytes while others are being read"))
