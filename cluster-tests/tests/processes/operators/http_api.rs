@@ -89,7 +89,7 @@ fn every_operation_answers_as_the_description_says() {
         json!(["A1"])
     );
     let message = call("GET /topics/Orders/messages/broker-a/0/0", none(), 200);
-    let traced = json!({ "group": "billing", "state": "consumed", "consumer": "127.0.0.1", "consumed_ms": 1_767_225_600_000_i64, "succeeded": true });
+    let traced = json!({ "group": "billing", "state": "dead", "consumer": "127.0.0.1", "consumed_ms": 1_767_225_600_000_i64, "succeeded": true });
     assert_eq!(message["consumption"][0], traced);
     assert_eq!(
         column(&call("GET /messages?key=order-1&topic=Orders", none(), 200)["items"], "id"),
