@@ -219,7 +219,7 @@ impl ConfigManager {
                 }
                 // A group with an invalid name cannot exist, so the client gets RocketMQ's error for a missing group.
                 check_group_name(name).map_err(|error| Error::InvalidGroup(Box::new(error)))?;
-                self.reset_inherited_retry_topic(&group.name).await?;
+                self.reset_inherited_retry_topic(name).await?;
                 let group = SubscriptionGroup::new(name);
                 self.add_entry(Purpose::Consumption, group, self.limits().groups, LimitReached::Groups)
                     .await?;
