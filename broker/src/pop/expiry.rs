@@ -145,6 +145,11 @@ impl<'a> Expiry<'a> {
     async fn make_dead_letter(&mut self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
         let replica = self.rounds.sources.replica.clone();
         let present_terms = || replica.state().pops.terms_of(&queue, receipt);
+        // The rest of an orderly batch has to stay with its consumer if the leader changes.
+        let leases = replica.state().pops.get(&queue.group, &queue.topic, queue.queue_id);
+        if leases.is_some_and(|leases| leases.is_orderly && leases.count() > 1) {
+            self.store_proofs(&queue.group).await?;
+        }
         // The lease may change while the message is copied.
         while let terms @ Some(_) = present_terms() {
             let ended = Ended { queue: queue.clone(), offset: receipt.offset, terms, is_last: true };
