@@ -175,6 +175,7 @@ impl<'a> SubscriptionPlan<'a> {
         let retry = |is_now: bool| retries.as_ref().filter(|_| is_now).map(|topic| (topic, (true, 0)));
         let mut collection = self.begin(receive, group.retry_max_times);
         let mut refusal = Ok(None);
+        let first_command = self.round.commands.len();
         for (topic, source) in retry(is_retry_first).into_iter().chain(own).chain(retry(!is_retry_first)) {
             if receive.is_probe() && self.has_message(&collection, source) {
                 return Ok(Some(collection.planned));
@@ -192,7 +193,26 @@ impl<'a> SubscriptionPlan<'a> {
         if !receive.is_probe() && (refusal.is_ok() || state.offsets.has_begun(self.group, self.topic)) {
             sources.offsets.readers.record(Protocol::Pop, self.group, self.topic, receive.wait);
         }
-        if collection.planned.0.batches.is_empty() { refusal } else { Ok(Some(collection.planned)) }
+        if !collection.planned.0.batches.is_empty() {
+            return Ok(Some(collection.planned));
+        }
+        // A search that goes on in the next round may still find a message.
+        if self.has_more {
+            return Ok(None);
+        }
+        refusal.inspect_err(|_| self.restore_cursors(first_command))
+    }
+
+    /// Takes back the commands from `first` on that move a cursor, as a refused receive filters nothing out.
+    fn restore_cursors(&mut self, first: usize) {
+        for command in self.round.commands.split_off(first) {
+            match command {
+                PopCommand::Deliver { queue, from, to, .. } if from < to => {
+                    self.cursors.insert((queue.topic != self.topic, queue.queue_id), from);
+                }
+                other => self.round.commands.push(other),
+            }
+        }
     }
 
     fn begin<'r>(&self, receive: &'r Receive, retries_max: i32) -> Collection<'r> {
