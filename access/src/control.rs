@@ -7,8 +7,8 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use raftmq_message::topic::{
-    SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC, TRANS_OP_HALF_TOPIC,
-    group_of_retry_topic,
+    PARCEL_TOPIC, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC,
+    TRANS_OP_HALF_TOPIC, group_of_retry_topic,
 };
 use raftmq_world::{Clock, Mutation};
 
@@ -21,8 +21,14 @@ use crate::rate_limit::RateLimiter;
 use crate::rule::{Action, Actions, Resource, ResourceKind};
 
 /// The topics that hold delayed and half messages of all other topics. Only a super user may read them.
-const MIXED_TOPICS: [&str; 5] =
-    [SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, TRANS_OP_HALF_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC];
+const MIXED_TOPICS: [&str; 6] = [
+    PARCEL_TOPIC,
+    SCHEDULE_TOPIC,
+    TIMER_TOPIC,
+    TRANS_HALF_TOPIC,
+    TRANS_OP_HALF_TOPIC,
+    TRANS_CHECK_MAX_TIME_TOPIC,
+];
 
 /// An authenticated caller.
 #[derive(Clone, Debug)]

@@ -35,6 +35,8 @@ use crate::state::{State, Views};
 use crate::table_usage::TableUsageMonitor;
 use crate::traffic::Traffic;
 use crate::transactions::{EndTransaction, HalfMessageLimit, Transactions};
+use crate::waiting_room::WaitingRoom;
+use crate::waiting_timers::WaitingTimers;
 
 /// A leader that could not create the system topics tries again after this pause.
 const SYSTEM_TOPICS_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -72,6 +74,8 @@ pub struct Broker<C: Connection> {
     pub resets: OffsetResetter,
     pub locks: Arc<QueueLockManager>,
     pub delay: DelayDelivery,
+    pub timers: Arc<WaitingTimers>,
+    pub waiting_room: Arc<WaitingRoom>,
     pub transactions: Transactions,
     pub views: Views,
     pub retention: Retention,
@@ -126,7 +130,14 @@ impl<C: Connection> Broker<C> {
         ));
         let half_message_limit = Arc::new(HalfMessageLimit::new(limits.pending_half_messages));
         let bytes = (dynamic_config.clone(), entry_bytes);
-        let counts = (half_message_limit.clone(), traffic.clone());
+        let member = replica.group().clone();
+        let waiting_room = Arc::new(WaitingRoom::new(move || member.feature_level()));
+        let timers = Arc::new(WaitingTimers::new(
+            replica.store().clone(),
+            replica.state().clone(),
+            views.timers.clone(),
+        ));
+        let counts = (half_message_limit.clone(), waiting_room.clone(), traffic.clone());
         let clock = Arc::new(GroupClock::new(replica.group().clone()));
         let group_env = BrokerEnv { clock, ..env.clone() };
         let send_settings = SendSettings::new(&cluster, store_host, bytes, levels, counts, &group_env);
@@ -168,7 +179,7 @@ impl<C: Connection> Broker<C> {
             ),
             delay: DelayDelivery::new(
                 replica.clone(),
-                views.timers.clone(),
+                timers.clone(),
                 delay_levels,
                 store_host,
                 entry_bytes,
@@ -181,7 +192,15 @@ impl<C: Connection> Broker<C> {
                 half_message_limit,
                 env,
             ),
-            retention: Retention::new(replica.clone(), dynamic_config.clone(), views.timers.clone(), env),
+            retention: Retention::new(
+                replica.clone(),
+                dynamic_config.clone(),
+                timers.clone(),
+                waiting_room.clone(),
+                retries.clone(),
+                store_host,
+                env,
+            ),
             message_search: Arc::new(MessageSearch::new(replica.clone(), views.index.clone())),
             group_cleaner: GroupCleaner::new(
                 replica.clone(),
@@ -195,6 +214,8 @@ impl<C: Connection> Broker<C> {
             threads: env.threads.clone(),
             role: replica.watch_role(),
             views,
+            timers,
+            waiting_room,
             replica,
             pull_service,
             pop_service,
@@ -223,7 +244,12 @@ impl<C: Connection> Broker<C> {
         self.replica.leader_term()?;
         let is_complete = self.replica.wait_until_visible().await;
         let (search, topic, key) = (self.message_search.clone(), topic.to_owned(), unique_key.to_owned());
-        let found = self.threads.run(move || EndTransaction::find(&search, (&topic, key), is_commit)).await;
+        let open = self.transactions.open_transactions();
+        let replica = self.replica.clone();
+        let find = move || {
+            EndTransaction::find(&search, (&topic, key), is_commit, |key| open.find(&replica, &topic, key))
+        };
+        let found = self.threads.run(find).await;
         match found.ok_or_else(|| Error::Store("the search for the half message has failed".to_owned()))?? {
             Some(end) => self.transactions.end_transaction(end)?.await.map(|()| true),
             None if is_complete => Ok(false),

@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use raftmq_raft::Change;
 
 use crate::error::Error;
-use crate::limits::TableLimits;
+use crate::limits::{TIMER_DELAY_MAX, TableLimits};
 use crate::perm;
 use crate::replica::Replica;
 use crate::state::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
@@ -27,6 +27,8 @@ pub struct DynamicConfig {
     pub permission: u32,
     /// The size limit for the body of a message or of a whole batch, in bytes.
     pub message_bytes: usize,
+    /// The longest delay of a timer message.
+    pub timer_delay_max: Duration,
     pub rejects_transactions: bool,
     /// If true, a send is refused if its topic has another message type.
     pub checks_message_types: bool,
@@ -57,6 +59,7 @@ impl Default for DynamicConfig {
             auto_create_group: true,
             permission: perm::READ | perm::WRITE,
             message_bytes: 4 << 20,
+            timer_delay_max: TIMER_DELAY_MAX,
             rejects_transactions: false,
             checks_message_types: false,
             pops_by_default: false,
@@ -241,7 +244,7 @@ macro_rules! setting {
 }
 
 /// The settings that operators can change at run time.
-static SETTINGS: [SettingSpec; 25] = [
+static SETTINGS: [SettingSpec; 26] = [
     setting!("autoCreateTopicEnable", BOOL_VALUES, auto_create_topic),
     setting!("autoCreateSubscriptionGroup", BOOL_VALUES, auto_create_group),
     SettingSpec {
@@ -261,6 +264,16 @@ static SETTINGS: [SettingSpec; 25] = [
         set: |config, value| {
             let is_one = |bytes: &usize| (1..=raftmq_store::FRAME_PAYLOAD_BYTES_MAX).contains(bytes);
             config.message_bytes = value.parse().ok().filter(is_one)?;
+            Some(())
+        },
+    },
+    SettingSpec {
+        name: "timerMaxDelaySec",
+        values: "a number of seconds from 1 to 31622400, which is 366 days",
+        get: |config| config.timer_delay_max.as_secs().to_string(),
+        set: |config, value| {
+            let seconds = value.parse().ok().filter(|own| (1..=TIMER_DELAY_MAX.as_secs()).contains(own))?;
+            config.timer_delay_max = Duration::from_secs(seconds);
             Some(())
         },
     },

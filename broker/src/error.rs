@@ -4,7 +4,6 @@ use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, NameError};
 use raftmq_raft::{ChangeError, ProposeError};
 
 use crate::filter::FilterError;
-use crate::limits::TIMER_DELAY_MAX;
 
 /// The reasons for which this member refuses a request that only a leader can handle.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,6 +78,11 @@ pub enum LimitReached {
     /// Too many half messages are waiting for a commit or rollback.
     #[error("{0} transactions are pending, as many as allowed")]
     PendingHalfMessages(usize),
+    #[error(
+        "{0} take {1} % of the smallest disk, as much as allowed: wait until some have ended, or enlarge \
+         the disks"
+    )]
+    WaitingBytes(&'static str, u8),
     /// Too many commits and rollbacks of transactions are waiting to be written to the log.
     #[error("{0} commits and rollbacks of transactions are pending, as many as allowed")]
     PendingEnds(usize),
@@ -215,13 +219,12 @@ pub enum Error {
     /// The message's property `DELAY` is not a number.
     #[error("the delay level {0:?} is not a number")]
     DelayLevel(String),
-    /// The delivery time is too far in the future or malformed.
+    /// The delivery time is too far in the future or malformed. The field is the longest delay in ms.
     #[error(
-        "timer message illegal, the delay time should not be bigger than the max delay {}ms; or if set del msg, the \
-         delay time should be bigger than the current time",
-        TIMER_DELAY_MAX.as_millis()
+        "timer message illegal, the delay time should not be bigger than the max delay {0}ms; or if set \
+         del msg, the delay time should be bigger than the current time"
     )]
-    InvalidDeliveryTime,
+    InvalidDeliveryTime(u64),
     /// The topic's name is too long for the CommitLog record format.
     #[error("{0}")]
     TopicTooLong(String),

@@ -24,6 +24,8 @@
 //! | [`transactions`] | half messages, and their commit or rollback |
 //! | `term_entry` | log entries that must be appended in the Raft term in which they were prepared |
 //! | [`retention`] | deletion of expired messages |
+//! | `parcel`, [`whole_queue`] | the layout of carried messages, and reads that find them |
+//! | [`waiting_timers`], [`waiting_room`] | timer messages by due time; limits on messages that wait |
 //! | `group_cleaner` | deletion of unused consumer groups |
 //! | `table_usage` | warnings before a replicated table is full |
 //! | [`traffic`], [`traffic_histograms`] | message counts and rates by queue; delivery times and sizes |
@@ -57,6 +59,7 @@ pub mod message_search;
 pub mod names;
 pub mod offsets;
 pub mod owed;
+mod parcel;
 pub mod perm;
 pub mod pop;
 pub mod pull;
@@ -77,6 +80,9 @@ mod tests;
 pub mod traffic;
 pub mod traffic_histograms;
 pub mod transactions;
+pub mod waiting_room;
+pub mod waiting_timers;
+pub mod whole_queue;
 
 pub use broker::{Broker, BrokerSettings, BrokerTask};
 pub use error::{Error, LimitReached, NotServing};

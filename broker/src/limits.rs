@@ -96,8 +96,12 @@ pub const REGISTRATION_BYTES_PER_TOPIC: usize = 160;
 pub const SUBMIT_BATCH_BYTES: usize = 1024 * 1024;
 /// A batch send contains at most this many messages.
 pub const BATCH_MESSAGES_MAX: usize = 64 * 1024;
-/// A message can be delayed by at most this time, which is RocketMQ's default.
-pub const TIMER_DELAY_MAX: Duration = Duration::from_secs(3 * 24 * 3600);
+/// The default and the highest value of `timerMaxDelaySec`: a leap year.
+pub const TIMER_DELAY_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+/// The timer index holds messages with at most this delay, which is also the limit of earlier releases.
+pub const INDEXED_DELAY_MAX: Duration = Duration::from_secs(3 * 24 * 3600);
+/// A half message can put off its first check by at most this time.
+pub const CHECK_IMMUNITY_MAX: Duration = Duration::from_secs(3 * 24 * 3600);
 /// A pull returns at most this many messages, even if the client asks for more. Clients ask for 32 by default.
 pub const PULL_MESSAGES_MAX: usize = 1024;
 /// A pull returns at most this many bytes of messages, as in RocketMQ. A single larger message is returned alone.
@@ -126,7 +130,7 @@ pub const POP_MESSAGES_MAX: usize = 32;
 /// A pop waits at most this long for a message. Clients ask for 15 to 30 s.
 pub const POP_WAIT_MAX: Duration = Duration::from_secs(60);
 /// A popped message is invisible for at most this time, which is RocketMQ's limit for any timer.
-pub const INVISIBLE_TIME_MAX: Duration = TIMER_DELAY_MAX;
+pub const INVISIBLE_TIME_MAX: Duration = Duration::from_secs(3 * 24 * 3600);
 /// At most this many pops of a group wait for the same queues of a topic.
 pub const RECEIVES_PER_LINE_MAX: usize = 16 * 1024;
 /// At most this many messages of all groups are in flight. They take up to 64 bytes each, and are written with every checkpoint.

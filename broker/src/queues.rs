@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_message::record::store_timestamp_ms;
-use raftmq_store::{Boundary, FrameKind, LogSlice, QueuedRecord, Store, StoreError, Unit};
+use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
 
 use crate::error::Error;
 use crate::offsets::NewGroupQueue;
@@ -82,8 +82,8 @@ impl QueueLookup {
     }
 
     /// Returns the record at a physical offset, or `None` if no record starts there.
-    pub fn record_at(&self, physical_offset: i64) -> Option<QueuedRecord> {
-        self.store().record_at(u64::try_from(physical_offset).ok()?)
+    pub fn record_at(&self, physical_offset: i64) -> Option<LogSlice> {
+        crate::whole_queue::record_at(&self.replica, u64::try_from(physical_offset).ok()?)
     }
 
     /// Returns the facts about a queue that determine where a consumer group without a committed offset starts. The queue

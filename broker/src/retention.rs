@@ -2,9 +2,9 @@
 //! decision to all members.
 //!
 //! Segments expire in order, oldest first, once their last message exceeds the retention time, or when the log or a disk
-//! exceeds its size limit. Some messages keep their segment from expiring, which is called a *hold*: delayed messages that
-//! are not delivered, popped messages in flight, pending half messages and, if configured, unconsumed messages for a limited time. Messages that expire
-//! unconsumed are counted per group and topic, and logged.
+//! exceeds its size limit. Pending messages are carried to the end of the log first. A segment stays, which is
+//! called a *hold*, while that would free too little or, if configured, while it has unconsumed messages.
+//! Messages that expire unconsumed are counted per group and topic, and logged.
 //!
 //! A full disk makes a segment expire early only if a voter's disk usage has stayed at or above `diskSpaceCleanForciblyRatio` for
 //! a whole scan interval. A warning then names the node.
@@ -15,31 +15,42 @@
 //! | module | content |
 //! |---|---|
 //! | `scan` | decides which segments and topics expire |
+//! | `pending`, `census` | the messages that must outlive their segments, and their size |
+//! | `carrier` | copies them to the end of the log |
 //! | `needed_messages` | messages that keep segments from expiring, and those that expire unconsumed |
 //! | `full_disks` | disks that are full for so long that unexpired messages are deleted |
 
+mod carrier;
+mod census;
 mod full_disks;
 mod needed_messages;
+mod pending;
 mod scan;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_raft::{DiskReport, GroupTime, Purpose};
-use raftmq_store::TimerIndex;
+use raftmq_raft::{Change, DiskReport, GroupTime, Purpose, Table};
 use raftmq_world::{Clock, Threads};
 use tokio::sync::Notify;
 
 use crate::dynamic_config::{DynamicConfigStore, RetentionSettings};
 use crate::env::BrokerEnv;
-use crate::error::Error;
+use crate::error::{Error, LimitReached};
+use crate::owed::Retries;
 use crate::replica::Replica;
-use crate::state::{ExpiryCommand, ExpiryOffsets};
-use crate::transactions::Transactions;
+use crate::state::{CARRY_FEATURE_LEVEL, Carried, CarryCommand, ExpiryCommand, ExpiryOffsets, Recall};
+use crate::transactions::{OpenTransactions, Transactions};
+use crate::waiting_room::WaitingRoom;
+use crate::waiting_timers::WaitingTimers;
+use carrier::Carrier;
+use census::Census;
 use full_disks::{FullDisk, FullDisks};
-use scan::{ExpiryDecision, RetentionScan};
+use needed_messages::count_unconsumed;
+use scan::{ExpiryDecision, ExpiryStep, RetentionScan};
 
 pub use needed_messages::{RetentionHold, UnconsumedLoss};
 
@@ -53,6 +64,11 @@ const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const URGENT_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// One change lets at most this many topics expire. With the longest names it fits the smallest segment.
 const TOPICS_PER_CHANGE_MAX: usize = 200;
+/// The next scan waits this long for each pending message that it will probably read in vain again.
+const PAUSE_PER_KEPT_MESSAGE: Duration = Duration::from_micros(5);
+/// A recall that is due within this time stays, as the delivery may have cached its message.
+const KEPT_RECALLS_MS: i64 = 3_600_000;
+const RECALLS_PER_CHANGE_MAX: usize = 2048;
 /// Messages that expired unconsumed are counted for at most this many pairs of consumer group and topic.
 const UNCONSUMED_LOSSES_MAX: usize = 1024;
 
@@ -60,7 +76,10 @@ const UNCONSUMED_LOSSES_MAX: usize = 1024;
 pub struct Retention {
     replica: Arc<Replica>,
     dynamic_config: Arc<DynamicConfigStore>,
-    timers: Arc<TimerIndex>,
+    timers: Arc<WaitingTimers>,
+    waiting_room: Arc<WaitingRoom>,
+    retries: Arc<Retries>,
+    carrier: Carrier,
     clock: Arc<dyn Clock>,
     threads: Arc<dyn Threads>,
     /// Notified when an operator requests a scan. Such a scan also deletes segments outside the hours set by `deleteWhen`.
@@ -72,20 +91,34 @@ pub struct Retention {
 #[derive(Default)]
 struct RetentionStatus {
     hold: Option<RetentionHold>,
+    census: Census,
     /// The number of messages that expired unconsumed, by consumer group and topic.
     losses: BTreeMap<(String, String), u64>,
 }
 
+/// The term and the version of the settings in which a scan has decided.
+#[derive(Clone, Copy)]
+struct Mandate {
+    term: u64,
+    version: u64,
+}
+
 impl Retention {
-    /// Creates the retention service of a member. `timers` is the member's index of timer messages.
+    /// Creates the retention service of a member. `store_host` is the address at which clients reach it.
     pub fn new(
         replica: Arc<Replica>,
         dynamic_config: Arc<DynamicConfigStore>,
-        timers: Arc<TimerIndex>,
+        timers: Arc<WaitingTimers>,
+        waiting_room: Arc<WaitingRoom>,
+        retries: Arc<Retries>,
+        store_host: SocketAddr,
         env: &BrokerEnv,
     ) -> Self {
         let (clock, threads) = (env.clock.clone(), env.threads.clone());
         Self {
+            carrier: Carrier { replica: replica.clone(), store_host, threads: threads.clone() },
+            waiting_room,
+            retries,
             replica,
             dynamic_config,
             timers,
@@ -140,6 +173,9 @@ impl Retention {
         let (mut full_disks, mut has_failed) = (FullDisks::default(), false);
         let log = self.replica.store().log();
         let mut previous = (self.clock.monotonic(), log.end());
+        let open = transactions.open_transactions();
+        let mut paused_until = Duration::ZERO;
+        self.take_census(&open).await;
         loop {
             let version = self.dynamic_config.version();
             let settings = self.dynamic_config.current().retention.clone();
@@ -151,12 +187,15 @@ impl Retention {
             );
             previous = (now, end);
             let is_requested = self.wait_for_scan(&settings, is_fast || !full_disks.is_empty()).await;
+            self.take_census(&open).await;
             let Ok(term) = self.replica.leader_term() else { continue };
+            if !is_requested && self.clock.monotonic() < paused_until {
+                continue;
+            }
             // Nothing expires while the Raft group's time, which is computed from the voters' clocks, is unknown.
             let Some(time) = self.replica.group().time() else { continue };
-            let scan = self.prepare_scan(settings, (term, time), is_requested, &mut full_disks);
-            let first_needed = transactions.first_needed_offset();
-            let decided = self.threads.run(move || scan.decide_expiry(first_needed)).await;
+            let scan = self.prepare_scan(settings, (term, time), is_requested, &mut full_disks, &open);
+            let decided = self.threads.run(move || scan.decide_expiry()).await;
             // Discard the result if the settings changed during the scan, because the new ones may keep more messages.
             if self.dynamic_config.version() != version {
                 continue;
@@ -169,7 +208,8 @@ impl Retention {
                     if decision.forced_by.is_some() {
                         full_disks = FullDisks::default();
                     }
-                    Box::pin(self.apply_decision(term, decision)).await;
+                    paused_until = self.clock.monotonic() + PAUSE_PER_KEPT_MESSAGE * decision.kept_messages;
+                    Box::pin(self.apply_decision(Mandate { term, version }, decision, &open)).await;
                 }
                 Some(Err(_)) if had_failed => {}
                 Some(Err(error)) => {
@@ -177,6 +217,16 @@ impl Retention {
                 }
                 None => return,
             }
+        }
+    }
+
+    /// Counts the pending messages. If they cannot be read now, the last count stays.
+    async fn take_census(&self, open: &OpenTransactions) {
+        let timers = self.timers.clone();
+        let open = open.clone();
+        if let Ok(census) = self.carrier.read(move |replica| Census::take(replica, &timers, &open)).await {
+            census.enforce(&self.replica, &self.waiting_room);
+            self.status.lock().census = census;
         }
     }
 
@@ -198,6 +248,7 @@ impl Retention {
         (term, time): (u64, GroupTime),
         is_requested: bool,
         full_disks: &mut FullDisks,
+        open: &OpenTransactions,
     ) -> RetentionScan {
         let group = self.replica.group();
         let disks = group.disks();
@@ -209,21 +260,13 @@ impl Retention {
         let span = scan_interval(settings.time);
         RetentionScan {
             replica: self.replica.clone(),
-            timers: self.timers.clone(),
+            transactions: open.clone(),
+            pending_bytes: self.status.lock().census.total(),
             may_delete_old: is_requested || settings.is_deletion_hour(time.now_ms()) || is_full,
             forced_by: full_disks.update_full_disks(term, self.clock.monotonic(), &disks, limit, span),
             settings,
             time,
         }
-    }
-
-    /// Returns once the command is applied. Full disks accept the expiry of segments, which frees space.
-    async fn propose(&self, term: u64, command: ExpiryCommand) -> Result<(), Error> {
-        let purpose = match command {
-            ExpiryCommand::Log(_) => Purpose::FreeingSpace,
-            ExpiryCommand::Topics(_) => Purpose::Ordinary,
-        };
-        self.replica.change_table_in_term::<ExpiryOffsets>(purpose, term, &command).await
     }
 
     /// Records the reason why expired segments are kept, and logs it if it differs from that of the previous scan.
@@ -237,44 +280,99 @@ impl Retention {
 
     /// Acts on the result of a retention scan: records what holds back deletion, if anything, and proposes the new expiry
     /// offsets.
-    async fn apply_decision(&self, term: u64, decision: ExpiryDecision) {
+    async fn apply_decision(&self, mandate: Mandate, decision: ExpiryDecision, open: &OpenTransactions) {
         let group = self.replica.group();
-        group.allow_term_entries_on_full_disk(
-            decision.hold.as_ref().is_some_and(|hold| hold.until_leader_acts),
-        );
-        self.set_hold(decision.hold.clone());
-        // Cancel a forced deletion if the disk's usage has dropped below the limit since the scan began.
-        if decision.forced_by.is_some_and(|full| !full.is_still_full(&group.disks())) {
-            return;
+        let mut hold = decision.hold;
+        let mut outcome = Ok(());
+        for (at, step) in decision.steps.iter().enumerate() {
+            // Cancel a forced deletion if the disk's usage has dropped below the limit since the scan began.
+            if decision.forced_by.is_some_and(|full| !full.is_still_full(&group.disks())) {
+                break;
+            }
+            outcome = self.expire_segments(mandate, step, open).await;
+            if outcome.is_err() {
+                let expired = self.replica.state().expiry_offsets.log_expiry_offset();
+                let is_freeing = expired > self.replica.store().min_physical_offset();
+                hold = step.hold.clone().map(|own| RetentionHold { until_leader_acts: !is_freeing, ..own });
+                break;
+            }
+            if let Some(full) = decision.forced_by.filter(|_| at + 1 == decision.steps.len()) {
+                log_early_deletion(full, step.end);
+            }
         }
-        if let Err(error) = self.expire(term, decision).await {
+        group.allow_term_entries_on_full_disk(hold.as_ref().is_some_and(|hold| hold.until_leader_acts));
+        self.set_hold(hold);
+        if let Err(error) = outcome.and(self.expire_topics(mandate, decision.topics).await) {
             tracing::debug!(%error, "expired offsets were not committed; the next scan repeats them");
         }
     }
 
-    /// Lets the segments expire, then the topics in several changes, and counts the losses of each change.
-    async fn expire(&self, term: u64, decision: ExpiryDecision) -> Result<(), Error> {
-        if let Some(below) = decision.log {
-            self.propose(term, ExpiryCommand::Log(below)).await?;
+    /// *Invariant 14* of ARCHITECTURE.md: carries the pending messages of a step, and then lets it expire.
+    async fn expire_segments(
+        &self,
+        mandate: Mandate,
+        step: &ExpiryStep,
+        open: &OpenTransactions,
+    ) -> Result<(), Error> {
+        let Mandate { term, .. } = mandate;
+        let end = step.end;
+        // Copies of only a part would free nothing. The check allows for twice the bytes that it is given.
+        if step.cost > 0 && !self.replica.store().has_space_for(step.cost / 2) {
+            let why = format!("the disk has no space to carry {} bytes of pending messages", step.cost);
+            return Err(LimitReached::Log(why).into());
         }
-        if let Some(FullDisk { disk: DiskReport { node, used }, limit }) = decision.forced_by {
-            tracing::warn!(
-                event = "early-deletion",
-                physical_offset = decision.log,
-                "messages are deleted before their time, as the disk of node {node} is {used} % full and the limit is {limit} %"
-            );
+        let open = open.clone();
+        let waiting = self.carrier.read(move |replica| pending::waiting(replica, &open, end)).await?;
+        let recalled = self.carrier.carry(term, waiting).await?;
+        let in_flight = move |replica: &Replica| pending::in_flight(replica, end);
+        // No topic is deleted from here on. Pops go on during the first pass, and wait for the short second.
+        let copying = self.retries.copying.lock().await;
+        self.carrier.carry(term, self.carrier.read(in_flight).await?).await?;
+        let losses = self.carrier.read(move |replica| count_unconsumed(replica, |_| Some(end))).await?;
+        let turn = self.retries.turn.lock().await;
+        self.carrier.carry(term, self.carrier.read(in_flight).await?).await?;
+        if self.dynamic_config.version() != mandate.version {
+            return Ok(());
         }
-        let mut losses = decision.losses;
-        let mut remaining: BTreeSet<_> = decision.topics.iter().map(|(name, _)| name).collect();
-        let mut chunks = decision.topics.chunks(TOPICS_PER_CHANGE_MAX);
-        loop {
-            self.add_losses(losses.extract_if(.., |loss| !remaining.contains(&loss.topic)).collect());
-            let Some(topics) = chunks.next() else { return Ok(()) };
-            self.propose(term, ExpiryCommand::Topics(topics.to_vec())).await?;
-            for (name, _) in topics {
-                remaining.remove(name);
-            }
+        let mut change = Change::new::<ExpiryOffsets>(&ExpiryCommand::Log(end))?;
+        if self.replica.state().carried.has_image() {
+            change = change.with_command::<Carried>(&CarryCommand::Expire(end))?;
         }
+        // There is no timeout, as a later pop must not overtake an expiry that may still be committed.
+        let expired = self.replica.group().propose_for(Purpose::FreeingSpace, term, change).await;
+        drop((turn, copying));
+        expired.map_err(|error| self.replica.store_error(&error))?;
+        self.add_losses(losses);
+        self.forget_recalls(term, recalled).await
+    }
+
+    async fn forget_recalls(&self, term: u64, mut recalls: Vec<Recall>) -> Result<(), Error> {
+        let group = self.replica.group();
+        let time = group.time().filter(|_| group.feature_level() >= CARRY_FEATURE_LEVEL);
+        let kept_ms = time.map_or(i64::MAX, |time| time.now_ms().saturating_add(KEPT_RECALLS_MS));
+        recalls.retain(|recall| recall.due_ms > kept_ms);
+        for recalls in recalls.chunks(RECALLS_PER_CHANGE_MAX) {
+            let change = Change::new::<Carried>(&CarryCommand::ForgetRecalls(recalls.to_vec()))?;
+            self.replica.propose_for(Purpose::Consumption, term, change).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets topics expire in several changes, and counts the losses of each change.
+    async fn expire_topics(&self, mandate: Mandate, topics: Vec<(String, u64)>) -> Result<(), Error> {
+        if topics.is_empty() || self.dynamic_config.version() != mandate.version {
+            return Ok(());
+        }
+        let ends: BTreeMap<_, _> = topics.iter().cloned().collect();
+        let count = move |replica: &Replica| count_unconsumed(replica, |topic| ends.get(topic).copied());
+        let mut losses = self.carrier.read(count).await?;
+        for topics in topics.chunks(TOPICS_PER_CHANGE_MAX) {
+            let change = Change::new::<ExpiryOffsets>(&ExpiryCommand::Topics(topics.to_vec()))?;
+            self.replica.propose_for(Purpose::Ordinary, mandate.term, change).await?;
+            let names: BTreeSet<_> = topics.iter().map(|(name, _)| name).collect();
+            self.add_losses(losses.extract_if(.., |loss| names.contains(&loss.topic)).collect());
+        }
+        Ok(())
     }
 
     /// Logs messages that expired unconsumed, and adds them to the counts.
@@ -294,6 +392,15 @@ impl Retention {
             }
         }
     }
+}
+
+fn log_early_deletion(FullDisk { disk: DiskReport { node, used }, limit }: FullDisk, physical_offset: u64) {
+    tracing::warn!(
+        event = "early-deletion",
+        physical_offset,
+        "messages are deleted before their time, as the disk of node {node} is {used} % full and the limit \
+         is {limit} %"
+    );
 }
 
 /// Returns true if a log that has grown by `bytes` in `time` fills a good part of a segment between two ordinary scans. A scan

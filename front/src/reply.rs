@@ -211,7 +211,7 @@ impl From<Error> for Refusal {
             Error::MessageIllegal { .. }
             | Error::WrongMessageType { .. }
             | Error::DelayLevel(_)
-            | Error::InvalidDeliveryTime => Self::new(response::MESSAGE_ILLEGAL, remark),
+            | Error::InvalidDeliveryTime(_) => Self::new(response::MESSAGE_ILLEGAL, remark),
             Error::Unsupported(_) => Self::unsupported(remark),
             Error::NoMembers | Error::NoSubscription => Self::new(response::SUBSCRIPTION_NOT_EXIST, remark),
             Error::SubscriptionNotLatest => Self::new(response::SUBSCRIPTION_NOT_LATEST, remark),

@@ -328,7 +328,6 @@ fn exercise_store(store: &Arc<Store>, views: &Views, scheduler: &ManualScheduler
     let _ = views.index.query(TOPIC, "k", i64::MIN, i64::MAX, 32);
     let _ = views.timers.read_due((0, 0), i64::MAX, u64::MAX, 32);
     for time_ms in [i64::MIN, 0, 1_700_000_040_000, i64::MAX] {
-        views.timers.next_slot_ms(time_ms);
         views.timers.count_due_from(time_ms);
     }
     let header = arbitrary_header(input);

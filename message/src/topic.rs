@@ -17,6 +17,8 @@ pub const AUTO_CREATE_TOPIC: &str = "TBW102";
 pub const SCHEDULE_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
 /// Topic in which delayed messages with an exact time of delivery wait until they are due.
 pub const TIMER_TOPIC: &str = "rmq_sys_wheel_timer";
+/// Topic with copies of pending messages whose segments have expired. It has no route.
+pub const PARCEL_TOPIC: &str = "rmq_sys_carried";
 pub const BENCHMARK_TOPIC: &str = "BenchmarkTest";
 pub const TRANS_HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 pub const TRANS_OP_HALF_TOPIC: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";
@@ -39,7 +41,8 @@ const SYSTEM_TOPICS: [&str; 9] = [
     OFFSET_MOVED_TOPIC,
 ];
 
-const SEND_FORBIDDEN_TOPICS: [&str; 7] = [
+const SEND_FORBIDDEN_TOPICS: [&str; 8] = [
+    PARCEL_TOPIC,
     SCHEDULE_TOPIC,
     TIMER_TOPIC,
     TRANS_HALF_TOPIC,

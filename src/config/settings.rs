@@ -309,6 +309,9 @@ pub(crate) static SETTINGS: &[Setting] = &[
         .means("New sends are refused as busy while an earlier one has waited this long to be stored"),
     group!("backlog_read_percent", "PERCENT", "backlogReadPercent", |text| number(text, 1..=100)?).default("40")
         .means("The share of the time in which consumers may read old messages while producers send over 4 MiB/s; 100 for no limit"),
+    group!("timer_max_delay_seconds", "SECONDS", "timerMaxDelaySec", |text| number(text, 1..=31_622_400)?)
+        .default("31622400")
+        .means("The longest delay of a message with a delivery time, up to 366 days"),
     group!("transaction_timeout_ms", "MS", "transactionTimeOut", |text| number(text, 0..=u64::MAX)?).default("6000")
         .means("The time after which a producer is asked for the outcome of an open transaction, unless the message sets another"),
     group!("transaction_check_interval_ms", "MS", "transactionCheckInterval", |text| number(text, 1..=u64::MAX)?).default("30000")

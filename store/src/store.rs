@@ -421,6 +421,11 @@ impl Store {
         self.disk_space.has_spare_space_for(needed, self.log.preallocated_bytes())
     }
 
+    /// Has the disk count as full this many bytes earlier. [Other entries](Self::has_space_for) may use them.
+    pub fn keep_free(&self, bytes: u64) {
+        self.disk_space.keep_free(bytes);
+    }
+
     /// Returns the space in the log that a full disk keeps for the entries that free it.
     pub fn last_space_bytes(&self) -> u64 {
         self.log.segments.allocation_bytes() / 2

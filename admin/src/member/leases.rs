@@ -6,11 +6,13 @@ use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::pop::attempts_of;
 use raftmq_broker::state::{LeaseTerms, PopQueue, Receipt, short_id};
+use raftmq_broker::whole_queue::{WholeQueue, record_at};
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::RETRY_PREFIX;
 
 use super::local::{LocalMember, problem_of, problem_of_refusal};
+use super::messages::unreadable;
 use crate::cursor::{Cursor, Direction};
 use crate::merge::Listed;
 
@@ -23,12 +25,14 @@ impl LocalMember {
         // Store times never decrease along the log (invariant 6), so only the messages of the page have to be read.
         let mut oldest = BTreeMap::new();
         for (topic, queue_id, leases) in &queues {
-            let Some(queue) = self.broker().replica.store().queue(topic, *queue_id) else { continue };
-            let first = cursor.map_or(Ok(0), |cursor| {
-                self.offset_of_cursor(topic, *queue_id, cursor, Direction::OldestFirst)
-            })?;
-            for (offset, terms) in leases.messages_from(first.max(queue.min_offset())).take(size + 1) {
-                oldest.extend(queue.get(offset).map(|unit| (unit.physical_offset, terms)));
+            let queue = WholeQueue::new(&self.broker().replica, topic, *queue_id);
+            let mut first = self.pending_after(queue, cursor)?;
+            if leases.is_orderly {
+                first = first.max(self.broker().queues.offset_bounds(topic, *queue_id).0);
+            }
+            for (offset, terms) in leases.messages_from(first).take(size + 1) {
+                let place = queue.place_at(offset).map_err(unreadable)?;
+                oldest.extend(place.map(|place| (place.physical_offset, terms)));
                 if oldest.len() > size + 1 {
                     oldest.pop_last();
                 }
@@ -52,7 +56,7 @@ impl LocalMember {
         terms: LeaseTerms,
         owners: &BTreeMap<u32, String>,
     ) -> Option<InFlightMessage> {
-        let slice = self.broker().replica.store().record_at(physical_offset)?;
+        let slice = record_at(&self.broker().replica, physical_offset)?;
         let record = RecordView::parse(&slice).ok()?;
         Some(InFlightMessage {
             topic: record.topic().to_owned(),

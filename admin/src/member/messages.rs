@@ -13,6 +13,7 @@ use raftmq_broker::filter::Filter;
 use raftmq_broker::limits::QUERY_BYTES_MAX;
 use raftmq_broker::message_search::KeyQuery;
 use raftmq_broker::owed::{Fate, fate_of};
+use raftmq_broker::whole_queue::{WholeQueue, record_at};
 use raftmq_client::MessageExt;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, split_keys};
@@ -109,6 +110,20 @@ impl LocalMember {
             order if (order == Ordering::Greater) == is_forward => first,
             _ => end,
         })
+    }
+
+    /// Returns the first offset after a cursor, in a list of pending messages with the oldest first.
+    pub(super) fn pending_after(
+        &self,
+        queue: WholeQueue<'_>,
+        cursor: Option<Cursor<'_>>,
+    ) -> Result<u64, Problem> {
+        let Some(cursor) = cursor else { return Ok(0) };
+        let is_listed = |record: &raftmq_message::RecordView<'_>| {
+            let order = record.store_timestamp_ms().cmp(&cursor.time_ms).then(cursor.order_of(self.name()));
+            order.then(record.physical_offset().cast_unsigned().cmp(&cursor.physical_offset)).is_le()
+        };
+        queue.partition_point(is_listed).map_err(unreadable)
     }
 
     fn scan_of(&self, list: &ListMessages, queue_id: u32) -> Result<Option<QueueScan>, Problem> {
@@ -286,27 +301,23 @@ impl LocalMember {
     /// An offset message id names the member that stored the message, so no other broker mistakes it for one of its own.
     fn record_with_offset_id(&self, id: &str) -> Option<LogSlice> {
         let OffsetMessageId { store_host, physical_offset } = OffsetMessageId::parse(id).ok()?;
-        let store = self.broker().replica.store();
-        let slice = store.record_at(physical_offset)?;
+        let slice = record_at(&self.broker().replica, physical_offset)?;
         let record = raftmq_message::RecordView::parse(&slice).ok()?;
-        (record.store_host() == store_host).then(|| slice.into_slice())
+        (record.store_host() == store_host).then_some(slice)
     }
 
     /// Returns the record at an offset of a queue.
     pub(super) fn record(&self, topic: &str, queue: u32, offset: u64) -> Result<LogSlice, Problem> {
-        let store = self.broker().replica.store();
         let missing = || {
             ProblemKind::NotFound.with(format!(
                 "{topic} has no message at {}/{queue}/{offset}: it may have expired",
                 self.name()
             ))
         };
-        let queue = store
-            .queue(topic, queue)
-            .filter(|queue| (queue.min_offset()..queue.max_offset()).contains(&offset));
-        let unit =
-            queue.ok_or_else(missing)?.try_read(offset, 1).map_err(unreadable)?.pop().ok_or_else(missing)?;
-        store.record(unit.physical_offset, unit.size).map_err(unreadable)?.ok_or_else(missing)
+        WholeQueue::new(&self.broker().replica, topic, queue)
+            .message_at(offset)
+            .map_err(unreadable)?
+            .ok_or_else(missing)
     }
 
     pub(super) fn message(&self, get: &GetMessage) -> Result<MessageDetails, Problem> {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use raftmq_api::*;
 use raftmq_broker::retry_queues::{is_retry_queue, is_retry_queue_of};
 use raftmq_broker::state::Recall;
+use raftmq_broker::whole_queue::{WholeQueue, record_at};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
@@ -70,7 +71,7 @@ impl LocalMember {
 
     fn is_cancelled(&self, message: &DelayedMessage) -> bool {
         let cutoffs = &self.state().retry_cutoffs;
-        let read = || self.broker().replica.store().record_at(message.physical_offset);
+        let read = || record_at(&self.broker().replica, message.physical_offset);
         let slice = (cutoffs.count() > 0 && is_retry_queue(&message.topic)).then(read).flatten();
         slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(|record| cutoffs.cancel(&record)))
     }
@@ -81,18 +82,15 @@ impl LocalMember {
         cursor: Option<Cursor<'_>>,
         count: usize,
     ) -> Result<Vec<DelayedMessage>, Problem> {
-        let Some(queue) = self.broker().replica.store().queue(SCHEDULE_TOPIC, level - 1) else {
-            return Ok(Vec::new());
-        };
+        let queue = WholeQueue::new(&self.broker().replica, SCHEDULE_TOPIC, level - 1);
         let delay_ms = self.server.config().delay_levels.delay_ms(level);
         let of_store_time =
             cursor.map(|cursor| Cursor { time_ms: cursor.time_ms.saturating_sub(delay_ms), ..cursor });
-        let first = of_store_time.map_or(Ok(0), |cursor| {
-            self.offset_of_cursor(SCHEDULE_TOPIC, level - 1, cursor, Direction::OldestFirst)
-        })?;
-        let first = first.max(self.state().delay.next_offset_of_level(level)).max(queue.min_offset());
-        let units = queue.try_read(first, count).map_err(unreadable)?;
-        let messages = units.iter().filter_map(|unit| self.delayed_message(unit.physical_offset));
+        let first =
+            self.pending_after(queue, of_store_time)?.max(self.state().delay.next_offset_of_level(level));
+        let places: Result<Vec<_>, _> = queue.places(first..u64::MAX).take(count).collect();
+        let places = places.map_err(unreadable)?;
+        let messages = places.iter().filter_map(|place| self.delayed_message(place.physical_offset));
         Ok(messages
             .map(|message| DelayedMessage {
                 due_ms: message.stored_ms.saturating_add(delay_ms),
@@ -103,17 +101,15 @@ impl LocalMember {
     }
 
     fn next_timers(&self, cursor: Option<Cursor<'_>>, count: usize) -> Result<Page<DelayedMessage>, Problem> {
-        let Some(queue) = self.broker().replica.store().queue(TIMER_TOPIC, 0) else {
-            return Ok(Page { items: Vec::new(), after: None });
-        };
+        let queue = WholeQueue::new(&self.broker().replica, TIMER_TOPIC, 0);
         let delivered = self.state().delay.timer_progress();
         let mut after = (delivered.due_ms, delivered.offset);
         if let Some(cursor) = cursor {
             let next_offset = match cursor.order_of(self.name()) {
                 Ordering::Less => u64::MAX,
-                Ordering::Equal => {
-                    queue.offset_from(cursor.physical_offset.saturating_add(1)).map_err(unreadable)?
-                }
+                Ordering::Equal => queue
+                    .partition_point(|own| own.physical_offset().cast_unsigned() <= cursor.physical_offset)
+                    .map_err(unreadable)?,
                 Ordering::Greater => 0,
             };
             after = after.max(
@@ -122,8 +118,7 @@ impl LocalMember {
                     .map_or((cursor.time_ms - 1, u64::MAX), |last| (cursor.time_ms, last)),
             );
         }
-        let entries =
-            self.broker().views.timers.read_due(after, i64::MAX, u64::MAX, count).map_err(unreadable)?;
+        let entries = self.broker().timers.read_due(after, i64::MAX, u64::MAX, count).map_err(unreadable)?;
         let messages = entries.iter().filter_map(|entry| {
             Some(DelayedMessage { due_ms: entry.due_ms, ..self.delayed_message(entry.physical_offset)? })
         });
@@ -134,14 +129,19 @@ impl LocalMember {
             })
             .map(|entry| entry.physical_offset)
             .collect();
-        let mut page = page_of(messages.collect(), count);
+        // The index may still name recalled messages that have expired, so the page ends where the search did.
+        let after = entries.last().filter(|_| entries.len() >= count).map(|last| {
+            Cursor { time_ms: last.due_ms, broker: self.name(), physical_offset: last.physical_offset }
+                .key(Direction::OldestFirst)
+        });
+        let mut page = Page { items: messages.collect(), after };
         page.items.retain(|message| !recalled.contains(&message.physical_offset));
         Ok(page)
     }
 
     /// Describes a waiting message as one that was due when it was stored.
     fn delayed_message(&self, physical_offset: u64) -> Option<DelayedMessage> {
-        let slice = self.broker().replica.store().record_at(physical_offset)?;
+        let slice = record_at(&self.broker().replica, physical_offset)?;
         let record = RecordView::parse(&slice).ok()?;
         let offset_id =
             || OffsetMessageId { store_host: record.store_host(), physical_offset }.format().to_string();

@@ -25,7 +25,10 @@ fn corrupt_timer_entry_hides_no_message() {
     let dir = store_records((0..MESSAGE_COUNT).map(timer));
     let path = dir.path().join("timer").join(format!("{:020}", 7)).join(format!("{:020}", 0));
     let (store, views) = open_store(dir.path());
-    let source = StoreSource { store: &store, timers: &views.timers, state: &crate::state::State::default() };
+    let state = crate::state::State::default();
+    let timers =
+        crate::waiting_timers::WaitingTimers::new(store.clone(), state.clone(), views.timers.clone());
+    let source = StoreSource { store: &store, timers: &timers, state: &state };
     let written = std::fs::read(&path).unwrap();
     with_each_byte_corrupt(&path, 0..MESSAGE_COUNT * 32, |at| {
         let due = source.timers_due((0, 0), i64::MAX, u64::MAX, 100).unwrap();
@@ -45,7 +48,10 @@ fn corrupt_queue_unit_neither_hides_nor_repeats_delayed_message() {
     );
     let path = dir.path().join("consumequeue").join(SCHEDULE_TOPIC).join("1").join(format!("{:020}", 0));
     let (store, views) = open_store(dir.path());
-    let source = StoreSource { store: &store, timers: &views.timers, state: &crate::state::State::default() };
+    let state = crate::state::State::default();
+    let timers =
+        crate::waiting_timers::WaitingTimers::new(store.clone(), state.clone(), views.timers.clone());
+    let source = StoreSource { store: &store, timers: &timers, state: &state };
     let unit = UNIT_SIZE as u64;
     with_each_byte_corrupt(&path, 2 * unit..3 * unit, |at| {
         let action = LevelSchedule::new(2, 0, 0)

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::state::DelayTable;
 use raftmq_raft::{Change, Role, RoleState};
-use raftmq_store::{StoreError, TimerIndex};
+use raftmq_store::StoreError;
 use raftmq_world::{Mutation, Threads};
 use tokio::sync::{Notify, RwLock, watch};
 
@@ -24,6 +24,7 @@ use crate::group_clock::{ClockReading, GroupClock};
 use crate::limits::DELAYED_DELIVERY_MESSAGES_MAX;
 use crate::replica::{self, Replica};
 use crate::term_entry::{self, TermEntryOutcome};
+use crate::waiting_timers::WaitingTimers;
 
 /// The pause between deliveries while there is no backlog, which lets due messages accumulate into a batch. At 10,000 messages
 /// per second, a batch has 100 messages.
@@ -38,7 +39,7 @@ const DELIVERY_SLEEP_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(super) struct DeliveryDriver {
     pub(super) replica: Arc<Replica>,
-    pub(super) timers: Arc<TimerIndex>,
+    pub(super) timers: Arc<WaitingTimers>,
     pub(super) redelivery: Redelivery,
     /// The maximum total size of the records in one delivery, in bytes.
     pub(super) bytes: usize,
@@ -245,7 +246,11 @@ mod tests {
         let world = World::system();
         let driver = DeliveryDriver {
             replica: replica.clone(),
-            timers: Views::new(&OpenFiles::for_world(&world), dir.path(), DedupWindow::default()).timers,
+            timers: Arc::new(WaitingTimers::new(
+                replica.store().clone(),
+                replica.state().clone(),
+                Views::new(&OpenFiles::for_world(&world), dir.path(), DedupWindow::default()).timers,
+            )),
             redelivery: Redelivery { store_host: ([127, 0, 0, 1], 1).into() },
             bytes: 1 << 16,
             clock: GroupClock::new(replica.group().clone()),

@@ -1,7 +1,6 @@
 //! An in-memory log of delayed messages for the tests of delivery schedules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use bytes::BytesMut;
 use raftmq_message::topic::TIMER_TOPIC;
@@ -10,6 +9,7 @@ use raftmq_store::{StoreError, TimerEntry, Unit};
 
 use super::redelivery::Redelivery;
 use super::schedule::{DelayedMessageSource, Delivery, DeliveryLimit};
+use crate::parcel::Place;
 
 /// The timer index groups messages by due time into slots of this length (one minute).
 const TIMER_SLOT_MS: i64 = 60_000;
@@ -112,24 +112,25 @@ impl DelayedMessageSource for MemoryLog {
         false
     }
 
-    fn queue_range(&self, topic: &str, queue_id: u32) -> Range<u64> {
+    fn queue_end(&self, topic: &str, queue_id: u32) -> u64 {
         let len = self.queues.get(&(topic.to_owned(), queue_id)).map_or(0, |queue| queue.len() as u64);
-        0..len.saturating_sub(self.unpublished)
+        len.saturating_sub(self.unpublished)
     }
 
-    fn read_queue_units(
+    fn places_from(
         &self,
         topic: &str,
         queue_id: u32,
         from: u64,
         max: usize,
-    ) -> Result<Vec<Unit>, StoreError> {
+    ) -> Result<Vec<Place>, StoreError> {
         if self.fails {
             return Err(StoreError::Illegal("the disk fails".to_owned()));
         }
-        let end = self.queue_range(topic, queue_id).end.min(from.saturating_add(max as u64));
+        let end = self.queue_end(topic, queue_id).min(from.saturating_add(max as u64));
         let queue = self.queues.get(&(topic.to_owned(), queue_id));
-        Ok(queue.into_iter().flatten().take(end as usize).skip(from as usize).copied().collect())
+        let units = queue.into_iter().flatten().skip(from as usize);
+        Ok((from..end).zip(units).map(|(offset, unit)| Place::of_unit(offset, *unit)).collect())
     }
 
     fn read_message(
@@ -161,11 +162,6 @@ impl DelayedMessageSource for MemoryLog {
                 && entry.queue_offset < below_offset
         };
         Ok(self.indexed_timers().filter(wanted).take(max).copied().collect())
-    }
-
-    fn next_timer_slot_ms(&self, due_ms: i64) -> Option<i64> {
-        let slot_ms = slot_start_ms(due_ms);
-        self.indexed_timers().find(|entry| entry.due_ms >= slot_ms).map(|entry| slot_start_ms(entry.due_ms))
     }
 }
 

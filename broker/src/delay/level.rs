@@ -108,17 +108,15 @@ impl DeliverySchedule for LevelSchedule {
         limit: DeliveryLimit,
     ) -> Result<DeliveryAction, StoreError> {
         let queue_id = self.level - 1;
-        let range = source.queue_range(SCHEDULE_TOPIC, queue_id);
-        let first = self.next.max(range.start);
-        self.record_seen_messages(range.end, to_ms(now.monotonic));
+        let places = source.places_from(SCHEDULE_TOPIC, queue_id, self.next, limit.messages)?;
+        self.record_seen_messages(source.queue_end(SCHEDULE_TOPIC, queue_id), to_ms(now.monotonic));
         let mut wait = WaitCondition { until_ms: None, for_arrivals: true };
         let mut batch = DeliveryBatch::new(redelivery, limit);
         let mut full = false;
-        for (offset, unit) in
-            (first..).zip(source.read_queue_units(SCHEDULE_TOPIC, queue_id, first, limit.messages)?)
-        {
+        for place in &places {
+            let offset = place.offset;
             let found = self.waiting.filter(|(waiting, _)| *waiting == offset);
-            let physical_offset = found.map_or(unit.physical_offset, |(_, physical_offset)| physical_offset);
+            let physical_offset = found.map_or(place.physical_offset, |(_, physical_offset)| physical_offset);
             let message = source.read_message(SCHEDULE_TOPIC, queue_id, offset, physical_offset)?;
             let record = message.as_ref().and_then(|message| RecordView::parse(message.as_ref()).ok());
             let remaining_delay_ms = self.remaining_delay_ms(offset, record.as_ref(), now);
@@ -141,7 +139,7 @@ impl DeliverySchedule for LevelSchedule {
         if batch.processed_count() == 0 {
             return Ok(DeliveryAction::Wait(wait));
         }
-        self.planned = first + batch.processed_count() as u64;
+        self.planned = places[batch.processed_count() - 1].offset + 1;
         let progress = DelayProgress::Level { level: self.level, from: self.next, to: self.planned };
         Ok(batch.into_action(progress, full))
     }

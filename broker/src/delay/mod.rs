@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_raft::Role;
-use raftmq_store::{Arrival, TimerIndex};
+use raftmq_store::Arrival;
 use raftmq_world::in_current_scope;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -43,6 +43,7 @@ use crate::group_clock::GroupClock;
 use crate::limits::{DELAY_PROGRESS_BYTES_MAX, SUBMIT_BATCH_BYTES};
 use crate::replica::Replica;
 use crate::state::RecallOutcome;
+use crate::waiting_timers::WaitingTimers;
 use driver::DeliveryDriver;
 use level::LevelSchedule;
 use levels::DELAY_LEVELS_MAX;
@@ -67,7 +68,7 @@ impl DelayDelivery {
     /// `store_host` is the address at which clients reach this member. `entry_bytes` is the largest payload of a log entry.
     pub fn new(
         replica: Arc<Replica>,
-        timers: Arc<TimerIndex>,
+        timers: Arc<WaitingTimers>,
         levels: DelayLevels,
         store_host: SocketAddr,
         entry_bytes: usize,
@@ -150,6 +151,7 @@ impl DelayDelivery {
     /// does this, because any of them may become leader.
     pub fn drop_delivered_timers(&self) {
         let DeliveryDriver { replica, timers, threads, .. } = &self.driver;
+        let timers = &timers.index;
         timers.drop_before(replica.state().delay.timer_progress().due_ms);
         if timers.is_corrupt() {
             let (replica, timers) = (replica.clone(), timers.clone());
@@ -162,9 +164,7 @@ impl DelayDelivery {
     }
 
     /// Returns statistics for the broker's runtime info. `scheduleMessageOffset_<level>` is a level's next offset to deliver and
-    /// its queue's max offset, separated by a comma. `timerCongestNum` is the number of pending timer messages. It is counted in
-    /// whole minutes of due time, so it includes the delivered messages of the minute that delivery has reached, until a minute
-    /// after the last delivery.
+    /// its queue's max offset, separated by a comma. `timerCongestNum` is the number of pending timer messages.
     pub fn runtime_info(&self) -> BTreeMap<String, String> {
         let (store, delay) = (self.driver.replica.store(), &self.driver.replica.state().delay);
         let progress = |level: u32| {
@@ -172,12 +172,7 @@ impl DelayDelivery {
             (format!("scheduleMessageOffset_{level}"), format!("{},{end}", delay.next_offset_of_level(level)))
         };
         let mut info: BTreeMap<_, _> = (1..=self.levels.count()).map(progress).collect();
-        let reached_ms = delay.timer_progress().due_ms;
-        let next_minute_ms = reached_ms.saturating_add(60_000);
-        let is_minute_over = self.driver.clock.now().time.now_ms() > next_minute_ms;
-        let timers =
-            self.driver.timers.count_due_from(if is_minute_over { next_minute_ms } else { reached_ms });
-        info.insert("timerCongestNum".to_owned(), timers.to_string());
+        info.insert("timerCongestNum".to_owned(), self.driver.timers.count().to_string());
         info
     }
 }

@@ -7,14 +7,15 @@ use raftmq_message::properties::names;
 use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_message::{RecordView, timer};
 use raftmq_raft::{Change, ProposeError, Purpose};
-use raftmq_store::{Store, StoreError};
+use raftmq_store::StoreError;
 use raftmq_world::Mutation;
 
 use super::driver::DeliveryDriver;
 use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::RECALLS_MAX;
-use crate::replica::PROPOSE_TIMEOUT;
+use crate::replica::{PROPOSE_TIMEOUT, Replica};
 use crate::state::{Recall, RecallOutcome, Recalls};
+use crate::whole_queue::WholeQueue;
 
 /// Names a timer message. Topic and key prove that the caller has sent it.
 #[derive(Clone, Debug)]
@@ -27,8 +28,8 @@ pub struct TimerMessage {
 
 impl TimerMessage {
     /// Returns the command that recalls this message, if the log has it. May block on the disk.
-    fn find(&self, store: &Store) -> Result<Option<Recall>, StoreError> {
-        let Some(slice) = crate::queues::message_at(store, TIMER_TOPIC, 0, self.offset)? else {
+    fn find(&self, replica: &Replica) -> Result<Option<Recall>, StoreError> {
+        let Some(slice) = WholeQueue::new(replica, TIMER_TOPIC, 0).message_at(self.offset)? else {
             return Ok(None);
         };
         let is_named = |record: &RecordView<'_>| {
@@ -46,8 +47,7 @@ impl DeliveryDriver {
         if !replica.wait_until_visible().await {
             return Err(NotServing::NotReady.into());
         }
-        let found =
-            self.threads.run(move || message.find(replica.store())).await.ok_or(NotServing::Stopping)?;
+        let found = self.threads.run(move || message.find(&replica)).await.ok_or(NotServing::Stopping)?;
         let term = self.replica.leader_term()?;
         let Some(recall) = found.map_err(|error| NotServing::Corrupt(error.to_string()))? else {
             return Ok(RecallOutcome::Unknown);

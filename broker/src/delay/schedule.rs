@@ -5,15 +5,14 @@
 //! one log entry at a time. The entry contains both the due messages and the updated progress, so each message is delivered
 //! exactly once. `driver.rs` appends the entries.
 
-use std::ops::Range;
-
 use crate::retry_queues::is_for_pops_only;
 use crate::state::{DelayProgress, Recall, State};
+use crate::waiting_timers::WaitingTimers;
+use crate::whole_queue::{Place, WholeQueue};
 use bytes::BytesMut;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
-use raftmq_message::topic::TIMER_TOPIC;
-use raftmq_store::{LogSlice, Store, StoreError, TimerEntry, TimerIndex, Unit};
+use raftmq_store::{LogSlice, Store, StoreError, TimerEntry};
 
 use super::redelivery::{Redelivery, RedeliveryError};
 use crate::group_clock::ClockReading;
@@ -64,19 +63,16 @@ pub(super) struct DeliveryLimit {
 pub(super) trait DelayedMessageSource {
     type Record: AsRef<[u8]>;
 
-    /// Returns the range of offsets in a queue.
-    fn queue_range(&self, topic: &str, queue_id: u32) -> Range<u64>;
-    /// Returns up to `max` ConsumeQueue units, starting at queue offset `from`. The result is empty at the end of the queue.
-    ///
-    /// # Errors
-    /// The ConsumeQueue cannot be read.
-    fn read_queue_units(
+    /// Returns the offset after the last message of a queue.
+    fn queue_end(&self, topic: &str, queue_id: u32) -> u64;
+    /// Returns the next places from an offset on; see [`WholeQueue::places_from`].
+    fn places_from(
         &self,
         topic: &str,
         queue_id: u32,
         from: u64,
         max: usize,
-    ) -> Result<Vec<Unit>, StoreError>;
+    ) -> Result<Vec<Place>, StoreError>;
     /// Returns the message at queue offset `offset`. `physical_offset` is a hint: if the record is not there, the log is searched
     /// for it. Returns `None` if the log no longer contains the message.
     ///
@@ -89,9 +85,7 @@ pub(super) trait DelayedMessageSource {
         offset: u64,
         physical_offset: u64,
     ) -> Result<Option<Self::Record>, StoreError>;
-    /// Returns up to `max` entries of the timer index, ordered by (due time, queue offset) and starting after the pair `after`.
-    /// Only entries that are due by `until_ms` and have a queue offset below `below_offset` are included; see
-    /// [`TimerIndex::read_due`].
+    /// Returns timer messages in the order of delivery; see [`WaitingTimers::read_due`].
     fn timers_due(
         &self,
         after: (i64, u64),
@@ -99,9 +93,6 @@ pub(super) trait DelayedMessageSource {
         below_offset: u64,
         max: usize,
     ) -> Result<Vec<TimerEntry>, StoreError>;
-    /// Returns the start of the first minute in which a timer message is due, searching from the minute that contains `due_ms`;
-    /// see [`TimerIndex::next_slot_ms`].
-    fn next_timer_slot_ms(&self, due_ms: i64) -> Option<i64>;
     fn is_recalled(&self, message: Recall) -> bool;
     /// Returns true for a retry that an operator has skipped, or whose deleted group's topic is now another's.
     fn is_cancelled(&self, _message: &raftmq_message::RecordView<'_>) -> bool {
@@ -112,26 +103,25 @@ pub(super) trait DelayedMessageSource {
 /// Reads from this member's store and timer index.
 pub(super) struct StoreSource<'a> {
     pub(super) store: &'a Store,
-    pub(super) timers: &'a TimerIndex,
+    pub(super) timers: &'a WaitingTimers,
     pub(super) state: &'a State,
 }
 
 impl DelayedMessageSource for StoreSource<'_> {
     type Record = LogSlice;
 
-    fn queue_range(&self, topic: &str, queue_id: u32) -> Range<u64> {
-        self.store.queue(topic, queue_id).map_or(0..0, |queue| queue.min_offset()..queue.max_offset())
+    fn queue_end(&self, topic: &str, queue_id: u32) -> u64 {
+        self.store.queue(topic, queue_id).map_or(0, |queue| queue.max_offset())
     }
 
-    fn read_queue_units(
+    fn places_from(
         &self,
         topic: &str,
         queue_id: u32,
         from: u64,
         max: usize,
-    ) -> Result<Vec<Unit>, StoreError> {
-        let queue = self.store.queue(topic, queue_id);
-        queue.map_or_else(|| Ok(Vec::new()), |queue| queue.try_read(from, max))
+    ) -> Result<Vec<Place>, StoreError> {
+        WholeQueue::of(self.store, self.state, topic, queue_id).places_from(from, max)
     }
 
     fn read_message(
@@ -141,7 +131,14 @@ impl DelayedMessageSource for StoreSource<'_> {
         offset: u64,
         physical_offset: u64,
     ) -> Result<Option<LogSlice>, StoreError> {
-        self.store.read_message(topic, queue_id, offset, physical_offset)
+        let queue = WholeQueue::of(self.store, self.state, topic, queue_id);
+        // An expired message may still be in the log, but its recall may be forgotten.
+        if offset >= queue.unexpired().start
+            && let Some(found) = self.store.read_message(topic, queue_id, offset, physical_offset)?
+        {
+            return Ok(Some(found));
+        }
+        queue.carried_message(offset)
     }
 
     fn timers_due(
@@ -151,16 +148,7 @@ impl DelayedMessageSource for StoreSource<'_> {
         below_offset: u64,
         max: usize,
     ) -> Result<Vec<TimerEntry>, StoreError> {
-        let due = self.timers.read_due(after, until_ms, below_offset, max);
-        if due.is_ok() || !self.timers.repair(self.store, TIMER_TOPIC, 0)? {
-            return due;
-        }
-        // If another entry of the timer index is corrupt too, this call fails, and the next attempt repairs that entry.
         self.timers.read_due(after, until_ms, below_offset, max)
-    }
-
-    fn next_timer_slot_ms(&self, due_ms: i64) -> Option<i64> {
-        self.timers.next_slot_ms(due_ms)
     }
 
     fn is_recalled(&self, message: Recall) -> bool {

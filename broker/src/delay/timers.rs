@@ -28,9 +28,7 @@ use super::schedule::{
     DelayedMessageSource, DeliveryAction, DeliveryBatch, DeliveryLimit, DeliverySchedule, WaitCondition,
 };
 use crate::group_clock::ClockReading;
-
-/// The due time of a message in ms since the epoch, and its queue offset.
-type TimerKey = (i64, u64);
+use crate::waiting_timers::TimerKey;
 
 /// A timer message that arrived after messages with a later due time had been delivered.
 #[derive(Clone, Copy, Debug)]
@@ -50,8 +48,6 @@ const SCAN_BATCH_UNITS: usize = 4096;
 const CACHED_DUE_RANGE_MS: i64 = 10_000;
 /// The cache is refilled when its horizon is less than this far ahead of the current time.
 const CACHE_REFILL_MARGIN_MS: i64 = 1_000;
-/// A key that sorts after the keys of all timer messages.
-const TIMER_KEY_MAX: TimerKey = (i64::MAX, u64::MAX);
 
 /// The delivery schedule of all timer messages.
 #[derive(Debug)]
@@ -85,15 +81,16 @@ impl TimerSchedule {
 
     /// Reads the due times of new timer messages from their ConsumeQueue, and adds the messages to `late` or the cache as needed.
     fn scan_queue(&mut self, source: &impl DelayedMessageSource) -> Result<(), StoreError> {
-        let range = source.queue_range(TIMER_TOPIC, 0);
-        self.scanned = self.scanned.max(range.start);
-        while self.scanned < range.end && self.late.len() < LATE_MESSAGES_MAX {
-            let units = source.read_queue_units(TIMER_TOPIC, 0, self.scanned, SCAN_BATCH_UNITS)?;
-            if units.is_empty() {
-                break;
+        let end = source.queue_end(TIMER_TOPIC, 0);
+        while self.scanned < end && self.late.len() < LATE_MESSAGES_MAX {
+            let places = source.places_from(TIMER_TOPIC, 0, self.scanned, SCAN_BATCH_UNITS)?;
+            if places.is_empty() {
+                self.scanned = end;
             }
-            for unit in units {
-                let (mut due_ms, physical_offset) = (unit.tags_code, unit.physical_offset);
+            for place in places {
+                let physical_offset = place.physical_offset;
+                let mut due_ms = place.time_ms;
+                self.scanned = place.offset;
                 if (due_ms, self.scanned) <= self.horizon
                     && let Some(message) = read_timer_message(source, self.scanned, physical_offset)?
                     && let Ok(record) = RecordView::parse(message.as_ref())
@@ -140,20 +137,14 @@ impl TimerSchedule {
             && self.due_soon.len() <= self.due_soon_max / 2
         {
             let until_ms = now_ms.saturating_add(CACHED_DUE_RANGE_MS);
-            match source.next_timer_slot_ms(self.horizon.0) {
-                None => self.horizon = TIMER_KEY_MAX,
-                Some(slot_ms) if slot_ms > until_ms => self.horizon = (slot_ms - 1, u64::MAX),
-                Some(_) => {
-                    let count_max = self.due_soon_max - self.due_soon.len();
-                    let found = source.timers_due(self.horizon, until_ms, self.scanned, count_max)?;
-                    self.horizon = match found.last() {
-                        Some(last) if found.len() == count_max => (last.due_ms, last.queue_offset),
-                        _ => (until_ms, u64::MAX),
-                    };
-                    let due_soon = found.iter().map(|e| ((e.due_ms, e.queue_offset), e.physical_offset));
-                    self.due_soon.extend(due_soon);
-                }
-            }
+            let count_max = self.due_soon_max - self.due_soon.len();
+            let found = source.timers_due(self.horizon, until_ms, self.scanned, count_max)?;
+            self.horizon = match found.last() {
+                Some(last) if found.len() == count_max => (last.due_ms, last.queue_offset),
+                _ => (until_ms, u64::MAX),
+            };
+            let due_soon = found.iter().map(|e| ((e.due_ms, e.queue_offset), e.physical_offset));
+            self.due_soon.extend(due_soon);
         }
         Ok(())
     }
@@ -163,8 +154,7 @@ impl TimerSchedule {
         let next = self.due_soon.first_key_value().map(|((due_ms, _), _)| *due_ms);
         let next_late = self.late.first_key_value().map(|(_, late)| late.due_ms);
         // A cache that is more than half full is not refilled, so there is no need to wake up for a refill.
-        let may_advance_horizon =
-            self.horizon != TIMER_KEY_MAX && self.due_soon.len() <= self.due_soon_max / 2;
+        let may_advance_horizon = self.due_soon.len() <= self.due_soon_max / 2;
         let horizon_check_ms =
             may_advance_horizon.then(|| self.horizon.0.saturating_sub(CACHE_REFILL_MARGIN_MS - 1));
         WaitCondition {

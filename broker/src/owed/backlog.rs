@@ -27,6 +27,8 @@ pub struct Backlog {
     pub max_offset: u64,
     pub(crate) queue: Option<Arc<ConsumeQueue>>,
     leases: Option<Arc<QueueLeases>>,
+    /// Leases count from this offset on. It is below `first` if their messages are carried.
+    leased_from: u64,
     /// The sorted offsets from `next` on of other groups' retries.
     foreign: Vec<u64>,
 }
@@ -52,7 +54,9 @@ impl Backlog {
         if next < max_offset && is_retry_queue_of(group, topic) && is_shared(replica.state(), group, topic) {
             foreign.extend((next..max_offset).take(SHARED_MESSAGES_READ_MAX).filter(is_foreign));
         }
-        Self { queue_id, committed, first, next, max_offset, queue, leases, foreign }
+        let is_carried = leases.as_ref().is_some_and(|leases| !leases.is_orderly);
+        let leased_from = committed.filter(|_| is_carried).unwrap_or(first);
+        Self { queue_id, committed, first, next, max_offset, queue, leases, leased_from, foreign }
     }
 
     /// Returns the backlog by the replicated offset, without commits that are on their way into the log.
@@ -70,19 +74,27 @@ impl Backlog {
         self.in_flight_below(offset) + offset.min(self.max_offset).saturating_sub(self.next) - foreign
     }
 
+    /// Returns the number of messages that the group loses if the queue expires below an offset.
+    pub(crate) fn lost_below(&self, offset: u64) -> u64 {
+        let is_carried = self.leases.as_ref().is_some_and(|leases| !leases.is_orderly);
+        self.lag_below(offset) - if is_carried { self.in_flight_below(offset) } else { 0 }
+    }
+
     pub fn in_flight(&self) -> u64 {
         self.in_flight_below(self.max_offset)
     }
 
     fn in_flight_below(&self, end: u64) -> u64 {
         match &self.leases {
-            Some(leases) if leases.first() >= Some(self.first) && end >= self.next => leases.count() as u64,
+            Some(leases) if leases.first() >= Some(self.leased_from) && end >= self.next => {
+                leases.count() as u64
+            }
             _ => self.leased_offsets().take_while(|offset| *offset < end).count() as u64,
         }
     }
 
     fn leased_offsets(&self) -> impl Iterator<Item = u64> {
-        self.leases.iter().flat_map(|leases| leases.messages_from(self.first)).map(|(offset, _)| offset)
+        self.leases.iter().flat_map(|leases| leases.messages_from(self.leased_from)).map(|(offset, _)| offset)
     }
 
     /// Returns the offsets from `from` on of the messages that the group can get now.
@@ -95,7 +107,7 @@ impl Backlog {
     }
 
     pub(crate) fn oldest_offset(&self) -> Option<u64> {
-        self.leased_offsets().chain(self.ready_offsets(0)).next()
+        self.leased_offsets().skip_while(|offset| *offset < self.first).chain(self.ready_offsets(0)).next()
     }
 
     pub fn unit_at(&self, offset: u64) -> Option<Unit> {

@@ -10,12 +10,12 @@ use raftmq_raft::Change;
 use super::backlog::{Backlog, topics_of};
 use super::retries::{Destination, Retries, consumed_topic};
 use crate::error::Error;
-use crate::queues::message_at;
 use crate::retry_queues::{Pair, is_retry_queue_of, is_shared, popped_topic, popping_owners};
 use crate::state::{
     Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, RetryCutoff,
     RetryCutoffs,
 };
+use crate::whole_queue::WholeQueue;
 
 /// One change has at most this many commands that remove a cutoff or a queue's leases.
 const REMOVALS_PER_CHANGE_MAX: usize = 64;
@@ -185,7 +185,8 @@ impl Retries {
         for queue_id in 0..state.topics.get(SCHEDULE_TOPIC).map_or(0, |levels| levels.queues()) {
             let end = store.queue(SCHEDULE_TOPIC, queue_id).map_or(0, |queue| queue.max_offset());
             for offset in (state.delay.next_offset_of_level(queue_id + 1)..end).take(COUNTED_PER_LEVEL_MAX) {
-                let slice = message_at(store, SCHEDULE_TOPIC, queue_id, offset)
+                let slice = WholeQueue::new(&self.replica, SCHEDULE_TOPIC, queue_id)
+                    .message_at(offset)
                     .map_err(|error| Error::Store(error.to_string()))?;
                 count += u64::from(slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_own)));
             }
@@ -214,8 +215,9 @@ impl Retries {
     fn first_waiting(&self) -> Option<u64> {
         let state = self.replica.state();
         let first_of = |queue_id: u32| {
-            let queue = self.replica.store().queue(SCHEDULE_TOPIC, queue_id)?;
-            queue.physical_offset_from(state.delay.next_offset_of_level(queue_id + 1)).unwrap_or(Some(0))
+            let queue = WholeQueue::new(&self.replica, SCHEDULE_TOPIC, queue_id);
+            let first = queue.places_from(state.delay.next_offset_of_level(queue_id + 1), 1);
+            first.map_or(Some(0), |places| places.first().map(|place| place.physical_offset))
         };
         (0..state.topics.get(SCHEDULE_TOPIC)?.queues()).filter_map(first_of).min()
     }

@@ -15,6 +15,7 @@ use crate::replica::Replica;
 use crate::retry_queues::{Pair, popped_topic};
 use crate::send::{FailedDelivery, MessageCopy};
 use crate::state::{LeaseTerms, PopQueue, QueueLeases, SubscriptionGroup};
+use crate::whole_queue::WholeQueue;
 
 /// One scan finds about this many messages at most.
 const ENDED_PER_SCAN_MAX: usize = 16 * 1024;
@@ -121,7 +122,13 @@ impl Ended {
         let Some(terms) = self.terms.filter(|_| !Mutation::ExpireWithoutCopy.is_on()) else {
             return Ok(None);
         };
-        let slice = message_at(replica.store(), topic, *queue_id, self.offset)?;
+        let leases = replica.state().pops.get(group, topic, *queue_id);
+        // An orderly queue's message is reported when it expires, even if it is carried for another group.
+        let slice = if leases.is_some_and(|leases| leases.is_orderly) {
+            message_at(replica.store(), topic, *queue_id, self.offset)?
+        } else {
+            WholeQueue::new(replica, topic, *queue_id).message_at(self.offset)?
+        };
         let Some(record) = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok()) else {
             tracing::warn!(
                 event = "unconsumed-expired",

@@ -1,5 +1,4 @@
-//! Finds the messages that are still needed: by the delivery of delayed messages, by transactions, or by
-//! consumer groups.
+//! Finds the messages that consumer groups still need.
 //!
 //! Before a deletion relies on a physical offset from a ConsumeQueue, the offset is verified against the record that it
 //! points to: the log has checksums, but ConsumeQueue units have none.
@@ -7,12 +6,10 @@
 use std::collections::BTreeMap;
 
 use raftmq_message::RecordView;
-use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
-use raftmq_store::{ConsumeQueue, Store, StoreError, TimerEntry, TimerIndex};
+use raftmq_store::{ConsumeQueue, Store, StoreError};
 
 use crate::owed::{self, Backlog};
 use crate::replica::Replica;
-use crate::state::Recall;
 
 /// The reason for keeping a segment that would otherwise expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,8 +18,7 @@ pub struct RetentionHold {
     pub physical_offset: u64,
     /// Describes the messages that are needed, for operators.
     pub by: String,
-    /// True if the segment can be deleted without an operator's help, once the leader has delivered delayed messages or
-    /// decided transactions.
+    /// True if carrying cannot free the segment, so that it waits for the leader's deliveries and decisions.
     pub until_leader_acts: bool,
 }
 
@@ -35,57 +31,6 @@ pub struct UnconsumedLoss {
     pub topic: String,
     /// The number of such messages. Only those that expired while this process was the leader are counted.
     pub messages: u64,
-}
-
-/// Returns the first physical offset that the leader still needs for each kind of pending work: each delay level, timer messages,
-/// popped messages and undecided transactions.
-///
-/// `transactions` is the lowest physical offset that undecided transactions still need.
-pub(super) fn needed_by_leader(
-    replica: &Replica,
-    timers: &TimerIndex,
-    transactions: Option<u64>,
-) -> Result<Vec<RetentionHold>, StoreError> {
-    let (store, state) = (replica.store(), replica.state());
-    let mut needed = Vec::new();
-    let mut need = |physical_offset: Option<u64>, by: &str| {
-        needed.extend(physical_offset.map(|physical_offset| RetentionHold {
-            physical_offset,
-            by: by.to_owned(),
-            until_leader_acts: true,
-        }));
-    };
-    let levels = state.topics.get(SCHEDULE_TOPIC).map_or(0, |topic| topic.queues());
-    for level in 1..=levels {
-        let queue_id = level - 1;
-        let Some(queue) = store.queue(SCHEDULE_TOPIC, queue_id) else { continue };
-        let delivered = state.delay.next_offset_of_level(level);
-        let first = physical_offset_of(store, &queue, (SCHEDULE_TOPIC, queue_id), delivered)?;
-        need(first, &format!("messages of delay level {level}"));
-    }
-    let progress = state.delay.timer_progress();
-    let is_recalled = |due_ms, offset| state.recalls.has(Recall { due_ms, offset });
-    let is_needed = |entry: &TimerEntry| !is_recalled(entry.due_ms, entry.queue_offset);
-    need(timers.first_physical_after((progress.due_ms, progress.offset), is_needed), "delayed messages");
-    if let Some(queue) = store.queue(TIMER_TOPIC, 0) {
-        let mut offset = progress.scanned.max(queue.min_offset());
-        // The tags code of a timer message is its due time.
-        while queue.get(offset).is_some_and(|unit| is_recalled(unit.tags_code, offset)) {
-            offset += 1;
-        }
-        let first = physical_offset_of(store, &queue, (TIMER_TOPIC, 0), offset)?;
-        need(first, "delayed messages");
-    }
-    // An orderly queue keeps its leases for as long as no consumer comes, so its messages count only as unconsumed.
-    for (group, topic, queue_id, leases) in
-        state.pops.queues().all().filter(|(.., leases)| !leases.is_orderly)
-    {
-        let (Some(queue), Some(first)) = (store.queue(topic, queue_id), leases.first()) else { continue };
-        let first = physical_offset_of(store, &queue, (topic, queue_id), first)?;
-        need(first, &format!("messages of {topic} that group {group} has popped and not acknowledged"));
-    }
-    need(transactions, "transactions that are not decided");
-    Ok(needed)
 }
 
 /// Returns a hold for the oldest message in the log that some consumer group has not consumed yet.
@@ -111,7 +56,7 @@ pub(super) fn count_unconsumed(
     let mut losses: BTreeMap<_, u64> = BTreeMap::new();
     for_each_backlog(replica, |(group, topic), queue, backlog| {
         let Some(below) = below(topic) else { return Ok(()) };
-        let messages = backlog.lag_below(queue.offset_from(below)?);
+        let messages = backlog.lost_below(queue.offset_from(below)?);
         if messages > 0 {
             *losses.entry((group.to_owned(), topic.to_owned())).or_default() += messages;
         }
@@ -137,12 +82,13 @@ fn for_each_backlog(
     outcome
 }
 
-/// Returns the physical offset of each topic's oldest message that is in flight, and not in order.
+/// Returns the physical offset of each topic's oldest unexpired message that is in flight, and not in order.
 pub(super) fn first_in_flight(replica: &Replica) -> Result<BTreeMap<String, u64>, StoreError> {
     let mut firsts = BTreeMap::new();
     for (_, topic, queue_id, leases) in replica.state().pops.queues().all() {
-        let first = leases.first().filter(|_| !leases.is_orderly);
-        let Some((queue, first)) = replica.store().queue(topic, queue_id).zip(first) else { continue };
+        let queue = replica.store().queue(topic, queue_id).filter(|_| !leases.is_orderly);
+        let Some(queue) = queue else { continue };
+        let Some((first, _)) = leases.messages_from(queue.min_offset()).next() else { continue };
         let of_topic = firsts.entry(topic.to_owned()).or_insert(u64::MAX);
         *of_topic = queue.physical_offset_from(first)?.unwrap_or(u64::MAX).min(*of_topic);
     }

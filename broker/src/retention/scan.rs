@@ -1,26 +1,27 @@
 //! One scan for expired messages: decides which segments and topics expire.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_raft::GroupTime;
-use raftmq_store::{Boundary, Store, StoreError, TimerIndex};
+use raftmq_store::{Boundary, StoreError};
 
+use super::carrier::{PARCEL_OVERHEAD_BYTES, cost_of, parcel_bytes};
 use super::full_disks::FullDisk;
-use super::needed_messages::{
-    RetentionHold, UnconsumedLoss, count_unconsumed, first_in_flight, first_unconsumed, needed_by_leader,
-    physical_offset_of,
-};
+use super::needed_messages::{RetentionHold, first_in_flight, first_unconsumed, physical_offset_of};
+use super::pending;
 use crate::dynamic_config::RetentionSettings;
 use crate::queues::store_time;
 use crate::replica::Replica;
-use crate::state::Topic;
+use crate::state::{CARRY_FEATURE_LEVEL, Topic};
+use crate::transactions::OpenTransactions;
 
 /// One scan for expired messages. It runs on a thread that may wait for the disk.
 pub(super) struct RetentionScan {
     pub(super) replica: Arc<Replica>,
-    pub(super) timers: Arc<TimerIndex>,
+    pub(super) transactions: OpenTransactions,
+    /// The size of all pending messages.
+    pub(super) pending_bytes: u64,
     pub(super) settings: RetentionSettings,
     /// The Raft group's current time, computed from the voters' clocks.
     pub(super) time: GroupTime,
@@ -33,16 +34,27 @@ pub(super) struct RetentionScan {
 /// Result of one scan.
 #[derive(Default)]
 pub(super) struct ExpiryDecision {
-    /// Segments below this physical offset expire.
-    pub(super) log: Option<u64>,
-    /// Set if a segment expires before its retention time, because of this disk.
+    /// The segments expire in these steps, so that the disks need space only for the copies of one.
+    pub(super) steps: Vec<ExpiryStep>,
+    /// Set if the last step comes before the retention time, because of this disk.
     pub(super) forced_by: Option<FullDisk>,
     /// Topics with a shorter retention time, each with the physical offset below which its messages expire.
     pub(super) topics: Vec<(String, u64)>,
     /// Set if a segment is kept that would otherwise expire.
     pub(super) hold: Option<RetentionHold>,
-    /// Unconsumed messages that expire with this decision.
-    pub(super) losses: Vec<UnconsumedLoss>,
+    /// The number of pending messages that the scan has read in segments that stay.
+    pub(super) kept_messages: u32,
+}
+
+/// The log expires below a physical offset, once the pending messages there are carried.
+#[derive(Clone, Default)]
+pub(super) struct ExpiryStep {
+    pub(super) end: u64,
+    /// The space that the copies take.
+    pub(super) cost: u64,
+    messages: u32,
+    /// The first of the pending messages.
+    pub(super) hold: Option<RetentionHold>,
 }
 
 /// A segment that expires unless some of its messages are still needed.
@@ -65,51 +77,103 @@ enum ExpiryReason {
 }
 
 impl RetentionScan {
-    /// Decides which segments and topics expire. `first_needed` returns the lowest physical offset that undecided
-    /// transactions still need.
-    pub(super) fn decide_expiry(
-        &self,
-        first_needed: impl FnOnce(&Store) -> Result<Option<u64>, StoreError>,
-    ) -> Result<ExpiryDecision, StoreError> {
-        let mut decision = self.decide_segments(first_needed)?;
-        decision.topics = self.expired_topics()?;
-        if decision.log.is_some() || !decision.topics.is_empty() {
-            let own: BTreeMap<_, _> = decision.topics.iter().map(|(name, below)| (&**name, *below)).collect();
-            decision.losses =
-                count_unconsumed(&self.replica, |topic| own.get(topic).copied().max(decision.log))?;
+    /// Decides which segments and topics expire.
+    pub(super) fn decide_expiry(&self) -> Result<ExpiryDecision, StoreError> {
+        Ok(ExpiryDecision { topics: self.expired_topics()?, ..self.decide_segments()? })
+    }
+
+    fn decide_segments(&self) -> Result<ExpiryDecision, StoreError> {
+        let store = self.replica.store();
+        let first = self.replica.state().expiry_offsets.log_expiry_offset().max(store.min_physical_offset());
+        let mut decision = self.expired_segments(first)?;
+        let mut segments = std::mem::take(&mut decision.steps);
+        self.add_pending(&mut segments)?;
+        // Once the later segments have expired too, they make up for a run that is mostly pending.
+        let pays_later = self.pays(self.pending_bytes, store.max_physical_offset() - first);
+        let mut freed = 0;
+        let mut start = first;
+        let mut cost = 0;
+        for (at, segment) in segments.iter().enumerate() {
+            cost += segment.cost;
+            if cost == 0 || self.pays(cost, segment.end - start) || decision.forced_by.is_some() && pays_later
+            {
+                freed = at + 1;
+                start = segment.end;
+                cost = 0;
+            }
+        }
+        let kept = segments.split_off(freed);
+        if let Some(hold) = kept.first().and_then(|segment| segment.hold.clone()) {
+            // The newest segment never expires, so it cannot make up for anything.
+            let is_last = store.next_segment(kept.last().map_or(first, |segment| segment.end)).is_none();
+            decision.hold = Some(RetentionHold { until_leader_acts: is_last || !pays_later, ..hold });
+            decision.forced_by = None;
+            decision.kept_messages = kept.iter().map(|segment| segment.messages).fold(0, u32::saturating_add);
+        }
+        for segment in segments {
+            match decision.steps.last_mut() {
+                Some(last) if segment.cost == 0 => last.end = segment.end,
+                _ => decision.steps.push(segment),
+            }
         }
         Ok(decision)
     }
 
-    /// Decides which segments expire. Starts with the oldest, and stops at the first one that has not expired or is still needed.
-    fn decide_segments(
-        &self,
-        first_needed: impl FnOnce(&Store) -> Result<Option<u64>, StoreError>,
-    ) -> Result<ExpiryDecision, StoreError> {
-        let store = self.replica.store();
-        let (expired, stored) =
-            (self.replica.state().expiry_offsets.log_expiry_offset(), store.min_physical_offset());
-        // A full disk forces out one segment at a time, so it is ignored until this member has deleted the segments that
-        // have already expired.
-        let full_disk = self.forced_by.filter(|_| expired <= stored);
+    /// Returns true if it is worth writing `cost` bytes to free `bytes`. The gain exceeds what carrying itself
+    /// wastes, so an idle log comes to rest.
+    fn pays(&self, cost: u64, bytes: u64) -> bool {
+        let gain_min = (cost / 4).max(self.replica.store().log().segment_bytes() / 2);
+        self.replica.group().feature_level() >= CARRY_FEATURE_LEVEL && bytes >= cost + gain_min
+    }
+
+    /// Returns a step for each segment from `start` on that has expired and waits for no consumer.
+    fn expired_segments(&self, mut start: u64) -> Result<ExpiryDecision, StoreError> {
+        // A full disk forces out one segment at a time, so it is ignored until this member has deleted the
+        // segments that have already expired.
+        let full_disk = self.forced_by.filter(|_| start <= self.replica.store().min_physical_offset());
+        let read_end = self.transactions.read_end();
         let mut decision = ExpiryDecision::default();
-        let mut next = self.expired_segment(expired.max(stored), full_disk);
-        if next.is_none() {
-            return Ok(decision);
-        }
-        let needed = needed_by_leader(&self.replica, &self.timers, first_needed(store)?)?;
-        while let Some(segment) = next {
-            decision.hold = self.find_hold(&segment, &needed)?;
-            if decision.hold.is_some() {
+        while let Some(segment) =
+            self.expired_segment(start, full_disk.filter(|_| decision.forced_by.is_none()))
+        {
+            if self.waits_for_consumers(&segment) {
+                let unconsumed = first_unconsumed(&self.replica)?;
+                decision.hold = unconsumed.filter(|hold| hold.physical_offset < segment.end);
+            }
+            if decision.hold.is_some() || read_end < segment.end {
                 break;
             }
-            decision.log = Some(segment.end);
             if let ExpiryReason::FullDisk(disk) = segment.reason {
                 decision.forced_by = Some(disk);
             }
-            next = self.expired_segment(segment.end, full_disk.filter(|_| decision.forced_by.is_none()));
+            start = segment.end;
+            decision.steps.push(ExpiryStep { end: segment.end, ..ExpiryStep::default() });
         }
         Ok(decision)
+    }
+
+    /// Adds the pending messages to the steps of their segments.
+    fn add_pending(&self, segments: &mut [ExpiryStep]) -> Result<(), StoreError> {
+        let Some(end) = segments.last().map(|segment| segment.end) else { return Ok(()) };
+        let store = self.replica.store();
+        let waiting = pending::waiting(&self.replica, &self.transactions, end)?;
+        for mut queue in waiting.into_iter().chain(pending::in_flight(&self.replica, end)?) {
+            while let Some(run) = queue.next_run(&self.replica, parcel_bytes(store))? {
+                let mut overhead = PARCEL_OVERHEAD_BYTES;
+                for place in &run.places {
+                    let physical_offset = run.parcel.as_ref().map_or(place.physical_offset, |own| own.as_of);
+                    let at = segments.partition_point(|segment| segment.end <= physical_offset);
+                    let Some(segment) = segments.get_mut(at) else { continue };
+                    segment.cost += cost_of(store, place) + std::mem::take(&mut overhead);
+                    segment.messages = segment.messages.saturating_add(1);
+                    if segment.hold.as_ref().is_none_or(|hold| physical_offset < hold.physical_offset) {
+                        let by = queue.by.clone();
+                        segment.hold = Some(RetentionHold { physical_offset, by, until_leader_acts: true });
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the segment that begins at the physical offset `start`, if it has expired. If `full_disk` is set, the segment
@@ -118,7 +182,10 @@ impl RetentionScan {
         let store = self.replica.store();
         let (end, last_ms) = store.next_segment(start)?;
         let size = store.max_physical_offset() - start;
-        let reason = if self.settings.bytes.is_some_and(|bytes| size > bytes) {
+        // Carried messages would otherwise push the others out.
+        let exceeds =
+            |bytes: u64| size.saturating_sub(self.replica.state().carried.bytes_from(start)) > bytes;
+        let reason = if self.settings.bytes.is_some_and(exceeds) {
             ExpiryReason::LogSize
         } else if self.may_delete_old && self.is_older(last_ms, self.settings.time) {
             ExpiryReason::Age
@@ -131,18 +198,6 @@ impl RetentionScan {
     /// Returns true if a message with the store time `stored_ms` is at least `age` old.
     fn is_older(&self, stored_ms: i64, age: Duration) -> bool {
         stored_ms <= self.time.cutoff_ms(age)
-    }
-
-    /// Returns the reason why an expired segment is kept, if there is one. `needed` are the messages that the leader still
-    /// needs for delayed deliveries and undecided transactions.
-    fn find_hold(
-        &self,
-        segment: &ExpiredSegment,
-        needed: &[RetentionHold],
-    ) -> Result<Option<RetentionHold>, StoreError> {
-        let unconsumed =
-            if self.waits_for_consumers(segment) { first_unconsumed(&self.replica)? } else { None };
-        Ok(needed.iter().chain(&unconsumed).find(|hold| hold.physical_offset < segment.end).cloned())
     }
 
     /// Returns true if the segment has to be kept in case it contains unconsumed messages. This applies for the extra time

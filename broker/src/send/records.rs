@@ -15,6 +15,7 @@ use crate::env::BrokerEnv;
 use crate::error::Error;
 use crate::traffic::Traffic;
 use crate::transactions::HalfMessageLimit;
+use crate::waiting_room::WaitingRoom;
 
 /// Region name in responses and records; RocketMQ's default.
 pub const REGION_NAME: &str = "DefaultRegion";
@@ -34,6 +35,7 @@ pub struct SendSettings {
     pub(super) unique_keys: UniqueKeys,
     /// Limits pending half messages.
     pub(super) half_message_limit: Arc<HalfMessageLimit>,
+    pub(super) waiting_room: Arc<WaitingRoom>,
     /// Counts the sizes of messages, and the messages that consumers send back.
     pub(super) traffic: Arc<Traffic>,
     /// The round-robin counter that selects a queue for messages without a queue id.
@@ -47,7 +49,7 @@ impl SendSettings {
         store_host: SocketAddr,
         (dynamic_config, entry_bytes): (Arc<DynamicConfigStore>, usize),
         delay_levels: u32,
-        (half_message_limit, traffic): (Arc<HalfMessageLimit>, Arc<Traffic>),
+        (half_message_limit, waiting_room, traffic): (Arc<HalfMessageLimit>, Arc<WaitingRoom>, Arc<Traffic>),
         env: &BrokerEnv,
     ) -> Self {
         let &BrokerEnv { process_id, salt, .. } = env;
@@ -66,6 +68,7 @@ impl SendSettings {
             clock: env.clock.clone(),
             unique_keys: UniqueKeys::new(store_host.ip(), process_id, salt),
             half_message_limit,
+            waiting_room,
             traffic,
             next_queue: AtomicU32::new(salt),
         }

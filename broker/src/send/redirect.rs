@@ -5,12 +5,13 @@
 //! topic and queue in the properties `REAL_TOPIC` and `REAL_QID`, for their later delivery.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use raftmq_message::properties::{self, names};
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, dlq_topic};
 
 use crate::error::Error;
-use crate::limits::{DELAYED_MESSAGE_GROWTH_BYTES_MAX, TIMER_DELAY_MAX};
+use crate::limits::DELAYED_MESSAGE_GROWTH_BYTES_MAX;
 use crate::transactions;
 
 /// The topic and queue in which a message is stored instead of its own, with the properties that it gets there.
@@ -75,13 +76,13 @@ pub(super) fn redirect_for_delay(
     list: &str,
     timing: DeliveryTiming,
     (topic, queue_id): (&str, i32),
-    levels: u32,
+    (levels, delay_max): (u32, Duration),
     now_ms: i64,
 ) -> Result<Option<Redirect>, Error> {
     if timing.level > 0 {
         return Ok(Some(redirect_to_delay_level(list, timing.level, (topic, queue_id), levels)));
     }
-    let due_ms = if timing.is_timed { due_ms(list, now_ms)? } else { None };
+    let due_ms = if timing.is_timed { due_ms(list, now_ms, delay_max)? } else { None };
     Ok(due_ms.map(|due_ms| redirect_to_timer_topic(list, due_ms, (topic, queue_id), now_ms)))
 }
 
@@ -139,22 +140,21 @@ pub(super) fn remove_replaced_timer(list: &str) -> Cow<'_, str> {
 }
 
 /// Returns the requested delivery time in ms since the epoch; `None` if it has passed.
-fn due_ms(list: &str, now_ms: i64) -> Result<Option<i64>, Error> {
+fn due_ms(list: &str, now_ms: i64, delay_max: Duration) -> Result<Option<i64>, Error> {
+    let invalid = || Error::InvalidDeliveryTime(delay_max.as_millis() as u64);
     if properties::get(list, names::TIMER_DEL_UNIQKEY).is_some() {
         return Err(Error::Unsupported("deleting a delayed message (TIMER_DEL_UNIQKEY) is not supported"));
     }
-    let number = |name| {
-        properties::get(list, name).map(|value| value.parse::<i64>().map_err(|_| Error::InvalidDeliveryTime))
-    };
+    let number = |name| properties::get(list, name).map(|value| value.parse::<i64>().map_err(|_| invalid()));
     let due_ms = if let Some(seconds) = number(names::TIMER_DELAY_SEC) {
         now_ms.saturating_add(seconds?.saturating_mul(1000))
     } else if let Some(delay_ms) = number(names::TIMER_DELAY_MS) {
         now_ms.saturating_add(delay_ms?)
     } else {
-        number(names::TIMER_DELIVER_MS).ok_or(Error::InvalidDeliveryTime)??
+        number(names::TIMER_DELIVER_MS).ok_or_else(invalid)??
     };
-    if due_ms.saturating_sub(now_ms) > TIMER_DELAY_MAX.as_millis() as i64 {
-        return Err(Error::InvalidDeliveryTime);
+    if due_ms.saturating_sub(now_ms) > delay_max.as_millis() as i64 {
+        return Err(invalid());
     }
     Ok((due_ms > now_ms).then_some(due_ms))
 }
@@ -199,7 +199,7 @@ mod tests {
         for (name, value) in properties::iter(list) {
             timing.add_property(name, value)?;
         }
-        redirect_for_delay(list, timing, ("T", 7), 18, NOW_MS)
+        redirect_for_delay(list, timing, ("T", 7), (18, Duration::from_millis(THREE_DAYS_MS as u64)), NOW_MS)
     }
 
     fn property_list(pairs: &[(&str, &str)]) -> String {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     fn due_ms_of(pairs: &[(&str, &str)]) -> Option<i64> {
-        due_ms(&property_list(pairs), NOW_MS).unwrap()
+        due_ms(&property_list(pairs), NOW_MS, crate::limits::TIMER_DELAY_MAX).unwrap()
     }
 
     #[test]
@@ -291,7 +291,7 @@ mod tests {
         ] {
             assert_eq!(
                 redirect_of(&property_list(&[requested])),
-                Err(Error::InvalidDeliveryTime),
+                Err(Error::InvalidDeliveryTime(THREE_DAYS_MS as u64)),
                 "{requested:?}"
             );
         }

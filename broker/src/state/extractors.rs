@@ -7,12 +7,14 @@ use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_message::{hash, timer};
 use raftmq_store::{CommittedRecord, DueTimeFunction, Extractor, KeyFunction, TagsCodeFunction};
 
+use crate::limits::INDEXED_DELAY_MAX;
+
 pub(super) const TAGS_CODE: Extractor<TagsCodeFunction> =
     Extractor { properties: &[names::TAGS, names::TIMER_OUT_MS], extract: tags_code };
 pub(super) const KEYS: Extractor<KeyFunction> =
     Extractor { properties: &[names::UNIQ_KEY, names::KEYS], extract: keys };
 pub(super) const DUE_MS: Extractor<DueTimeFunction> =
-    Extractor { properties: &[names::TIMER_OUT_MS], extract: due_ms };
+    Extractor { properties: &[names::TIMER_OUT_MS, names::TIMER_ENQUEUE_MS], extract: indexed_due_ms };
 
 /// Returns the hash of a message's tags or, in the queue of timer messages, its due time.
 fn tags_code(message: &CommittedRecord<'_>) -> i64 {
@@ -24,6 +26,14 @@ fn tags_code(message: &CommittedRecord<'_>) -> i64 {
 fn due_ms(message: &CommittedRecord<'_>) -> Option<i64> {
     let waits = message.record.topic() == TIMER_TOPIC && message.record.queue_id() == 0;
     waits.then(|| timer::read_due_ms(message.property(names::TIMER_OUT_MS)))
+}
+
+/// Returns the due time of a timer message, unless it waits too long for the index; see `waiting_timers.rs`.
+fn indexed_due_ms(message: &CommittedRecord<'_>) -> Option<i64> {
+    let due_ms = due_ms(message)?;
+    let sent_ms = message.property(names::TIMER_ENQUEUE_MS).and_then(|ms| ms.parse().ok()).unwrap_or(due_ms);
+    let delay_ms = due_ms.saturating_sub(sent_ms.max(message.record.store_timestamp_ms()));
+    (delay_ms <= INDEXED_DELAY_MAX.as_millis() as i64).then_some(due_ms)
 }
 
 /// Passes a message's unique key and each of its `KEYS` to `add`. Records whose `sys_flag` marks them as prepared or rolled back

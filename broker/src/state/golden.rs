@@ -174,8 +174,25 @@ fn changes() -> Vec<(&'static str, Change)> {
             change::<RetryCutoffs>(NamedCommand::Add { value: RetryCutoff::new("q", None, 9), max: 9 }),
         ),
         ("cutoff deleted", change::<RetryCutoffs>(NamedCommand::Delete { name: "q ".into() })),
+        ("parcel put", change::<Carried>(CarryCommand::Put { queue: ("t".into(), 1), parcel: PARCEL })),
+        ("parcels expired", change::<Carried>(CarryCommand::Expire(2))),
+        (
+            "recall forgotten",
+            change::<Carried>(CarryCommand::ForgetRecalls(vec![Recall { due_ms: 1, offset: 2 }])),
+        ),
     ]
 }
+
+const PARCEL: Parcel = Parcel {
+    number: 1,
+    replaces: None,
+    as_of: 2,
+    offsets: 3..4,
+    physical_offsets: 5..6,
+    count: 7,
+    bytes: 8,
+    first_due_ms: 9,
+};
 
 const TERMS: LeaseTerms = LeaseTerms {
     popped_ms: 1,
@@ -250,7 +267,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        11,
+        12,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

@@ -20,6 +20,7 @@
 //! | [`RequestModes`] | 14 | the groups that pop a topic instead of pulling it |
 //! | [`Recalls`] | 15 | recalled timer messages |
 //! | [`RetryCutoffs`] | 16 | skipped retries that still wait for their delay |
+//! | [`Carried`] | 17 | the places of pending messages whose segments have expired |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -28,6 +29,7 @@
 //! single pass for all views. When a member first starts with a new view, it rebuilds all views from the log.
 
 mod by_queue;
+mod carried;
 mod config_overrides;
 mod delay;
 mod expiry_offsets;
@@ -58,6 +60,7 @@ use raftmq_store::{
     ConsumeQueues, DEFAULT_UNITS_PER_FILE, IndexFiles, IndexShape, OpenFiles, TimerIndex, ViewSet,
 };
 
+pub use carried::{CARRY_FEATURE_LEVEL, Carried, CarryCommand, Parcel, QueueName};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
@@ -113,16 +116,21 @@ pub struct State {
     pub request_modes: Arc<RequestModes>,
     pub recalls: Arc<Recalls>,
     pub retry_cutoffs: Arc<RetryCutoffs>,
+    pub carried: Arc<Carried>,
 }
 
 impl Default for State {
     fn default() -> Self {
         let (topics, locks) = (Arc::<Topics>::default(), Arc::<Locks>::default());
         let offsets = Arc::new(Offsets::new(topics.clone()));
-        let (pops, delay) = (Arc::new(Pops::new(offsets.clone())), Arc::<DelayTable>::default());
+        let delay = Arc::<DelayTable>::default();
+        let recalls = Arc::new(Recalls::new(delay.clone()));
+        let carried = Arc::new(Carried::new(recalls.clone()));
+        let pops = Arc::new(Pops::new(offsets.clone(), carried.clone()));
         Self {
             removals: Arc::new(Removals::new(topics.clone(), offsets.clone(), locks.clone(), pops.clone())),
-            recalls: Arc::new(Recalls::new(delay.clone())),
+            recalls,
+            carried,
             topics,
             groups: Arc::default(),
             offsets,
@@ -168,6 +176,7 @@ impl State {
             .with(self.request_modes.clone())
             .with(self.recalls.clone())
             .with(self.retry_cutoffs.clone())
+            .with(self.carried.clone())
     }
 }
 

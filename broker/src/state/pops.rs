@@ -15,6 +15,7 @@ use raftmq_world::Mutation;
 use serde::{Deserialize, Serialize};
 
 use super::by_queue::QueueMap;
+use super::carried::Carried;
 use super::leases::{Lease, LeaseTerms, QueueLeases};
 use super::offsets::{OffsetCommit, Offsets};
 
@@ -107,6 +108,7 @@ impl PopCommand {
 #[derive(Debug)]
 pub struct Pops {
     offsets: Arc<Offsets>,
+    carried: Arc<Carried>,
     content: RwLock<Content>,
 }
 
@@ -127,8 +129,8 @@ pub struct PopQueueImage {
 }
 
 impl Pops {
-    pub(super) fn new(offsets: Arc<Offsets>) -> Self {
-        Self { offsets, content: RwLock::default() }
+    pub(super) fn new(offsets: Arc<Offsets>, carried: Arc<Carried>) -> Self {
+        Self { offsets, carried, content: RwLock::default() }
     }
 
     /// Returns the number of messages in flight of all groups.
@@ -185,6 +187,7 @@ impl Pops {
     }
 
     pub(super) fn forget_topic(&self, topic: &str) {
+        self.carried.forget_topic(topic);
         let mut content = self.content.write();
         content.queues.remove_topic(topic);
         content.count = content.queues.all().map(|(.., leases)| leases.count()).sum();
@@ -244,9 +247,15 @@ impl Pops {
             .partition(|commit| self.get(&commit.group, &commit.topic, commit.queue_id).is_some());
         self.offsets.commit(&others);
         for OffsetCommit { group, topic, queue_id, offset } in leased {
+            let parcels = self.carried.of_queue(&topic, queue_id);
             self.change_queue(&PopQueue { group, topic, queue_id }, |leases| {
-                while let Some(passed) = leases.first().filter(|first| *first < offset) {
+                let passed: Vec<_> = leases.messages_from(0).take_while(|(own, _)| *own < offset).collect();
+                for (passed, terms) in passed {
                     leases.remove(passed);
+                    // No pull gets a carried message, so it has to become a retry now.
+                    if !leases.is_orderly && parcels.iter().any(|parcel| parcel.offsets.contains(&passed)) {
+                        leases.insert(passed, LeaseTerms { invisible_ms: 0, ..terms });
+                    }
                 }
                 leases.next = leases.next.max(offset);
                 true

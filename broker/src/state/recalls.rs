@@ -44,6 +44,7 @@ struct Content {
     minutes: BTreeMap<i64, Arc<BTreeSet<u64>>>,
     /// The last minute whose recalls were removed.
     forgotten: Option<i64>,
+    count: usize,
 }
 
 impl Recalls {
@@ -62,7 +63,20 @@ impl Recalls {
     /// Returns the number of recalled messages that the delivery has not reached yet, in whole minutes.
     pub(crate) fn waiting_count(&self) -> usize {
         let reached = self.delay.timer_progress().due_ms / MINUTE_MS;
-        self.content.read().minutes.range(reached..).map(|(_, offsets)| offsets.len()).sum()
+        let content = self.content.read();
+        content.count - content.minutes.range(..reached).map(|(_, offsets)| offsets.len()).sum::<usize>()
+    }
+
+    /// Removes the recalls of messages that no longer exist, which could otherwise stay for a year.
+    pub(super) fn forget(&self, recalls: &[Recall]) {
+        let Content { minutes, count, .. } = &mut *self.content.write();
+        for Recall { due_ms, offset } in recalls {
+            let Some(offsets) = minutes.get_mut(&(due_ms / MINUTE_MS)) else { continue };
+            *count -= usize::from(Arc::make_mut(offsets).remove(offset));
+            if offsets.is_empty() {
+                minutes.remove(&(due_ms / MINUTE_MS));
+            }
+        }
     }
 
     /// Returns the outcome of a recall that can change nothing, and `None` if the message still waits.
@@ -97,23 +111,26 @@ impl Table for Recalls {
             return Ok(outcome);
         }
         let progress = self.delay.timer_progress();
-        let Content { minutes, forgotten } = &mut *self.content.write();
+        let Content { minutes, forgotten, count } = &mut *self.content.write();
         while let Some(first) = minutes.first_entry()
             && *first.key() < progress.due_ms / MINUTE_MS - REMEMBERED_MINUTES
             && first.get().last() < Some(&progress.scanned)
         {
+            *count -= first.get().len();
             *forgotten = Some(first.remove_entry().0).max(*forgotten);
         }
         Arc::make_mut(minutes.entry(recall.due_ms / MINUTE_MS).or_default()).insert(recall.offset);
+        *count += 1;
         Ok(RecallOutcome::Recalled)
     }
 
     fn has_image(&self) -> bool {
-        !self.content.read().minutes.is_empty()
+        let content = self.content.read();
+        content.count > 0 || content.forgotten.is_some()
     }
 
     fn capture_image(&self) -> impl FnOnce() -> Self::Image + Send + Sync + 'static {
-        let Content { minutes, forgotten } = self.content.read().clone();
+        let Content { minutes, forgotten, .. } = self.content.read().clone();
         move || {
             (
                 minutes
@@ -126,11 +143,12 @@ impl Table for Recalls {
     }
 
     fn restore(&self, (minutes, forgotten): Self::Image) -> Result<(), StoreError> {
-        let minutes = minutes
+        let minutes: BTreeMap<_, _> = minutes
             .into_iter()
             .map(|(minute, offsets)| (minute, Arc::new(BTreeSet::from_iter(offsets))))
             .collect();
-        *self.content.write() = Content { minutes, forgotten };
+        let count = minutes.values().map(|offsets| offsets.len()).sum();
+        *self.content.write() = Content { minutes, forgotten, count };
         Ok(())
     }
 }

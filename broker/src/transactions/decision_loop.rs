@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftmq_raft::RoleState;
-use raftmq_store::{Store, StoreError};
+use raftmq_store::StoreError;
 use raftmq_world::{Clock as _, Mutation};
 use tokio::sync::watch;
 
@@ -22,7 +22,7 @@ use super::service::{TransactionCounts, Transactions};
 use crate::error::{Error, LimitReached};
 use crate::group_clock::ClockReading;
 use crate::limits::{MESSAGE_VISIBILITY_WAIT_MAX, TRANSACTIONS_PER_ENTRY};
-use crate::replica::TermEntry;
+use crate::replica::{Replica, TermEntry};
 use crate::term_entry::{self, TermEntryOutcome};
 
 /// Pause before a retry when the log accepts no transaction decisions or the store cannot be read.
@@ -160,13 +160,12 @@ impl Transactions {
         let (replica, transaction_state, planner) =
             (self.replica.clone(), self.transaction_state.clone(), self.planner.clone());
         let replaying = self.threads.run(move || {
-            let store = replica.store();
-            let is_more = replay_queues(&mut transaction_state.lock(), store, &now, update);
+            let is_more = replay_queues(&mut transaction_state.lock(), &replica, &now, update);
             let progress = is_more.map(|is_more| match limit {
                 _ if is_more => ReplayProgress::More,
                 None => ReplayProgress::Plan(TransactionPlan::default()),
                 Some(limit) => ReplayProgress::Plan(planner.plan_entry(
-                    (store, &transaction_state),
+                    (&replica, &transaction_state),
                     &mut ends,
                     limit,
                     (&now, MESSAGE_VISIBILITY_WAIT_MAX),
@@ -298,11 +297,14 @@ impl Transactions {
 /// reservations, and once the group's time is known, the due times of checks are recomputed.
 fn replay_queues(
     transaction_state: &mut TransactionState,
-    store: &Store,
+    replica: &Replica,
     now: &ClockReading,
     update: LeadershipUpdate,
 ) -> Result<bool, StoreError> {
-    let is_more = transaction_state.replay_new_records(store, now, TRANSACTIONS_PER_ENTRY)?;
+    if update.is_new_term {
+        transaction_state.confirm_parcels(replica);
+    }
+    let is_more = transaction_state.replay_new_records(replica, now, TRANSACTIONS_PER_ENTRY)?;
     if !is_more && update.is_new_term {
         transaction_state.pending.release_all_half_messages();
     }

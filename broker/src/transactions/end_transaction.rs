@@ -5,6 +5,7 @@ use std::time::Duration;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::TRANS_HALF_TOPIC;
+use raftmq_store::LogSlice;
 use tokio::sync::oneshot;
 
 use crate::error::Error;
@@ -29,6 +30,7 @@ impl EndTransaction {
         search: &MessageSearch,
         (topic, key): (&str, String),
         is_commit: bool,
+        find_carried: impl FnOnce(&str) -> Option<LogSlice>,
     ) -> Result<Option<Self>, Error> {
         let query = KeyQuery { topic: TRANS_HALF_TOPIC.to_owned(), key, stored_ms: (0, i64::MAX), max: 1 };
         // Any producer can give the same key to half messages of its own topics.
@@ -36,7 +38,8 @@ impl EndTransaction {
             half.property(names::REAL_TOPIC) == Some(topic)
                 && half.property(names::UNIQ_KEY) == Some(&query.key)
         })?;
-        let half = found.first().and_then(|record| RecordView::parse(record).ok());
+        let found = found.into_iter().next().or_else(|| find_carried(&query.key));
+        let half = found.as_ref().and_then(|record| RecordView::parse(record).ok());
         Ok(half.map(|half| Self {
             group: half.property(names::PGROUP).map(str::to_owned),
             queue_offset: half.queue_offset(),

@@ -40,6 +40,7 @@ mod service;
 pub use end_transaction::EndTransaction;
 pub use half_message_limit::HalfMessageLimit;
 pub use plan::{CheckMessage, TransactionCheck};
+pub(crate) use queries::OpenTransactions;
 pub use queries::PendingTransaction;
 pub(crate) use records::HALF_MESSAGE_GROWTH_BYTES_MAX;
 pub use records::PRODUCER_ID_PROPERTY;

@@ -51,6 +51,13 @@ pub(super) struct PendingHalfMessage {
     pub(super) is_reserved: bool,
 }
 
+impl PendingHalfMessage {
+    /// Returns the time since which the message waits for its next check.
+    pub(super) fn since_ms(&self) -> i64 {
+        self.check_delay.since_ms
+    }
+}
+
 /// Data of a half message that becomes pending.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewHalfMessage<'a> {
@@ -123,9 +130,14 @@ impl PendingHalfMessages {
         self.halves.first_key_value().map(|(offset, _)| *offset)
     }
 
-    /// Returns the physical offset of the first pending half message.
-    pub(super) fn first_physical_offset(&self) -> Option<u64> {
-        self.halves.first_key_value().map(|(_, half)| half.physical_offset)
+    /// Gives a carried half message the checks that its parcel states.
+    pub(super) fn restore_checks(&mut self, offset: u64, checks: u32, delay: CheckDelay, now: &ClockReading) {
+        self.record_check(offset, delay, now);
+        self.halves.entry(offset).and_modify(|half| half.checks = checks);
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.halves.len()
     }
 
     /// Looks up a half message by its queue offset.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use raftmq_message::topic::TRANS_HALF_TOPIC;
-use raftmq_store::{LogSlice, Store, StoreError};
+use raftmq_store::LogSlice;
 
 use super::end_transaction::{EndTransaction, PendingEndTransaction};
 use super::op_message::{self, OFFSET_BYTES_MAX, OP_MESSAGE_BYTES_MAX, OpKind, ReplayStart};
@@ -21,7 +21,8 @@ use super::replay::TransactionState;
 use crate::dynamic_config::DynamicConfigStore;
 use crate::error::Error;
 use crate::group_clock::ClockReading;
-use crate::replica::TermEntry;
+use crate::replica::{Replica, TermEntry};
+use crate::whole_queue::{WholeQueue, record_at};
 
 /// A half message whose producers have to be asked for a decision.
 #[derive(Debug)]
@@ -57,7 +58,7 @@ impl TransactionCheck {
         Some(CheckMessage {
             unique_key: message.unique_key().to_owned(),
             queue_offset: message.queue_offset(),
-            physical_offset: self.record.physical_offset(),
+            physical_offset: message.physical_offset(),
             record,
         })
     }
@@ -104,15 +105,6 @@ pub(super) struct EntryLimit {
 /// Delay before an unreadable half message is checked again.
 pub(super) const UNREADABLE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns the record of a half message, or `None` if the log no longer holds it.
-fn read_half_message(store: &Store, offset: u64) -> Result<Option<LogSlice>, StoreError> {
-    let Some(queue) = store.queue(TRANS_HALF_TOPIC, 0) else { return Ok(None) };
-    match queue.try_read(offset, 1)?.first() {
-        Some(unit) => store.record(unit.physical_offset, unit.size),
-        None => Ok(None),
-    }
-}
-
 /// Plans entries from requests and due checks.
 #[derive(Clone)]
 pub(super) struct TransactionPlanner {
@@ -134,7 +126,7 @@ enum EndTransactionOutcome {
 
 /// A plan under construction.
 struct PlanBuilder<'a> {
-    store: &'a Store,
+    replica: &'a Replica,
     transaction_state: &'a Mutex<TransactionState>,
     limit: EntryLimit,
     store_host: SocketAddr,
@@ -152,7 +144,7 @@ impl TransactionPlanner {
     /// part of another entry in flight.
     pub(super) fn plan_entry(
         &self,
-        (store, transaction_state): (&Store, &Mutex<TransactionState>),
+        (replica, transaction_state): (&Replica, &Mutex<TransactionState>),
         ends: &mut VecDeque<PendingEndTransaction>,
         limit: EntryLimit,
         (now, patience): (&ClockReading, Duration),
@@ -161,7 +153,7 @@ impl TransactionPlanner {
             (self.store_host, self.dynamic_config.current().transactions.checks_max);
         let (records, decided, plan) = Default::default();
         let mut builder =
-            PlanBuilder { store, transaction_state, limit, store_host, records, count: 0, decided, plan };
+            PlanBuilder { replica, transaction_state, limit, store_host, records, count: 0, decided, plan };
         let mut later = VecDeque::new();
         while let Some(pending_end) = ends.pop_front() {
             match builder
@@ -210,9 +202,10 @@ impl PlanBuilder<'_> {
         };
         // Read the dispatch position before looking up the record. In the other order, a half message that is dispatched between
         // the two reads would be reported as nonexistent.
-        let dispatched = self.store.dispatched_physical_offset();
-        let Some(record) = self.store.record_at(physical_offset) else {
-            let is_ahead = (dispatched..self.store.max_physical_offset()).contains(&physical_offset);
+        let dispatched = self.replica.store().dispatched_physical_offset();
+        let Some(record) = record_at(self.replica, physical_offset) else {
+            let is_ahead =
+                (dispatched..self.replica.store().max_physical_offset()).contains(&physical_offset);
             return if is_ahead { later() } else { EndTransactionOutcome::Answered(Err(NO_HALF_MESSAGE)) };
         };
         let Some(message) = HalfMessage::read(&record) else {
@@ -276,7 +269,7 @@ impl PlanBuilder<'_> {
             named.collect::<Vec<_>>()
         };
         for (offset, half, group) in due {
-            let record = match read_half_message(self.store, offset) {
+            let record = match WholeQueue::new(self.replica, TRANS_HALF_TOPIC, 0).message_at(offset) {
                 Ok(record) => record,
                 Err(error) => {
                     tracing::warn!(%error, offset, "a half message cannot be read; its check is postponed");

@@ -1,14 +1,18 @@
 //! Queries about pending half messages.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_message::topic::TRANS_HALF_TOPIC;
-use raftmq_store::{Store, StoreError};
+use parking_lot::Mutex;
+use raftmq_store::LogSlice;
 use raftmq_world::Clock as _;
 
 use super::records::HalfMessage;
+use super::replay::TransactionState;
 use super::service::Transactions;
+use crate::replica::Replica;
+use crate::whole_queue::record_at;
 
 /// A pending half message, as reported to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +35,40 @@ pub struct PendingTransaction {
     pub next_check_in: Duration,
 }
 
+/// The pending half messages, for other threads. Its calls wait while the replay waits for the disk.
+#[derive(Clone)]
+pub(crate) struct OpenTransactions(Arc<Mutex<TransactionState>>);
+
+impl OpenTransactions {
+    /// Returns the physical offset below which this member has read all half messages and op messages.
+    pub(crate) fn read_end(&self) -> u64 {
+        self.0.lock().read_end
+    }
+
+    /// Returns [`Self::read_end`], and for each half message below `end` its checks and the time of the last.
+    pub(crate) fn checks_below(&self, end: u64) -> (u64, BTreeMap<u64, (i64, u32)>) {
+        let state = self.0.lock();
+        let below = state.pending.range_from(0).take_while(|(_, half)| half.physical_offset < end);
+        (state.read_end, below.map(|(offset, half)| (offset, (half.since_ms(), half.checks))).collect())
+    }
+
+    /// Returns the last pending half message with this topic and unique key.
+    pub(crate) fn find(&self, replica: &Replica, topic: &str, unique_key: &str) -> Option<LogSlice> {
+        let physical_offset = self.0.lock().pending.by_key(topic, unique_key)?.1.physical_offset;
+        let is_it = |half: HalfMessage<'_>| half.topic() == topic && half.unique_key() == unique_key;
+        record_at(replica, physical_offset).filter(|slice| HalfMessage::read(slice).is_some_and(is_it))
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.lock().pending.count()
+    }
+
+    /// Returns one queue offset in every `step`.
+    pub(crate) fn offsets(&self, step: usize) -> Vec<u64> {
+        self.0.lock().pending.range_from(0).step_by(step).map(|(offset, _)| offset).collect()
+    }
+}
+
 impl Transactions {
     /// Returns true if this member has seen no commit, rollback or discard for the half message at an offset.
     pub fn is_pending(&self, queue_offset: u64) -> bool {
@@ -39,23 +77,8 @@ impl Transactions {
             || transaction_state.pending.get(queue_offset).is_some()
     }
 
-    /// Returns a function that finds the lowest physical offset that undecided transactions still need. The function has to
-    /// run on a thread that may wait for the disk.
-    pub(crate) fn first_needed_offset(
-        &self,
-    ) -> impl FnOnce(&Store) -> Result<Option<u64>, StoreError> + Send + use<> {
-        let transaction_state = self.transaction_state.clone();
-        move |store| {
-            // The result is the earlier of the first pending half message and the first one that this member has not read yet. Op
-            // messages can be ignored, because they come after their half messages in the log.
-            let (pending, halves) = {
-                let transaction_state = transaction_state.lock();
-                (transaction_state.pending.first_physical_offset(), transaction_state.next_half_offset())
-            };
-            let queue = store.queue(TRANS_HALF_TOPIC, 0);
-            let unread = queue.map_or(Ok(None), |queue| queue.physical_offset_from(halves))?;
-            Ok(pending.into_iter().chain(unread).min())
-        }
+    pub(crate) fn open_transactions(&self) -> OpenTransactions {
+        OpenTransactions(self.transaction_state.clone())
     }
 
     /// Returns the number of pending half messages by producer group.
@@ -80,7 +103,7 @@ impl Transactions {
             named.filter(|(_, _, name)| group.is_none_or(|group| group == &**name)).take(max).collect()
         };
         let described = halves.into_iter().filter_map(|(queue_offset, half, group)| {
-            let record = self.replica.store().record_at(half.physical_offset)?;
+            let record = record_at(&self.replica, half.physical_offset)?;
             let message = HalfMessage::read(&record)?;
             Some(PendingTransaction {
                 group: group.to_string(),
@@ -99,14 +122,7 @@ impl Transactions {
     /// Returns the queue offset and physical offset of the last pending half message with this topic and
     /// unique key.
     pub fn find_pending(&self, topic: &str, unique_key: &str) -> Option<(u64, u64)> {
-        let (queue_offset, physical_offset) = {
-            let transaction_state = self.transaction_state.lock();
-            let (offset, half) = transaction_state.pending.by_key(topic, unique_key)?;
-            (offset, half.physical_offset)
-        };
-        let record = self.replica.store().record_at(physical_offset)?;
-        let message = HalfMessage::read(&record)?;
-        let is_it = message.topic() == topic && message.unique_key() == unique_key;
-        is_it.then_some((queue_offset, physical_offset))
+        let slice = self.open_transactions().find(&self.replica, topic, unique_key)?;
+        HalfMessage::read(&slice).map(|message| (message.queue_offset(), message.physical_offset()))
     }
 }

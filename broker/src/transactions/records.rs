@@ -49,6 +49,10 @@ impl<'a> HalfMessage<'a> {
         self.record.queue_offset() as u64
     }
 
+    pub(super) fn physical_offset(&self) -> u64 {
+        self.record.physical_offset().cast_unsigned()
+    }
+
     pub(super) fn stored_ms(&self) -> i64 {
         self.record.store_timestamp_ms()
     }

@@ -2,9 +2,10 @@
 //! this, so a new leader knows them.
 //!
 //! Both queues are read together, in the order of the log. The last op message contains the offsets at which
-//! to start.
+//! to start. Parcels hold the pending half messages that have expired, with their checks up to a point from
+//! which the log still has all op messages. A follower starts again if records expire before it reads them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,9 @@ use super::op_message::{self, OpKind, ReplayStart};
 use super::pending::{CheckDelay, NewHalfMessage, PendingHalfMessages};
 use crate::dynamic_config::{DynamicConfigStore, TransactionCheckTimes};
 use crate::group_clock::ClockReading;
-use crate::limits::TIMER_DELAY_MAX;
+use crate::limits::CHECK_IMMUNITY_MAX;
+use crate::replica::Replica;
+use crate::whole_queue::WholeQueue;
 
 /// This many ConsumeQueue units are read at a time.
 const UNITS_PER_READ: usize = 256;
@@ -36,6 +39,14 @@ pub(super) struct TransactionState {
     /// Offset pairs at which a later replay could start, oldest first. In each pair, the op messages before `op_offset` refer
     /// only to half messages before `half_offset`.
     replay_starts: VecDeque<ReplayStart>,
+    /// Both queues are read below this physical offset.
+    pub(super) read_end: u64,
+    /// For the first offset of each parcel that the replay began with, the end of the checks that it states.
+    counted_checks: BTreeMap<u64, u64>,
+    /// The half messages below this offset had expired when the replay began.
+    first_unexpired: u64,
+    /// True if this member has led since the replay began; see [`Self::confirm_parcels`].
+    is_confirmed: bool,
 }
 
 /// Reads one of the two queues in batches.
@@ -75,6 +86,9 @@ impl<'a> QueueReader<'a> {
     /// `None` if the log no longer holds it.
     fn read_next(&mut self, unit: Unit) -> Result<(u64, Option<LogSlice>), StoreError> {
         let record = self.store.record(unit.physical_offset, unit.size)?;
+        if record.is_none() && self.next < self.range().start {
+            return Err(StoreError::Illegal(format!("{} has expired while it was read", self.topic)));
+        }
         self.units.pop_front();
         self.next += 1;
         Ok((self.next - 1, record))
@@ -89,7 +103,60 @@ impl TransactionState {
             next_offsets: None,
             from: 0,
             replay_starts: VecDeque::new(),
+            read_end: 0,
+            counted_checks: BTreeMap::new(),
+            first_unexpired: 0,
+            is_confirmed: false,
         }
+    }
+
+    /// Starts again, once, if parcels hold messages that had expired when the replay began. A member that was
+    /// catching up may have lacked these parcels then, but a new leader has all.
+    pub(super) fn confirm_parcels(&mut self, replica: &Replica) {
+        let parcels = replica.state().carried.of_queue(TRANS_HALF_TOPIC, 0);
+        if !self.is_confirmed && parcels.first().is_some_and(|own| own.offsets.start < self.first_unexpired) {
+            *self = Self::new(self.dynamic_config.clone());
+        }
+        self.is_confirmed = true;
+    }
+
+    /// Starts with the carried half messages. Returns `None` while a parcel is not dispatched.
+    fn start(
+        &mut self,
+        replica: &Replica,
+        unexpired: ReplayStart,
+        op_end: u64,
+        now: &ClockReading,
+    ) -> Result<Option<ReplayStart>, StoreError> {
+        let is_confirmed = self.is_confirmed && self.next_offsets.is_none();
+        *self = Self { is_confirmed, ..Self::new(self.dynamic_config.clone()) };
+        let start = self.find_replay_start(replica.store(), &(unexpired.op_offset..op_end))?;
+        let carried = start.half_offset..unexpired.half_offset;
+        let queue = WholeQueue::new(replica, TRANS_HALF_TOPIC, 0);
+        for parcel in replica.state().carried.of_queue(TRANS_HALF_TOPIC, 0).iter() {
+            if !queue.is_dispatched(parcel) {
+                return Ok(None);
+            }
+            self.counted_checks.insert(parcel.offsets.start, parcel.as_of);
+            let messages = queue.open(parcel)?.into_iter();
+            for (place, record) in messages.filter(|(place, _)| carried.contains(&place.offset)) {
+                self.add_half_message(place.offset, place.physical_offset, Some(record), now);
+                if place.checks > 0 {
+                    let delay = CheckDelay::new(place.time_ms, self.check_times().interval);
+                    self.pending.restore_checks(place.offset, place.checks, delay, now);
+                }
+            }
+        }
+        self.first_unexpired = unexpired.half_offset;
+        self.from = self.from.max(unexpired.half_offset);
+        self.advance(self.from, start.op_offset.max(unexpired.op_offset));
+        Ok(self.next_offsets)
+    }
+
+    /// Returns true if a half message's parcel has counted the check at this physical offset.
+    fn is_counted(&self, offset: u64, physical_offset: u64) -> bool {
+        let parcel = self.counted_checks.range(..=offset).next_back();
+        offset < self.first_unexpired && parcel.is_some_and(|(_, end)| physical_offset < *end)
     }
 
     fn check_times(&self) -> TransactionCheckTimes {
@@ -117,41 +184,41 @@ impl TransactionState {
     /// Reads at most `max` new records of half messages and op messages. Returns true if there may be more.
     pub(super) fn replay_new_records(
         &mut self,
-        store: &Store,
+        replica: &Replica,
         now: &ClockReading,
         max: usize,
     ) -> Result<bool, StoreError> {
+        let store = replica.store();
         // Read both queues only as far as the log is completely dispatched. ConsumeQueues are written one after the other, so
         // beyond that point one queue can be ahead of the other.
         let horizon = store.dispatched_physical_offset();
         let queue = |topic| QueueReader::new(store, topic, horizon);
         let (mut half_queue, mut op_queue) = (queue(TRANS_HALF_TOPIC), queue(TRANS_OP_HALF_TOPIC));
         let (op_range, stored) = (op_queue.range(), half_queue.range());
+        let unexpired = ReplayStart { half_offset: stored.start, op_offset: op_range.start };
         let next = match self.next_offsets {
-            Some(next) => next,
-            None => self.find_replay_start(store, &op_range)?,
+            Some(next) if next.half_offset >= stored.start && next.op_offset >= op_range.start => Some(next),
+            _ => self.start(replica, unexpired, op_range.end, now)?,
         };
-        // Half messages that the log no longer holds count as decided. On a follower that catches up, their op messages can expire
-        // before they are read.
-        self.from = self.from.max(stored.start);
-        while let Some(expired) = self.pending.first_queue_offset().filter(|offset| *offset < stored.start) {
-            self.pending.remove(expired);
-        }
-        (half_queue.next, half_queue.end) = (next.half_offset.max(stored.start), stored.end);
-        (op_queue.next, op_queue.end) = (next.op_offset.max(op_range.start), op_range.end);
+        let Some(next) = next else { return Ok(false) };
+        (half_queue.next, half_queue.end) = (next.half_offset, stored.end);
+        (op_queue.next, op_queue.end) = (next.op_offset, op_range.end);
         for _ in 0..max {
             let (half, op) = (half_queue.peek()?, op_queue.peek()?);
             match (half, op) {
                 (Some(half), op) if op.is_none_or(|op| half.physical_offset < op.physical_offset) => {
                     let (offset, record) = half_queue.read_next(half)?;
                     self.add_half_message(offset, half.physical_offset, record, now);
+                    self.read_end = half.physical_offset + 1;
                 }
                 (_, Some(op)) => {
                     let (_, record) = op_queue.read_next(op)?;
                     self.apply_op(record, now);
+                    self.read_end = op.physical_offset + 1;
                 }
                 _ => {
                     self.advance(half_queue.next, op_queue.next);
+                    self.read_end = horizon;
                     return Ok(false);
                 }
             }
@@ -210,7 +277,7 @@ impl TransactionState {
             properties::get_each(record.properties(), wanted).map(Option::unwrap_or_default);
         let own: Option<u32> = immunity.parse().ok();
         let first = own.map_or(self.check_times().first, |seconds| {
-            Duration::from_secs(seconds.into()).min(TIMER_DELAY_MAX)
+            Duration::from_secs(seconds.into()).min(CHECK_IMMUNITY_MAX)
         });
         let check_delay = CheckDelay::new(record.store_timestamp_ms(), first);
         let key = (topic, unique_key);
@@ -225,6 +292,7 @@ impl TransactionState {
         let check_delay = CheckDelay::new(record.store_timestamp_ms(), self.check_times().interval);
         for offset in offsets {
             match kind {
+                OpKind::Checked if self.is_counted(offset, record.physical_offset().cast_unsigned()) => {}
                 OpKind::Checked => self.pending.record_check(offset, check_delay, now),
                 OpKind::Decided if !self.pending.remove(offset) && offset >= self.from => {
                     let at = record.physical_offset();

@@ -83,7 +83,7 @@ impl From<Error> for Failure {
         let code = match &error {
             Error::NoTopic(name) => return Self::no_topic(name),
             Error::WrongMessageType { .. } => Some(Code::MessagePropertyConflictWithType),
-            Error::InvalidDeliveryTime => Some(Code::IllegalDeliveryTime),
+            Error::InvalidDeliveryTime(_) => Some(Code::IllegalDeliveryTime),
             Error::InvalidGroup(_) | Error::GroupNameTooLong(_) => Some(Code::IllegalConsumerGroup),
             Error::Name(_) | Error::TopicTooLong(_) | Error::SendForbidden(_) => Some(Code::IllegalTopic),
             _ => None,

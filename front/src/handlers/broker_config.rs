@@ -10,7 +10,6 @@ use raftmq_remoting::{Command, Ext, java_properties};
 
 use crate::group::group_context::GroupContext;
 use crate::group::registration_status::broker_id;
-use crate::limits::TIMER_DELAY_MAX;
 use crate::reply::{HandlerResult, Refusal, Reply};
 
 /// Handles request 26: returns all settings as Java properties, sorted by name.
@@ -72,11 +71,12 @@ fn all_settings(context: &GroupContext) -> BTreeMap<&'static str, String> {
         ("raftNodeId", config.node_id.to_string()),
         ("raftPeers", members.collect::<Vec<_>>().join(",")),
         ("storePathRootDir", group.dir.display().to_string()),
-        ("timerMaxDelaySec", TIMER_DELAY_MAX.as_secs().to_string()),
     ];
     let fixed = FIXED_SETTINGS.map(|(name, value)| (name, value.to_owned()));
     let dynamic_config = context.broker.dynamic_config.current();
-    fixed.into_iter().chain(own).chain(dynamic_config.values()).collect()
+    let delay_max = context.broker.waiting_room.delay_max(dynamic_config.timer_delay_max);
+    let in_force = [("timerMaxDelaySec", delay_max.as_secs().to_string())];
+    fixed.into_iter().chain(own).chain(dynamic_config.values()).chain(in_force).collect()
 }
 
 /// RocketMQ settings that can only be set at startup, each with the command-line flag that sets it.

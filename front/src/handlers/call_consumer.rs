@@ -49,7 +49,7 @@ pub(crate) async fn consume_directly(context: Arc<GroupContext>, command: Comman
         let remark = format!("can not find message by the offset, {}", id.physical_offset);
         Refusal::error(remark)
     };
-    let record = context.replica.store().record_at(id.physical_offset).ok_or_else(missing)?.into_slice();
+    let record = context.broker.queues.record_at(id.physical_offset.cast_signed()).ok_or_else(missing)?;
     let mut ext = command.ext.clone();
     ext.set("brokerName", &context.config.broker_name);
     call_consumer(&context, &header, request_to_client(command.code, ext).with_body(record)).await

@@ -9,6 +9,7 @@ use raftmq_broker::clients::{Client, Connection};
 use raftmq_broker::transactions::{
     CheckMessage, EndTransaction, PRODUCER_ID_PROPERTY, PendingTransaction, TransactionCheck,
 };
+use raftmq_broker::whole_queue::WholeQueue;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::{RecordView, sys_flag};
 use raftmq_message::topic::TRANS_HALF_TOPIC;
@@ -69,9 +70,7 @@ fn select_producer(
     times: u32,
 ) -> Option<Client<ClientConnection>> {
     let mut producers = context.broker.clients.producer_group(group)?;
-    let store = context.replica.store();
-    let unit = store.queue(TRANS_HALF_TOPIC, 0)?.get(queue_offset)?;
-    let record = store.record(unit.physical_offset, unit.size).ok()??;
+    let record = WholeQueue::new(&context.replica, TRANS_HALF_TOPIC, 0).message_at(queue_offset).ok()??;
     let check = Command::request(request::CHECK_TRANSACTION_STATE, Ext::new()).with_body(record);
     let half = RecordView::parse(&check.body).ok()?;
     // Another member checks its own clients when it passes the request on.

@@ -95,9 +95,8 @@ async fn delivered_delayed_message_does_not_block_deletion() {
     stop_members(members).await;
 }
 
-/// A delayed message's segment is kept until the message is delivered. So the deletion of the first segment proves the delivery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delayed_message_is_delivered_on_a_full_disk() {
+async fn delayed_message_outlives_its_segment_on_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let members = start_group(1, Duration::from_secs(2), dir.path()).await;
     wait_until(|| leader(&members).is_some()).await;
@@ -109,6 +108,10 @@ async fn delayed_message_is_delivered_on_a_full_disk() {
     assert_eq!(member.group.store().min_physical_offset(), 0);
     wait_until(|| member.group.store().min_physical_offset() > 0).await;
     assert!(member.group.check_disk_space().is_err());
+    member.disk.set_free_bytes(1 << 40);
+    let mut client = Client::connect(member.broker.address).await;
+    let pulled = client.call_ok(pull("T", MESSAGE_COUNT.into(), 8000, "*")).await;
+    assert_eq!(message_bodies(&pulled.body), [b"delayed"]);
     stop_members(members).await;
 }
 

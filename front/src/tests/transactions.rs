@@ -13,11 +13,11 @@ use raftmq_remoting::header::{CheckTransactionHeader, EndTransactionHeader};
 use super::test_cluster::TestCluster;
 use super::*;
 
-const COMMIT: i32 = sys_flag::TRANSACTION_COMMIT;
-const ROLLBACK: i32 = sys_flag::TRANSACTION_ROLLBACK;
+pub(super) const COMMIT: i32 = sys_flag::TRANSACTION_COMMIT;
+pub(super) const ROLLBACK: i32 = sys_flag::TRANSACTION_ROLLBACK;
 
 /// Returns a request that sends a half message with `key` as its unique key and body. `more` holds further encoded properties.
-fn send_half_message(key: &str, more: &str) -> Command {
+pub(super) fn send_half_message(key: &str, more: &str) -> Command {
     let list = format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}P\u{2}UNIQ_KEY\u{1}{key}\u{2}TAGS\u{1}a\u{2}{more}");
     let header =
         SendHeader { properties: list.into(), sys_flag: sys_flag::TRANSACTION_PREPARED, ..send_header("T") };
@@ -25,7 +25,7 @@ fn send_half_message(key: &str, more: &str) -> Command {
 }
 
 /// Returns the header with which a producer ends the transaction of a stored half message.
-fn end_header(stored: &Command, commit_or_rollback: i32) -> EndTransactionHeader {
+pub(super) fn end_header(stored: &Command, commit_or_rollback: i32) -> EndTransactionHeader {
     let fields = SendResponse::decode(stored).unwrap();
     EndTransactionHeader {
         producer_group: "P".into(),
@@ -37,7 +37,7 @@ fn end_header(stored: &Command, commit_or_rollback: i32) -> EndTransactionHeader
     }
 }
 
-fn end_transaction_request(end: &EndTransactionHeader) -> Command {
+pub(super) fn end_transaction_request(end: &EndTransactionHeader) -> Command {
     Command::request(request::END_TRANSACTION, end.to_ext())
 }
 

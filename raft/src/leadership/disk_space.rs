@@ -191,7 +191,7 @@ impl GroupDiskSpace {
         match purpose {
             Purpose::Ordinary => self.check_new_proposal()?,
             Purpose::Consumption => self.check_consumption(earlier, bytes)?,
-            Purpose::Delivery => self.check_term_entry(earlier + bytes)?,
+            Purpose::Delivery => self.check_term_entry(earlier + bytes, false)?,
             Purpose::FreeingSpace => self.check_space_freeing_command(bytes)?,
         }
         Ok(admitted)
@@ -228,10 +228,9 @@ impl GroupDiskSpace {
     }
 
     /// Checks that there is space for a term entry (see the module documentation) of this many bytes.
-    pub(crate) fn check_term_entry(&self, bytes: u64) -> Result<(), ProposeError> {
-        let frees_space =
-            self.term_entries_free_space.load(Ordering::Relaxed) && self.store.has_space_for(bytes);
-        if frees_space { Ok(()) } else { self.check_new_proposal() }
+    pub(crate) fn check_term_entry(&self, bytes: u64, frees_space: bool) -> Result<(), ProposeError> {
+        let frees_space = frees_space || self.term_entries_free_space.load(Ordering::Relaxed);
+        if frees_space && self.store.has_space_for(bytes) { Ok(()) } else { self.check_new_proposal() }
     }
 
     /// Sets whether term entries may use part of the reserve. Pass true while expired messages cannot be deleted until such

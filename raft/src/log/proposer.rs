@@ -51,8 +51,9 @@ pub(crate) struct Proposer {
 }
 
 /// Checks the disk space for a proposal. The argument is `None` for ordinary messages. For a batch that names a term, such as a
-/// delivery of delayed messages, it is the batch's size, because such a batch can be allowed to use the disk's reserve.
-pub(crate) type DiskSpaceCheck = Box<dyn Fn(Option<u64>) -> Result<(), ProposeError> + Send + Sync>;
+/// delivery of delayed messages, it is the batch's size and whether it frees space, because
+/// such a batch can be allowed to use the disk's reserve.
+pub(crate) type DiskSpaceCheck = Box<dyn Fn(Option<(u64, bool)>) -> Result<(), ProposeError> + Send + Sync>;
 
 /// Called with the reason if the member has to stop.
 pub(crate) type FailureHandler = Box<dyn Fn(String) + Send + Sync>;
@@ -70,9 +71,10 @@ fn bytes_of(batch: &MessageBatch) -> usize {
     batch.records.len() + batch.change.as_ref().map_or(0, |change| change.as_bytes().len())
 }
 
-/// Returns the argument of the [`DiskSpaceCheck`] for `batch`: its size if it names a term, otherwise `None`.
-fn term_entry_bytes(batch: &MessageBatch) -> Option<u64> {
-    batch.term.map(|_| bytes_of(batch) as u64)
+/// Returns the argument of the [`DiskSpaceCheck`] for `batch`.
+fn term_entry_bytes(batch: &MessageBatch) -> Option<(u64, bool)> {
+    let frees_space = batch.change.as_ref().is_some_and(|change| change.frees_space);
+    batch.term.map(|_| (bytes_of(batch) as u64, frees_space))
 }
 
 impl ProposerState {

@@ -148,6 +148,7 @@ pub enum ChangeError {
 pub struct Change {
     bytes: Vec<u8>,
     with_messages: bool,
+    pub(crate) frees_space: bool,
 }
 
 impl Change {
@@ -156,7 +157,7 @@ impl Change {
     /// # Errors The command is too large, or its encoding cannot be decoded. If such a command reached the log, it would stop
     /// every member.
     pub fn new<T: Table>(command: &T::Command) -> Result<Self, ChangeError> {
-        Self { bytes: vec![FIRST_LEVEL], with_messages: false }.with_command::<T>(command)
+        Self { bytes: vec![FIRST_LEVEL], with_messages: false, frees_space: false }.with_command::<T>(command)
     }
 
     /// Creates a change with several commands of one table, in this order; `None` if there are no commands.
@@ -191,6 +192,11 @@ impl Change {
         self.bytes[0] = self.level().max(T::level(command));
         self.with_messages |= T::is_with_messages(command);
         Ok(self)
+    }
+
+    /// Marks a change whose messages let a segment expire, so that its entry may use half of a disk's reserve.
+    pub fn freeing_space(self) -> Self {
+        Self { frees_space: true, ..self }
     }
 
     /// The feature level that a member needs to read this change.

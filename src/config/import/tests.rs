@@ -86,7 +86,7 @@ fn each_line_gets_its_outcome_and_reason() {
         ("namesrvAddr=", "not needed: the line has no value"),
         ("storePathRootDir=D:\\store", "unsupported: expected a full path on Linux, without variables"),
         ("dLegerSelfId=n0", "not needed: RocketMQ ignores it too, as enableDLegerCommitLog is not true"),
-        ("timerMaxDelaySec=2592000", "unsupported: a message can be delayed by up to 259200 s"),
+        ("timerMaxDelaySec=2592000", "converted: timer_max_delay_seconds = 2592000"),
         ("other=\\n\\u001b[2J", "unsupported: RaftMQ does not know this setting"),
     ] {
         assert_eq!(outcome(line), expected, "{line}");

@@ -1,7 +1,6 @@
 //! The reasons for RocketMQ's settings that have no counterpart here.
 
 use raftmq_broker::config_manager::AUTO_CREATED_TOPIC_QUEUES_MAX;
-use raftmq_broker::limits::TIMER_DELAY_MAX;
 
 use super::outcome::Outcome;
 
@@ -92,10 +91,6 @@ pub(super) fn explain(key: &str, value: &str) -> Option<Outcome> {
             format!(
                 "a topic that a send creates gets as many queues as its producer asks for, up to {AUTO_CREATED_TOPIC_QUEUES_MAX}"
             ),
-        ),
-        "timerMaxDelaySec" => (
-            value.parse().is_ok_and(|seconds: u64| seconds <= TIMER_DELAY_MAX.as_secs()),
-            format!("a message can be delayed by up to {} s", TIMER_DELAY_MAX.as_secs()),
         ),
         _ => {
             let row =

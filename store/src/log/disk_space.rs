@@ -20,6 +20,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use raftmq_world::{Disk, DiskUsage, InodeUsage};
@@ -58,7 +59,7 @@ pub fn default_disk_reserve(all: u64) -> u64 {
 #[cfg_attr(test, derive(Default))]
 #[error(
     "{free} bytes are free below {}, on a disk of {all}; the reserve is {reserve}, and the log has \
-     {preallocated} bytes preallocated; queues and timers have {unwritten} bytes to write{}",
+     {preallocated} bytes preallocated; queues and pending messages need {unwritten} bytes{}",
     dir.display(),
     inodes.map(|inodes| format!("; {inodes}")).unwrap_or_default()
 )]
@@ -138,6 +139,8 @@ pub(crate) struct DiskSpace {
     reserve: Option<u64>,
     last_check: RwLock<SpaceCheck>,
     reserve_file: ReserveFile,
+    /// The bytes beside the reserve that new messages must leave free.
+    kept_free: AtomicU64,
 }
 
 /// The result of one check of the free disk space. Sizes are in bytes.
@@ -162,7 +165,18 @@ struct SpaceCheck {
 impl DiskSpace {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, reserve: Option<u64>) -> Self {
         let file = ReserveFile::new(disk.clone(), dir);
-        Self { disk, dir: dir.to_owned(), reserve, last_check: RwLock::default(), reserve_file: file }
+        Self {
+            disk,
+            dir: dir.to_owned(),
+            reserve,
+            last_check: RwLock::default(),
+            reserve_file: file,
+            kept_free: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn keep_free(&self, bytes: u64) {
+        self.kept_free.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the number of bytes to keep free on a disk of `all` bytes: `self.reserve` if it is set, otherwise the default.
@@ -259,7 +273,9 @@ impl DiskSpace {
         let mut last_check = self.last_check.write();
         let was_full = last_check.disk_full.is_some();
         let scarce_inodes = inodes.filter(|inodes| !inodes.leaves(with_hysteresis(inodes.reserve, was_full)));
-        let is_full = scarce_inodes.is_some() || is_full(unclaimed, reserve, log, was_full);
+        let kept_free = self.kept_free.load(Ordering::Relaxed);
+        let is_full =
+            scarce_inodes.is_some() || is_full(unclaimed.saturating_sub(kept_free), reserve, log, was_full);
         *last_check = SpaceCheck {
             disk_full: is_full.then(|| DiskFull {
                 dir: self.dir.clone(),
@@ -267,7 +283,7 @@ impl DiskSpace {
                 all: usage.all,
                 reserve,
                 preallocated: log.preallocated,
-                unwritten: unwritten.bytes,
+                unwritten: unwritten.bytes + kept_free,
                 inodes: scarce_inodes,
             }),
             allocatable: log.allocatable_bytes(unclaimed, reserve),

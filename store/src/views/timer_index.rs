@@ -26,7 +26,7 @@ use crate::files::open_files::OpenFiles;
 use crate::files::space_need::SpaceNeed;
 use crate::views::view::{CommittedRecord, Extractor, View, ViewCounters};
 pub use entry::TimerEntry;
-use entry::{ENTRY_BYTES, slot_of, slot_start_ms};
+use entry::{ENTRY_BYTES, slot_of};
 use files::{read, write_at};
 use recovery::{RecoveredSlot, SlotStorage};
 
@@ -40,8 +40,6 @@ const SLOT_PENDING_ENTRIES_MAX: usize = 4096;
 /// checkpoint usually writes them first. Each entry that exceeds the limit causes one slot to be written, in round-robin order.
 /// If delays are spread over three days (4,320 slots), such a write has 121 entries on average.
 const PENDING_ENTRIES_MAX: usize = 524_288;
-/// A search reads this many entries of a slot, and twice as many each time that it finds nothing.
-const FIRST_SEARCH_ENTRIES: u64 = 128;
 
 /// Returns the time at which a message is due, in ms since 1970; `None` if it has no due time.
 pub type DueTimeFunction = fn(&CommittedRecord<'_>) -> Option<i64>;
@@ -101,8 +99,7 @@ struct Slot {
     /// The number of durable entries.
     synced: u64,
     pending: Vec<TimerEntry>,
-    /// Physical offsets of the first and the last message. If those entries are corrupt, a lower and an upper bound.
-    first_physical: u64,
+    /// The physical offset of the last message, or an upper bound if that entry is corrupt.
     last_physical: u64,
     /// True if entries in files are corrupt. Then the slot cannot be read before it is [repaired](TimerIndex::repair).
     is_corrupt: bool,
@@ -142,17 +139,9 @@ impl TimerIndex {
                     let (dir, file_len) = (self.dir_of(id), self.file_len());
                     let files = MappedFileQueue::new(self.files.clone(), &dir, file_len);
                     let (files, pending) = (Arc::new(files), Vec::new());
-                    let (first_physical, last_physical) = (entry.physical_offset, 0);
+                    let last_physical = 0;
                     let is_corrupt = false;
-                    let new = Slot {
-                        files,
-                        written: 0,
-                        synced: 0,
-                        pending,
-                        first_physical,
-                        last_physical,
-                        is_corrupt,
-                    };
+                    let new = Slot { files, written: 0, synced: 0, pending, last_physical, is_corrupt };
                     state.slots.entry(id).or_insert(new)
                 }
             };
@@ -314,51 +303,6 @@ impl TimerIndex {
     pub fn count_due_from(&self, due_ms: i64) -> u64 {
         self.state.lock().needed_slots(slot_of(due_ms)).map(|(_, slot)| slot.len()).sum()
     }
-
-    /// Returns the lowest physical offset of the messages that sort later than `after`, a pair of due time and queue offset.
-    /// Only messages that `is_needed` accepts count, or all messages of a corrupt slot. May read the disk.
-    pub fn first_physical_after(
-        &self,
-        after: (i64, u64),
-        is_needed: impl Fn(&TimerEntry) -> bool,
-    ) -> Option<u64> {
-        let counts = |entry: &TimerEntry| (entry.due_ms, entry.queue_offset) > after && is_needed(entry);
-        let start_of = |(id, slot): (u64, &Slot)| (slot.first_physical, id);
-        let mut slots: Vec<_> = self.state.lock().needed_slots(slot_of(after.0)).map(start_of).collect();
-        slots.sort_unstable();
-        let mut first = None;
-        for (start, id) in slots {
-            if first.is_some_and(|first| first <= start) {
-                break;
-            }
-            first = first.into_iter().chain(self.first_in_slot(id, counts).unwrap_or(Some(start))).min();
-        }
-        first
-    }
-
-    /// Returns the physical offset of a slot's first message that `counts` accepts.
-    fn first_in_slot(
-        &self,
-        id: u64,
-        counts: impl Fn(&TimerEntry) -> bool,
-    ) -> Result<Option<u64>, StoreError> {
-        let content_of = |slot: &Slot| (slot.files.clone(), slot.written, slot.pending.clone());
-        let Some((files, written, pending)) = self.state.lock().slots.get(&id).map(content_of) else {
-            return Ok(None);
-        };
-        let mut first = None;
-        let mut searched = 0;
-        while first.is_none() && searched < written {
-            searched = (searched * 2).max(FIRST_SEARCH_ENTRIES).min(written);
-            read(&files, id, searched, |entry| first = first.or_else(|| Some(entry).filter(&counts)), Err)?;
-        }
-        Ok(first.or_else(|| pending.into_iter().find(counts)).map(|entry| entry.physical_offset))
-    }
-
-    /// Returns the start time of the first slot that has entries, searching from the slot of `due_ms` on.
-    pub fn next_slot_ms(&self, due_ms: i64) -> Option<i64> {
-        self.state.lock().needed_slots(slot_of(due_ms)).next().map(|(slot, _)| slot_start_ms(slot))
-    }
 }
 
 impl View for TimerIndex {
@@ -443,9 +387,9 @@ struct UnsyncedSlot {
 
 impl From<RecoveredSlot> for Slot {
     fn from(recovered: RecoveredSlot) -> Self {
-        let RecoveredSlot { files, written, synced, first_physical, last_physical, is_corrupt } = recovered;
+        let RecoveredSlot { files, written, synced, last_physical, is_corrupt } = recovered;
         let (files, pending) = (Arc::new(files), Vec::new());
-        Self { files, written, synced, pending, first_physical, last_physical, is_corrupt }
+        Self { files, written, synced, pending, last_physical, is_corrupt }
     }
 }
 

@@ -14,6 +14,7 @@ use crate::dynamic_config::DynamicConfig;
 use crate::error::Error;
 use crate::limits::BATCH_MESSAGES_MAX;
 use crate::names::check_producer_group;
+use crate::retry_queues::is_retry_queue;
 use crate::send::records::{RecordBuffer, SendSettings, append_record, illegal_message};
 use crate::send::redirect::{self, Redirect};
 use crate::state::ProducerKeys;
@@ -24,6 +25,8 @@ const STORED_SYS_FLAGS: i32 =
     sys_flag::COMPRESSED | sys_flag::MULTI_TAGS | COMPRESSION_TYPE_MASK | sys_flag::TRANSACTION_COMMIT;
 /// Bits 8 to 10: compression type of the body.
 const COMPRESSION_TYPE_MASK: i32 = 0x700;
+/// The record of a waiting message has about this many bytes besides its body and its own properties.
+const WAITING_RECORD_BYTES: usize = 256;
 
 /// A send request as it was received.
 #[derive(Clone, Copy, Debug)]
@@ -117,6 +120,8 @@ impl MessageEncoder<'_> {
     /// Returns the system topic or dead letter topic in which the message is stored instead of its own topic, if any.
     fn redirect(&self, scanned: &PropertyScan<'_>, list: &str) -> Result<Option<Redirect>, Error> {
         let timing = scanned.timing;
+        let room = &self.settings.waiting_room;
+        let bytes = self.send.body.len() + list.len() + WAITING_RECORD_BYTES;
         if let Some(group) = self.dead_letter_group {
             return Ok(Some(redirect::redirect_to_dead_letters(list, group)));
         }
@@ -125,13 +130,21 @@ impl MessageEncoder<'_> {
                 return Err(Error::TransactionsForbidden);
             }
             self.settings.half_message_limit.check()?;
+            room.halves.admit(bytes)?;
             return Ok(Some(redirect::redirect_to_half_topic(list, self.target_queue())));
         }
         if !timing.is_delayed() {
             return Ok(None);
         }
         let SendSettings { delay_levels, clock, .. } = self.settings;
-        redirect::redirect_for_delay(list, timing, self.target_queue(), *delay_levels, clock.now_ms())
+        let limits = (*delay_levels, room.delay_max(self.config.timer_delay_max));
+        let delayed =
+            redirect::redirect_for_delay(list, timing, self.target_queue(), limits, clock.now_ms())?;
+        // A consumer that cannot send a message back would stop at it.
+        if delayed.is_some() && !is_retry_queue(self.send.topic) {
+            room.delayed.admit(bytes)?;
+        }
+        Ok(delayed)
     }
 
     /// Returns true if the message is a half message. A message that a consumer sends back is not one, although old clients

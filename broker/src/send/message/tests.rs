@@ -81,8 +81,14 @@ impl SendFixture {
         let traffic = Arc::new(Traffic::new(env.clock.clone(), &[]));
         let config = DynamicConfig { message_bytes: 100, ..DynamicConfig::default() };
         let dynamic_config = Arc::new(DynamicConfigStore::new(state.config_overrides.clone(), config));
-        let settings =
-            SendSettings::new("C1", host, (dynamic_config, 1000), 18, (half_message_limit, traffic), &env);
+        let settings = SendSettings::new(
+            "C1",
+            host,
+            (dynamic_config, 1000),
+            18,
+            (half_message_limit, Arc::new(crate::waiting_room::WaitingRoom::new(|| 6)), traffic),
+            &env,
+        );
         let keys = ProducerKeys::new(DedupWindow::default(), World::system().disk, Path::new(""));
         let (cache, out) = (TopicCache::default(), RecordBuffer::default());
         Self { settings, state, keys, cache, out, is_locked: false }
@@ -102,7 +108,7 @@ impl SendFixture {
         assert_eq!(after, before, "a refused send left something behind");
         match error {
             SendError::Refused(
-                Error::MessageIllegal { .. } | Error::DelayLevel(_) | Error::InvalidDeliveryTime,
+                Error::MessageIllegal { .. } | Error::DelayLevel(_) | Error::InvalidDeliveryTime(_),
             ) => ILLEGAL_MESSAGE,
             SendError::Refused(Error::Name(_) | Error::NoSendQueue { .. }) => ILLEGAL_TOPIC_OR_QUEUE,
             SendError::Refused(Error::SendForbidden(_)) => FORBIDDEN_SEND,

@@ -49,9 +49,9 @@ fn overdue_message_is_delivered_at_once_and_too_long_delay_is_refused() {
     let queue = MessageQueue { topic: "Due".to_owned(), broker_name: BROKER_NAME.to_owned(), queue_id: 0 };
     test_client.runtime.block_on(test_client.producer.send_to(&past, &queue)).unwrap();
     wait_until("the message", || test_client.read_queue("Due", 0).len() == 1);
-    let far = Message::new("Due", "far").with_delay_time_ms(4 * 24 * 3600 * 1000);
+    let far = Message::new("Due", "far").with_delay_time_ms(367 * 24 * 3600 * 1000);
     let error = test_client.runtime.block_on(test_client.producer.send_to(&far, &queue)).unwrap_err();
-    assert!(error.to_string().contains("259200000"), "{error}");
+    assert!(error.to_string().contains("31622400000"), "{error}");
     wait_for_late_duplicates();
     assert_eq!(test_client.read_queue("Due", 0).len(), 1, "the overdue message was delivered twice");
 }

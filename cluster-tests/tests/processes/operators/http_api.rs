@@ -129,7 +129,8 @@ fn every_operation_answers_as_the_description_says() {
     assert_eq!(shop.get("/topics/Orders")["messages"], 3, "other groups get nothing");
 
     let reset = |preview| json!({ "topic": "Orders", "to": "1h", "preview": preview });
-    for (is_preview, lag) in [(true, 1), (false, 3)] {
+    // The lag includes the two resent messages.
+    for (is_preview, lag) in [(true, 3), (false, 5)] {
         assert_eq!(call("POST /groups/billing/offsets/reset", reset(is_preview), 200)["repeated"], 2);
         assert_eq!(shop.get("/groups/billing")["lag"], lag);
     }

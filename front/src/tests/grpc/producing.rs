@@ -136,7 +136,7 @@ async fn recall_is_exact() {
     let delivered = client.send(due_in("delivered", 300)).await;
     assert_eq!(system(&client.receive_one().await).message_type(), pb::MessageType::Delay);
     assert_eq!(recall(delivered.recall_handle).await, Code::BadRequest);
-    let too_late = pb::SendMessageRequest { messages: vec![due_in("m", 4 * 86_400_000)] };
+    let too_late = pb::SendMessageRequest { messages: vec![due_in("m", 367 * 86_400_000)] };
     assert_eq!(client.code_of(Method::SendMessage, &too_late).await, Code::IllegalDeliveryTime);
     fixture.stop().await;
 }

@@ -3,11 +3,12 @@
 use raftmq_broker::state::{OffsetCommand, Offsets, PopQueue, Receipt};
 use raftmq_raft::{Change, Purpose};
 
+use super::carrying::set;
 use super::*;
 use crate::tests::retention::{TestMember, fill_segments, leader, start_group, stop_members};
 
 async fn start_alone(dir: &Path) -> (TestMember, Client) {
-    let mut members = start_group(1, Duration::from_secs(1), dir).await;
+    let mut members = start_group(1, Duration::from_secs(3600), dir).await;
     wait_until(|| leader(&members).is_some()).await;
     let client = Client::connect(members[0].broker.address).await;
     (members.remove(0), client)
@@ -15,7 +16,11 @@ async fn start_alone(dir: &Path) -> (TestMember, Client) {
 
 async fn fill_disk(member: &TestMember) {
     fill_segments(member).await;
-    wait_until(|| member.broker.context.broker.retention.hold().is_some()).await;
+    set(&member.broker, "cleanFileForciblyEnable", "false").await;
+    // The log takes its next piece in the background.
+    let store = member.group.store();
+    let ahead = store.max_physical_offset() + member.group.config().segment_bytes;
+    wait_until(|| store.disk_state().is_some_and(|disk| disk.log_bytes >= ahead)).await;
     member.disk.set_free_bytes(0);
     wait_until(|| member.group.check_disk_space().is_err()).await;
     assert_eq!(member.group.store().min_physical_offset(), 0);
@@ -32,9 +37,13 @@ async fn use_up_consumers_space(member: &TestMember) {
     }
 }
 
-async fn stop_after_expiry(member: TestMember) {
-    wait_until(|| member.group.store().min_physical_offset() > 0).await;
-    stop_members(vec![member]).await;
+/// Lets a segment expire while the disk is full, and then makes space.
+async fn expire_and_make_space(member: &TestMember) {
+    set(&member.broker, "fileReservedTime", "1s").await;
+    let retention = &member.broker.context.broker.retention;
+    wait_until(|| retention.request_scan().is_ok() && member.group.store().min_physical_offset() > 0).await;
+    member.disk.set_free_bytes(1 << 40);
+    wait_until(|| member.group.check_disk_space().is_ok()).await;
 }
 
 fn offset_request(code: i32, more: &[(&'static str, &'static str)]) -> Command {
@@ -58,10 +67,8 @@ async fn clients_pop_acknowledge_commit_and_recall() {
     let handle = SendResponse::decode(&timer).unwrap().recall_handle.unwrap().into_owned();
     let recall = RecallHeader { topic: "T".into(), handle };
     client.call_ok(Command::request(request::RECALL_MESSAGE, recall.to_ext())).await;
-    wait_until(|| member.group.store().min_physical_offset() > 0).await;
+    expire_and_make_space(&member).await;
 
-    member.disk.set_free_bytes(1 << 40);
-    wait_until(|| member.group.check_disk_space().is_ok()).await;
     let end = client.query_queue_field(request::GET_MAX_OFFSET, "T", "offset").await;
     client.call_ok(send_with("UNIQ_KEY=L;TIMER_DELAY_MS=100;", "later")).await;
     assert_eq!(message_bodies(&client.call_ok(pull("T", end, 8000, "*")).await.body), [b"later"]);
@@ -91,6 +98,7 @@ async fn operators_and_expiry_have_space_that_consumers_cannot_take() {
     client.call_ok(offset_request(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
     broker.retries.delete_group(member.group.role().term, "I", true).await.unwrap();
     assert_eq!(member.broker.state().offsets.get("H", "T", 0), Some(2));
+    expire_and_make_space(&member).await;
     wait_until(|| member.group.store().queue("%RETRY%G_T", 0).is_some()).await;
-    stop_after_expiry(member).await;
+    stop_members(vec![member]).await;
 }

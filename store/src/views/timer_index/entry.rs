@@ -12,7 +12,7 @@
 
 pub(super) const ENTRY_SIZE: usize = 32;
 pub(super) const ENTRY_BYTES: u64 = ENTRY_SIZE as u64;
-/// The length of a slot, one minute. Clients can delay a message by three days, which needs about 4,300 slots.
+/// The length of a slot, one minute. Delays of three days need about 4,300 slots.
 pub(super) const SLOT_MS: i64 = 60_000;
 /// The last slot, in the year 10136. It also holds everything that is due later, so that directory names are always valid.
 pub(super) const LAST_SLOT: u64 = u32::MAX as u64;
@@ -69,10 +69,4 @@ impl TimerEntry {
 pub(super) fn slot_of(due_ms: i64) -> u64 {
     // The cast is safe, because `max(0)` excludes negative values.
     ((due_ms.max(0) / SLOT_MS) as u64).min(LAST_SLOT)
-}
-
-/// Returns the earliest due time that belongs to a slot.
-pub(super) fn slot_start_ms(slot: u64) -> i64 {
-    // The cast is safe, because slots have at most 32 bits.
-    if slot == 0 { i64::MIN } else { slot as i64 * SLOT_MS }
 }

@@ -26,8 +26,7 @@ pub(super) struct RecoveredSlot {
     pub(super) written: u64,
     /// The number of entries that are durable.
     pub(super) synced: u64,
-    /// Physical offsets of the first and the last message. If those entries are corrupt, a lower and an upper bound.
-    pub(super) first_physical: u64,
+    /// The physical offset of the last message, or an upper bound if that entry is corrupt.
     pub(super) last_physical: u64,
     pub(super) is_corrupt: bool,
 }
@@ -40,8 +39,6 @@ struct ScannedSlot {
     /// `certain`, plus the number of corrupt entries that directly follow. Whether their messages are before the checkpoint is
     /// unknown.
     possible: u64,
-    /// Physical offset of the first entry; `None` if that is corrupt.
-    first_physical: Option<u64>,
     /// Physical offset of the last message that is certainly before the checkpoint.
     last_physical: Option<u64>,
     /// The index of the first corrupt entry, and its error.
@@ -93,15 +90,13 @@ impl SlotStorage<'_> {
         self.remove_unfinished(id)?;
         let files = MappedFileQueue::open(self.files.clone(), &self.dir_of(id), self.file_len)?;
         let places = used_places(&files)?;
-        let (mut sure, mut first_physical, mut last_physical) = (0, None, None);
+        let mut sure = 0;
+        let mut last_physical = None;
         // `end` is the first place that is empty or points to `limit` or later, and is not followed by an entry below `limit`.
         let (mut first_corrupt, mut end) = (None, None);
         read_each(&files, id, places, |at, found| {
             match found {
                 Ok(Some(entry)) if entry.physical_offset < limit => {
-                    if at == 0 {
-                        first_physical = Some(entry.physical_offset);
-                    }
                     if let Some(empty) = end.take() {
                         let missing =
                             || corrupt(&files, empty * ENTRY_BYTES, "an entry is missing".to_owned());
@@ -115,8 +110,7 @@ impl SlotStorage<'_> {
             Ok(())
         })?;
         let (most, corrupt) = (end.unwrap_or(places), first_corrupt);
-        let slot =
-            ScannedSlot { files, certain: sure, possible: most, first_physical, last_physical, corrupt };
+        let slot = ScannedSlot { files, certain: sure, possible: most, last_physical, corrupt };
         Ok((most > 0).then_some(slot))
     }
 
@@ -163,7 +157,7 @@ impl ScannedSlot {
 
     /// Keeps the first `written` entries, and removes the others.
     fn into_recovered(self, written: u64, limit: u64) -> Result<RecoveredSlot, StoreError> {
-        let Self { files, certain: sure, first_physical, last_physical, corrupt, .. } = self;
+        let Self { files, certain: sure, last_physical, corrupt, .. } = self;
         // A file that is partly used is kept.
         files.remove_from((written * ENTRY_BYTES).next_multiple_of(files.file_len()))?;
         let has_dropped = clear_from(&files, written * ENTRY_BYTES)?;
@@ -177,7 +171,6 @@ impl ScannedSlot {
             written,
             // If entries were zeroed, the last kept entry is counted as unsynced, so that the next checkpoint syncs the file.
             synced: written - u64::from(has_dropped),
-            first_physical: first_physical.unwrap_or(0),
             last_physical: last_physical.filter(|_| written == sure).unwrap_or(limit.saturating_sub(1)),
             is_corrupt: corrupt.is_some(),
         })

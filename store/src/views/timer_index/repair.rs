@@ -161,7 +161,6 @@ impl TimerIndex {
             "corrupt timer entries were rebuilt from the log");
         let mut state = self.state.lock();
         if let Some(slot) = state.slots.get_mut(&id) {
-            slot.first_physical = found.values().next().map_or(end, |first| first.physical_offset);
             (slot.files, slot.written, slot.synced, slot.is_corrupt) = (files, count, 0, false);
         }
         Ok(true)

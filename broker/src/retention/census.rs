@@ -1,0 +1,82 @@
+//! Estimates the size of the pending messages. Every member does that, because it has to keep space for their
+//! copies, and has to know the limits of new ones as soon as it leads.
+
+use raftmq_message::topic::{SCHEDULE_TOPIC, TRANS_HALF_TOPIC};
+use raftmq_store::StoreError;
+
+use crate::replica::Replica;
+use crate::transactions::OpenTransactions;
+use crate::waiting_room::WaitingRoom;
+use crate::waiting_timers::WaitingTimers;
+use crate::whole_queue::WholeQueue;
+
+/// The sizes of this many messages stand for those of a delay level, of the half messages or of all in flight.
+const SAMPLES_MAX: usize = 1024;
+/// Below this use, a follower's report in whole percent says too little about the size of its disk.
+const TELLING_PERCENT_MIN: u8 = 10;
+
+/// Sizes in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Census {
+    delayed: u64,
+    halves: u64,
+    in_flight: u64,
+}
+
+/// Returns the size of all messages, given one in every `step`.
+fn estimate<'a>(
+    messages: impl Iterator<Item = (WholeQueue<'a>, u64)>,
+    step: usize,
+) -> Result<u64, StoreError> {
+    let sizes = messages.map(|(queue, offset)| Ok(queue.place_at(offset)?.map_or(0, |place| place.size)));
+    sizes.map(|size: Result<u32, StoreError>| Ok(u64::from(size?) * step as u64)).sum()
+}
+
+fn step_for(count: usize) -> usize {
+    count / SAMPLES_MAX + 1
+}
+
+impl Census {
+    /// May block on the disk.
+    pub(super) fn take(
+        replica: &Replica,
+        timers: &WaitingTimers,
+        transactions: &OpenTransactions,
+    ) -> Result<Self, StoreError> {
+        let state = replica.state();
+        let mut delayed = timers.count_bytes()?;
+        for level in 1..=state.topics.get(SCHEDULE_TOPIC).map_or(0, |topic| topic.queues()) {
+            let queue = WholeQueue::new(replica, SCHEDULE_TOPIC, level - 1);
+            let waiting = state.delay.next_offset_of_level(level)..queue.unexpired().end;
+            let step = step_for(waiting.end.saturating_sub(waiting.start) as usize);
+            delayed += estimate(waiting.step_by(step).map(|offset| (queue, offset)), step)?;
+        }
+        let queue = WholeQueue::new(replica, TRANS_HALF_TOPIC, 0);
+        let step = step_for(transactions.count());
+        let halves = estimate(transactions.offsets(step).into_iter().map(|offset| (queue, offset)), step)?;
+        let step = step_for(state.pops.count());
+        let queues = state.pops.queues();
+        let leased = queues.all().flat_map(|(_, topic, queue_id, leases)| {
+            let queue = WholeQueue::new(replica, topic, queue_id);
+            leases.leases().flat_map(|lease| lease.offsets()).map(move |offset| (queue, offset))
+        });
+        Ok(Self { delayed, halves, in_flight: estimate(leased.step_by(step), step)? })
+    }
+
+    pub(super) fn total(self) -> u64 {
+        self.delayed + self.halves + self.in_flight
+    }
+
+    /// Limits new messages so that the pending ones of any one segment can still be carried.
+    pub(super) fn enforce(self, replica: &Replica, room: &WaitingRoom) {
+        let store = replica.store();
+        let Some(disk) = store.disk_state() else { return };
+        let own = disk.log_bytes.saturating_add(disk.usage.free);
+        store.keep_free(self.total().min(store.log().segment_bytes()).min(own / 4));
+        let reports = replica.group().disks().into_iter().skip(1);
+        let fullest = reports.map(|report| report.used).filter(|used| *used >= TELLING_PERCENT_MIN).max();
+        let smallest = fullest.map_or(own, |used| own.min(disk.log_bytes / u64::from(used) * 100));
+        room.delayed.set_use(self.delayed, smallest);
+        room.halves.set_use(self.halves, smallest);
+    }
+}

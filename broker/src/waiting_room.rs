@@ -1,0 +1,81 @@
+//! Limits the messages that wait for a time or a decision. They never expire, so without a limit they would
+//! leave no disk space for other messages, nor for their own delivery.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use raftmq_raft::FeatureLevel;
+
+use crate::error::{Error, LimitReached};
+use crate::limits::INDEXED_DELAY_MAX;
+use crate::state::CARRY_FEATURE_LEVEL;
+
+/// The two shares add up to less than four fifths, above which retention would not carry the messages.
+const DELAYED_DISK_PERCENT: u8 = 50;
+const HALF_DISK_PERCENT: u8 = 20;
+
+pub struct WaitingRoom {
+    pub(crate) delayed: DiskShare,
+    pub(crate) halves: DiskShare,
+    feature_level: Box<dyn Fn() -> FeatureLevel + Send + Sync>,
+}
+
+/// The part of the smallest disk that one kind of messages may take.
+pub(crate) struct DiskShare {
+    kind: &'static str,
+    percent: u8,
+    /// The bytes that were left at the last count, less those that were admitted since.
+    left: AtomicU64,
+}
+
+impl WaitingRoom {
+    pub(crate) fn new(feature_level: impl Fn() -> FeatureLevel + Send + Sync + 'static) -> Self {
+        let share = |kind: &'static str, percent: u8| DiskShare { kind, percent, left: u64::MAX.into() };
+        Self {
+            delayed: share("delayed messages", DELAYED_DISK_PERCENT),
+            halves: share("open transactions", HALF_DISK_PERCENT),
+            feature_level: Box::new(feature_level),
+        }
+    }
+
+    /// Returns the longest delay. It stays that of earlier releases while a member may still run one.
+    pub fn delay_max(&self, setting: Duration) -> Duration {
+        if (self.feature_level)() >= CARRY_FEATURE_LEVEL { setting } else { setting.min(INDEXED_DELAY_MAX) }
+    }
+}
+
+impl DiskShare {
+    pub(crate) fn admit(&self, bytes: usize) -> Result<(), Error> {
+        let take = |left: u64| (left > 0).then(|| left.saturating_sub(bytes as u64));
+        let taken = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        taken.map(drop).map_err(|_| LimitReached::WaitingBytes(self.kind, self.percent).into())
+    }
+
+    pub(crate) fn set_use(&self, waiting_bytes: u64, disk_bytes: u64) {
+        let allowed = disk_bytes / 100 * u64::from(self.percent);
+        self.left.store(allowed.saturating_sub(waiting_bytes), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_is_refused_by_name_at_its_own_share() {
+        let room = WaitingRoom::new(|| CARRY_FEATURE_LEVEL);
+        room.delayed.set_use(400, 1000);
+        room.halves.set_use(0, 1000);
+        assert_eq!([60, 60, 1].map(|bytes| room.delayed.admit(bytes).is_ok()), [true, true, false]);
+        assert!(room.delayed.admit(1).unwrap_err().to_string().contains("delayed messages take 50 %"));
+        assert_eq!([200, 1].map(|bytes| room.halves.admit(bytes).is_ok()), [true, false]);
+        room.delayed.set_use(499, 1000);
+        assert!(room.delayed.admit(1).is_ok());
+    }
+
+    #[test]
+    fn long_delays_wait_for_the_end_of_an_upgrade() {
+        let delay_max = |level| WaitingRoom::new(move || level).delay_max(2 * INDEXED_DELAY_MAX);
+        assert_eq!([6, 7].map(delay_max), [INDEXED_DELAY_MAX, 2 * INDEXED_DELAY_MAX]);
+    }
+}
