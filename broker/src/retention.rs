@@ -215,7 +215,7 @@ impl Retention {
                 Some(Err(error)) => {
                     tracing::error!(%error, "the scan for expired messages failed and is repeated");
                 }
-                None => return,
+                None => tracing::error!(event = "internal-error", "the scan for expired messages has failed"),
             }
         }
     }

@@ -19,6 +19,8 @@ use crate::whole_queue::WholeQueue;
 
 /// One scan finds about this many messages at most.
 const ENDED_PER_SCAN_MAX: usize = 16 * 1024;
+/// Beyond that, each queue adds about this many, so that copies which keep failing hold up no other queue.
+const ENDED_PER_QUEUE_MIN: usize = 16;
 /// The proof of an answer is stored once its lease is this old. Most leases end before.
 const STORED_PROOF_AGE_MS: i64 = 200;
 
@@ -77,6 +79,7 @@ impl Scan {
         let is_orderly = leases.is_orderly;
         let mut have_all_ended = true;
         let mut has_proof = false;
+        let ended_max = ENDED_PER_SCAN_MAX.max(self.ended.len() + ENDED_PER_QUEUE_MIN);
         let ended =
             |offset, terms| Ended { queue: queue.clone(), offset, terms: Some(terms), is_last: is_orderly };
         for lease in leases.leases() {
@@ -90,7 +93,7 @@ impl Scan {
                     *owners.entry(owner).or_default() += lease.count();
                 }
                 self.next_ms = Some(self.next_ms.unwrap_or(i64::MAX).min(terms.visible_ms()));
-            } else if !is_orderly && self.ended.len() < ENDED_PER_SCAN_MAX {
+            } else if !is_orderly && self.ended.len() < ended_max {
                 self.ended.extend(lease.offsets().map(|offset| ended(offset, terms)));
             }
         }

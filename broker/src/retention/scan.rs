@@ -79,7 +79,12 @@ enum ExpiryReason {
 impl RetentionScan {
     /// Decides which segments and topics expire.
     pub(super) fn decide_expiry(&self) -> Result<ExpiryDecision, StoreError> {
-        Ok(ExpiryDecision { topics: self.expired_topics()?, ..self.decide_segments()? })
+        let segments = self.decide_segments()?;
+        match self.expired_topics() {
+            // Only segments free space, so an unreadable topic must not keep them.
+            Err(_) if !segments.steps.is_empty() => Ok(segments),
+            topics => Ok(ExpiryDecision { topics: topics?, ..segments }),
+        }
     }
 
     fn decide_segments(&self) -> Result<ExpiryDecision, StoreError> {
