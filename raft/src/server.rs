@@ -97,6 +97,9 @@ pub(crate) trait MembershipLookup: Send + Sync {
     /// Returns true if the group has, or should have, a member on this node.
     fn has_node(&self, node: u64) -> bool;
 
+    /// Returns true if an operator has removed this node from the group.
+    fn is_removed(&self, node: u64) -> bool;
+
     /// Answers a peer that asks whether it is a member, and that may also ask to join.
     fn answer_membership_query(
         &self,
@@ -144,9 +147,8 @@ impl GroupServer {
         Ok(AuthenticatedPeer { theirs, _permit: permit })
     }
 
-    /// Takes one of the connection permits of the node that sent `theirs`, or returns the reason why it is not allowed to
-    /// connect.
-    fn acquire_connection(&self, theirs: &Hello) -> Result<OwnedSemaphorePermit, String> {
+    /// Fails if the sender's node has no part in this group.
+    fn check_node(&self, theirs: &Hello) -> Result<(), String> {
         let node = theirs.node();
         let own = self.handshake.peer_registry.own_hello();
         // An unknown node is admitted if it is in this group and its log is ahead of this member's: it may have joined after this
@@ -154,6 +156,18 @@ impl GroupServer {
         let has_newer_log = own.group.is_some() && theirs.group == own.group && theirs.last > own.last;
         if !has_newer_log && !self.membership_lookup.has_node(node) {
             return Err(format!("node {node} is not a member of this group"));
+        }
+        Ok(())
+    }
+
+    /// Takes one of the connection permits of the node that sent `theirs`, or returns the reason why it is not allowed to
+    /// connect.
+    fn acquire_connection(&self, theirs: &Hello) -> Result<OwnedSemaphorePermit, String> {
+        let node = theirs.node();
+        // A removed node is admitted, because it learns of its removal through its membership query.
+        let is_of_group = theirs.group == self.handshake.peer_registry.own_hello().group;
+        if !(is_of_group && self.membership_lookup.is_removed(node)) {
+            self.check_node(theirs)?;
         }
         // A peer that has lost log entries is still admitted, because it learns of the loss through its membership query. Apart
         // from that query, it may only request log frames.
@@ -177,9 +191,10 @@ impl GroupServer {
     ) -> io::Result<()> {
         let (theirs, peer_registry) = (authenticated_peer.theirs.clone(), &self.handshake.peer_registry);
         let refusal_reason = match (theirs.group, peer_registry.own_hello().group) {
-            (Some(_), Some(_)) => {
-                self.request_handler.transport.register_peer(theirs.clone(), None).await.err()
-            }
+            (Some(_), Some(_)) => match self.check_node(&theirs) {
+                Ok(()) => self.request_handler.transport.register_peer(theirs.clone(), None).await.err(),
+                Err(reason) => Some(reason),
+            },
             _ => Some(NOT_JOINED_REASON.to_owned()),
         };
         let remote_member = RemoteMember {

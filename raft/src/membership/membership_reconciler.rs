@@ -508,6 +508,10 @@ impl MembershipLookup for MembershipReconciler {
             || membership.nodes().any(|(id, _)| node_of(*id) == node)
     }
 
+    fn is_removed(&self, node: u64) -> bool {
+        self.desired_roles.all().get(&node) == Some(&DesiredRole::Removed)
+    }
+
     fn answer_membership_query(
         &self,
         theirs: &Hello,

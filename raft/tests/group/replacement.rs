@@ -5,7 +5,7 @@ use raftmq_raft::DesiredRole;
 use super::*;
 
 /// Starts a new node that is configured to join the group of `others` rather than bootstrap its own.
-async fn start_joining_node(node: u64, others: &[Member], dir: &Path) -> (Member, RunningMember) {
+pub(super) async fn start_joining_node(node: u64, others: &[Member], dir: &Path) -> (Member, RunningMember) {
     let own = Member { id: node, raft: free_address().to_string() };
     let members: Vec<_> = others.iter().cloned().chain([own.clone()]).collect();
     let config = GroupConfig { bootstrap: false, ..group_config(node, &members, dir) };
@@ -24,7 +24,10 @@ fn member_nodes(leader: &RunningMember) -> Vec<u64> {
 
 /// Starts the founding members and waits for feature level 2, the log format version that `set_desired_roles` needs. Returns all
 /// members and the leader.
-async fn start_founding_members(members: &[Member], dir: &Path) -> (Vec<RunningMember>, RunningMember) {
+pub(super) async fn start_founding_members(
+    members: &[Member],
+    dir: &Path,
+) -> (Vec<RunningMember>, RunningMember) {
     let mut groups = Vec::new();
     for member in members {
         groups.push(try_start(group_config(member.id, members, dir), 2, World::system()).await.unwrap());
@@ -105,5 +108,20 @@ async fn member_is_not_replaced_by_a_voter_that_does_not_answer() {
         Err(ProposeError::Refused(reason)) => assert!(reason.contains("1 of the 2 voters"), "{reason}"),
         other => panic!("{other:?}"),
     }
+    stop_all(&groups).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_joined_later_learns_of_its_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = &members()[..1];
+    let (groups, first) = start_founding_members(members, dir.path()).await;
+    first.set_desired_roles(&[(4, DesiredRole::Learner)], false).await.unwrap();
+    let (_, joined) = start_joining_node(4, members, dir.path()).await;
+    wait_until("a learner that is ready", || joined.status().ready).await;
+    first.set_desired_roles(&[(4, DesiredRole::Removed)], false).await.unwrap();
+    let ended = timeout(TIMEOUT, joined.wait_until_stopped()).await.unwrap();
+    assert!(ended.should_restart && ended.reason.contains("removed or replaced"), "{ended:?}");
+    joined.shutdown().await;
     stop_all(&groups).await;
 }
