@@ -121,7 +121,7 @@ impl<C: Connection> GroupCleaner<C> {
         // Consumers may have connected since the search began.
         found.new.retain(|group| self.has_no_consumers(group));
         for groups in found.new.chunks(UNUSED_GROUPS_PER_CHANGE_MAX) {
-            let command = UnusedGroupCommand::Add { since_ms: time.now_ms(), groups: groups.to_vec() };
+            let command = UnusedGroupCommand::Add { since_ms: self.clock.now_ms(), groups: groups.to_vec() };
             self.replica.change_table_in_term::<UnusedGroups>(Purpose::Ordinary, term, &command).await?;
         }
         for group in &found.expired {

@@ -47,6 +47,13 @@ impl GroupClock {
             },
         }
     }
+
+    /// Returns the time from which the delay of a message counts. If two clocks differ and either may be
+    /// right, the producer's decides between them, because a due time cannot be corrected later.
+    pub(crate) fn delay_start_ms(&self, born_ms: i64) -> i64 {
+        let time = self.now().time;
+        born_ms.min(time.now_ms().saturating_add(time.doubt_ms())).max(time.now_ms())
+    }
 }
 
 impl fmt::Debug for GroupClock {

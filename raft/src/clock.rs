@@ -1,19 +1,18 @@
 //! The group's clock: the median of the voters' clocks.
 //!
-//! Every reply to an append request carries the follower's time of day, so a leader can compare the other clocks with its own. If
-//! its own clock is more than a minute away from the median, the leader takes message timestamps from the median. So no single
-//! wrong clock, not even the leader's, decides the timestamps.
+//! Every reply to an append request carries the follower's time of day, so a leader can compare the other
+//! clocks with its own. No single wrong clock, not even the leader's, decides the time.
 //!
-//! If one of three voters is absent and the other two clocks disagree, there is no median. The timestamp of the newest message in
-//! the log then breaks the tie: if the earlier clock is behind that timestamp, it is wrong; if it is only slightly past it, the
-//! later clock is wrong. After a long idle period the timestamp is too old to tell. Message expiry never relies on this
-//! tie-break.
+//! If one of three voters is absent and the other two clocks disagree, the group goes by the earlier one,
+//! unless that is proved wrong. So the group's clock is never ahead, and the timestamps in the log can serve
+//! as such a proof. Without a proof either way the leader is *in doubt*, which [`ClockDoubts`] records.
 //!
 //! The age of a message is computed from its timestamp and the group's clock. That clock may be corrected (set forward or back)
 //! while the group runs. [`GroupTime`] takes this into account, so that a correction does not change the age of existing
 //! messages.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,19 +21,25 @@ use raftmq_world::{Clock, Mutation};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use crate::tables::clock_doubts::{ClockDoubts, DoubtCommand, DoubtPeriod};
+
 /// Clock skew above this is logged, because message delays, offset lookups by timestamp and consumer lag depend on the clocks. A
 /// clock that jumps by more than this counts as corrected.
 const SKEW_WARNING_MS: u64 = 1000;
-/// A leader whose clock is further than this from the median takes message timestamps from the median.
+/// A leader uses its own clock while that is this close to the group's, which it knows less precisely.
+const OWN_SKEW_MS_MAX: u64 = 500;
+/// An earlier time of the group proves a clock wrong only by more than this. Slow replies blur that time, and
+/// earlier releases stamp messages up to this far ahead.
 const SKEW_MS_MAX: u64 = 60_000;
+/// A monotonic clock gains or loses at most 1 ms in this many.
+const DRIFT_DIVISOR: i64 = 5000;
+/// A period of doubt begins this long before the leader records it.
+const DOUBT_NOTICE_MS: i64 = 2000;
 /// The skew of one member's clock is logged at most once in this time.
 const SKEW_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// Messages expire, and delayed messages become due, only if the leader has compared its clock with those of a majority within
 /// this time. Even in an idle group, followers report their time every 5 s.
 const CLOCK_COMPARISON_MAX_AGE: Duration = Duration::from_secs(30);
-/// If the clocks of two voters differ, the newest message in the log shows which one is right, but only if the earlier clock is
-/// at most this far ahead of that message.
-const NEWEST_MESSAGE_AGE_MS_MAX: i64 = 600_000;
 /// If the first clocks that a new leader learns disagree, it waits at most this long for the remaining voters to report theirs.
 const CLOCK_COMPARISON_WAIT: Duration = Duration::from_secs(1);
 /// At most this many corrections of a clock are remembered.
@@ -49,6 +54,7 @@ pub(crate) struct Clocks {
     state: Mutex<ClocksState>,
     /// Notified when a clock was corrected.
     corrected: Notify,
+    pub(crate) doubts: Arc<ClockDoubts>,
 }
 
 #[derive(Default)]
@@ -59,9 +65,12 @@ struct ClocksState {
     voters: BTreeSet<u64>,
     /// Monotonic time at which this member became the leader.
     leader_since: Duration,
-    /// The timestamp of the newest message when this member became the leader, minus the monotonic time at that moment. This is a
-    /// lower bound for the offset of the group's clock.
-    newest_message: Option<i64>,
+    /// The timestamp of the newest message when this member became the leader. The right time is not earlier.
+    newest_message: Option<KnownTime>,
+    /// The last time on which the voters' clocks agreed while this member led.
+    agreed: Option<KnownTime>,
+    /// The offset of the group's clock in the present period of doubt, if this member has led throughout it.
+    doubted_offset: Option<i64>,
     /// True once this leader has determined the group's clock.
     is_group_clock_known: bool,
     /// True after a warning that this member's clock is far from the median, until the two are close again.
@@ -85,6 +94,28 @@ struct ClockComparison {
 struct MedianOffsets {
     early: i64,
     late: i64,
+}
+
+impl MedianOffsets {
+    /// Returns by how much the earlier clock may be behind.
+    fn doubt_ms(self) -> i64 {
+        self.late.saturating_sub(self.early)
+    }
+}
+
+/// An earlier time of the group, from which the monotonic clock counts on.
+#[derive(Clone, Copy)]
+struct KnownTime {
+    offset: i64,
+    known_at: Duration,
+}
+
+impl KnownTime {
+    /// Returns the offsets that continue this time at the monotonic time `passed`.
+    fn plausible_offsets(self, passed: Duration) -> RangeInclusive<i64> {
+        let margin = SKEW_MS_MAX.cast_signed() + to_ms(passed.saturating_sub(self.known_at)) / DRIFT_DIVISOR;
+        self.offset.saturating_sub(margin)..=self.offset.saturating_add(margin)
+    }
 }
 
 /// The current and the earlier offsets of a clock: its time of day minus the monotonic time, which changes when the clock is set.
@@ -140,6 +171,8 @@ pub struct GroupTime {
     /// Pairs of (last timestamp before a clock correction, adjusted current time). The age of a message stamped at or before that
     /// timestamp is computed from the adjusted time instead of `now_ms`.
     corrected_times: Vec<(i64, i64)>,
+    doubts: Vec<DoubtPeriod>,
+    doubt_ms: i64,
 }
 
 impl GroupTime {
@@ -148,16 +181,30 @@ impl GroupTime {
         self.now_ms
     }
 
+    /// Returns by how much this time may be behind; 0 unless two clocks differ and either may be right.
+    pub fn doubt_ms(&self) -> i64 {
+        self.doubt_ms
+    }
+
+    /// Returns the present time for a deadline that was set at `start_ms`: that time plus its
+    /// [age](Self::age). It is before `start_ms` only if that is certainly in the future.
+    pub fn counted_from_ms(&self, start_ms: i64) -> i64 {
+        let counted_ms = start_ms.saturating_add(to_ms(self.age(start_ms)));
+        counted_ms.min(self.now_ms.saturating_add(self.doubt_ms))
+    }
+
     /// Creates a `GroupTime` for a clock that was never corrected.
     pub fn from_uncorrected_clock(now_ms: i64) -> Self {
-        Self { now_ms, corrected_times: Vec::new() }
+        Self { now_ms, corrected_times: Vec::new(), doubts: Vec::new(), doubt_ms: 0 }
     }
 
     /// Returns a lower bound on the age of a message with the store timestamp `stored_ms`, allowing for clock corrections.
     pub fn age(&self, stored_ms: i64) -> Duration {
         let corrected = self.corrected_times.iter().find(|(until_ms, _)| stored_ms <= *until_ms);
         let now_ms = corrected.map_or(self.now_ms, |(_, now_ms)| *now_ms);
-        Duration::from_millis(u64::try_from(now_ms.saturating_sub(stored_ms)).unwrap_or(0))
+        let latest_ms = self.doubts.iter().fold(stored_ms, |time_ms, doubt| doubt.latest_ms(time_ms));
+        let age_ms = now_ms.saturating_sub(stored_ms).min(self.now_ms.saturating_sub(latest_ms));
+        Duration::from_millis(u64::try_from(age_ms).unwrap_or(0))
     }
 
     /// Returns the latest timestamp such that all messages stamped at or before it are at least `age` old.
@@ -165,7 +212,9 @@ impl GroupTime {
         let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
         let younger =
             self.corrected_times.iter().find(|(until_ms, now_ms)| now_ms.saturating_sub(age_ms) < *until_ms);
-        younger.map_or(self.now_ms, |(_, now_ms)| *now_ms).saturating_sub(age_ms)
+        let then_ms = self.now_ms.saturating_sub(age_ms);
+        let shown_ms = self.doubts.iter().rfold(then_ms, |time_ms, doubt| doubt.shown_by_ms(time_ms));
+        younger.map_or(self.now_ms, |(_, now_ms)| *now_ms).saturating_sub(age_ms).min(shown_ms)
     }
 }
 
@@ -222,7 +271,7 @@ impl OffsetHistory {
             corrected_times.push((period.until_ms, passed.saturating_add(lowest)));
         }
         corrected_times.reverse();
-        GroupTime { now_ms: passed.saturating_add(offset), corrected_times }
+        GroupTime { corrected_times, ..GroupTime::from_uncorrected_clock(passed.saturating_add(offset)) }
     }
 }
 
@@ -246,28 +295,23 @@ impl ClocksState {
             .filter(|_| !self.voters.is_empty())
     }
 
-    /// Returns the median clocks of all voters that were ever compared. If the lower and the upper median differ and the newest
-    /// message in the log shows which one is right, both fields hold that one.
-    fn resolved_median(&self, own: i64) -> Option<MedianOffsets> {
-        let median = self.median(own, |_| true)?;
-        let Some(newest_message) =
-            self.newest_message.filter(|_| median.early.abs_diff(median.late) > SKEW_MS_MAX)
-        else {
-            return Some(median);
-        };
-        let since_newest_ms = median.early.saturating_sub(newest_message);
-        if since_newest_ms > NEWEST_MESSAGE_AGE_MS_MAX {
-            return Some(median);
-        }
-        let is_behind = since_newest_ms < -SKEW_MS_MAX.cast_signed();
-        let correct_offset = if is_behind { median.late } else { median.early };
-        Some(MedianOffsets { early: correct_offset, late: correct_offset })
+    /// Returns the median clocks. If they differ and an earlier time of the group proves one of them wrong,
+    /// both fields hold the other one.
+    fn resolved_median(&self, own: i64, passed: Duration) -> Option<MedianOffsets> {
+        let median = self.recent_median(own, passed).or_else(|| self.median(own, |_| true))?;
+        let agreed = self.agreed.map(|known| known.plausible_offsets(passed));
+        let logged = self.newest_message.map(|known| *known.plausible_offsets(passed).start()..=i64::MAX);
+        let right = agreed.into_iter().chain(logged).find_map(|plausible| {
+            let keep = |offset| plausible.contains(&offset).then_some(offset);
+            keep(median.early).xor(keep(median.late))
+        });
+        Some(right.map_or(median, |offset| MedianOffsets { early: offset, late: offset }))
     }
 
-    /// Returns the offset of the clock used for message timestamps, given this member's `own` offset. If the lower and the upper
-    /// median differ, the later clock is used, because a message with too early a timestamp would expire too soon.
-    fn stamp_offset(&self, own: i64) -> i64 {
-        self.resolved_median(own).map_or(own, |median| prefer_own_offset(own, median.late))
+    /// Returns the offset of the group's clock. In doubt it is the earlier clock's, because a timestamp in
+    /// the future could never be taken back.
+    fn stamp_offset(&self, own: i64, passed: Duration) -> i64 {
+        self.resolved_median(own, passed).map_or(own, |median| prefer_own_offset(own, median.early))
     }
 
     /// Returns true if the group's clock cannot be determined any better by waiting: the median clocks agree, every voter's clock
@@ -277,12 +321,13 @@ impl ClocksState {
         let agree = |median: MedianOffsets| {
             others + 1 >= self.voters.len() || median.early.abs_diff(median.late) <= SKEW_MS_MAX
         };
-        passed >= self.leader_since + CLOCK_COMPARISON_WAIT || self.median(own, |_| true).is_some_and(agree)
+        passed >= self.leader_since + CLOCK_COMPARISON_WAIT
+            || self.resolved_median(own, passed).is_some_and(agree)
     }
 
     /// Returns the same as [`stamp_offset`](Self::stamp_offset), and records it in the history.
     fn update_stamp_offset(&mut self, own: i64, passed: Duration, corrected: &Notify) -> i64 {
-        let offset = self.stamp_offset(own);
+        let offset = self.stamp_offset(own, passed);
         if !self.is_group_clock_known {
             self.is_group_clock_known = self.is_group_clock_settled(own, passed);
             self.history.switch_clock(offset);
@@ -297,14 +342,19 @@ impl ClocksState {
     }
 }
 
-/// Returns this member's `own` clock offset, unless it is more than [`SKEW_MS_MAX`] away from `other`; then returns `other`.
+/// Returns this member's `own` clock offset, unless it is more than [`OWN_SKEW_MS_MAX`] from `other`.
 fn prefer_own_offset(own: i64, other: i64) -> i64 {
-    if own.abs_diff(other) > SKEW_MS_MAX { other } else { own }
+    if own.abs_diff(other) > OWN_SKEW_MS_MAX { other } else { own }
+}
+
+/// Returns true if two amounts of doubt differ by more than the clocks' usual noise.
+fn is_other_doubt(one_ms: i64, other_ms: i64) -> bool {
+    one_ms.abs_diff(other_ms) > SKEW_WARNING_MS
 }
 
 impl Clocks {
     pub(crate) fn new(own: Arc<dyn Clock>) -> Self {
-        Self { own, state: Mutex::default(), corrected: Notify::new() }
+        Self { own, state: Mutex::default(), corrected: Notify::new(), doubts: Arc::default() }
     }
 
     /// Restores the clock corrections that were recorded before this member restarted.
@@ -314,8 +364,11 @@ impl Clocks {
             offset: own.saturating_sub(correction.by_ms),
             until_ms: correction.until_ms,
         };
+        // A correction that seems to lie in the future was taken back while this member was down.
+        let now_ms = self.own.now_ms().saturating_add_unsigned(SKEW_WARNING_MS);
+        let past = corrections.iter().filter(|one| one.until_ms.saturating_add(one.by_ms) <= now_ms);
         self.state.lock().history =
-            OffsetHistory { current_offset: Some(own), periods: corrections.iter().map(period).collect() };
+            OffsetHistory { current_offset: Some(own), periods: past.map(period).collect() };
     }
 
     /// Waits for the next correction, and returns all corrections.
@@ -342,8 +395,9 @@ impl Clocks {
 
     /// Sets the timestamp of the newest message in the log; 0 if there is none.
     pub(crate) fn set_newest_message(&self, newest_ms: i64) {
-        let passed = to_ms(self.own.monotonic());
-        self.state.lock().newest_message = (newest_ms > 0).then(|| newest_ms.saturating_sub(passed));
+        let known_at = self.own.monotonic();
+        let known = KnownTime { offset: newest_ms.saturating_sub(to_ms(known_at)), known_at };
+        self.state.lock().newest_message = (newest_ms > 0).then_some(known);
     }
 
     /// Sets the node ids of the group's voters if this member leads. Pass an empty set if it does not.
@@ -354,6 +408,7 @@ impl Clocks {
         state.voters = voters;
         if is_leader && !was_leader {
             (state.leader_since, state.is_group_clock_known) = (passed, false);
+            state.doubted_offset = None;
         }
         if was_leader && !is_leader {
             state.history.switch_clock(own);
@@ -380,22 +435,53 @@ impl Clocks {
     /// The group's time, by which messages expire. `None` unless this member leads and has recently compared the clocks of a
     /// majority. If two median clocks differ, the earlier one is used.
     pub(crate) fn group_time(&self) -> Option<GroupTime> {
-        let (own, passed) = self.read_own_clock();
-        let mut state = self.state.lock();
-        let median = state.recent_median(own, passed)?;
-        let stamp_offset = state.update_stamp_offset(own, passed, &self.corrected);
-        Some(state.history.group_time(prefer_own_offset(own, median.early).min(stamp_offset), to_ms(passed)))
+        self.read_group_clock(i64::min)
     }
 
-    /// The group's time, by which delayed messages become due. If two clocks differ and the newest message in the log shows that
-    /// one is wrong, the other one is used, so this time does not jump when the third voter returns.
+    /// The group's time, by which delayed messages become due. If two clocks differ and one is proved wrong,
+    /// the other one is used, so this time does not jump when the third voter returns.
     pub(crate) fn time_for_delayed_messages(&self) -> Option<GroupTime> {
+        self.read_group_clock(|stamp_offset, _| stamp_offset)
+    }
+
+    /// `choose` gets the offsets of the clock for timestamps and of the earlier median clock.
+    fn read_group_clock(&self, choose: fn(i64, i64) -> i64) -> Option<GroupTime> {
         let (own, passed) = self.read_own_clock();
         let mut state = self.state.lock();
-        state.recent_median(own, passed)?;
-        let resolved = state.resolved_median(own)?;
-        state.update_stamp_offset(own, passed, &self.corrected);
-        Some(state.history.group_time(prefer_own_offset(own, resolved.early), to_ms(passed)))
+        let early = prefer_own_offset(own, state.recent_median(own, passed)?.early);
+        let doubt_ms = state.resolved_median(own, passed)?.doubt_ms();
+        let stamp_offset = state.update_stamp_offset(own, passed, &self.corrected);
+        let mut doubts = self.doubts.all();
+        if let Some(last) = doubts.last_mut().filter(|last| is_other_doubt(last.error_ms, doubt_ms)) {
+            // The period is over, although the log may not say so yet.
+            last.until_ms.get_or_insert(stamp_offset.saturating_add(to_ms(passed)));
+        }
+        let time = state.history.group_time(choose(stamp_offset, early), to_ms(passed));
+        Some(GroupTime { doubts, doubt_ms, ..time })
+    }
+
+    /// Returns the commands that bring the table of doubts up to date.
+    pub(crate) fn doubt_commands(&self) -> Vec<DoubtCommand> {
+        let mut commands = Vec::new();
+        let recorded_ms = self.doubts.present_error_ms();
+        let has_changed = |time: &GroupTime| is_other_doubt(time.doubt_ms, recorded_ms.unwrap_or(0));
+        let Some(time) = self.time_for_delayed_messages().filter(has_changed) else { return commands };
+        let offset = time.now_ms.saturating_sub(to_ms(self.own.monotonic()));
+        let is_in_doubt = is_other_doubt(time.doubt_ms, 0);
+        let mut state = self.state.lock();
+        if let Some(recorded_ms) = recorded_ms {
+            // A leader that has seen the whole period knows by how much the clock has jumped at its end.
+            let doubted = state.doubted_offset.take().filter(|_| !is_in_doubt);
+            let error_ms = doubted.map_or(recorded_ms, |doubted| offset.saturating_sub(doubted));
+            commands.push(DoubtCommand::End { until_ms: time.now_ms, error_ms });
+        } else {
+            state.doubted_offset = Some(offset);
+        }
+        if is_in_doubt {
+            let from_ms = time.now_ms.saturating_sub(DOUBT_NOTICE_MS);
+            commands.push(DoubtCommand::Begin { from_ms, error_ms: time.doubt_ms });
+        }
+        commands
     }
 
     /// Sleeps until the next tick of a timer with this `interval`. Ticks are aligned so that periodic tasks wake up together; see
@@ -421,7 +507,8 @@ impl Clocks {
         // A slow reply gives only a range of offsets. The known offset stays if it is in that range, because the end nearest to
         // this member's clock is wrong by up to the whole round trip.
         let known_ms = comparison.offset.saturating_add(to_ms(passed));
-        let is_unchanged = ahead_ms != 0 && min_skew_ms(theirs_ms, known_ms, round_trip) == 0;
+        let is_skewed = ahead_ms != 0 || comparison.offset.abs_diff(own) > OWN_SKEW_MS_MAX;
+        let is_unchanged = is_skewed && min_skew_ms(theirs_ms, known_ms, round_trip) == 0;
         let offset = if is_unchanged { comparison.offset } else { own.saturating_add(ahead_ms) };
         let has_changed = comparison.offset.abs_diff(offset) > SKEW_WARNING_MS;
         (comparison.offset, comparison.compared_at) = (offset, passed);
@@ -439,9 +526,17 @@ impl Clocks {
                 "the clock of node {member} is {direction} this node's by {ms} ms"
             );
         }
+        if state.agreed.is_none_or(|agreed| has_changed || agreed.known_at + CLOCK_COMPARISON_WAIT <= passed)
+            && let Some(median) = state.recent_median(own, passed)
+            && !is_other_doubt(median.doubt_ms(), 0)
+        {
+            state.agreed = Some(KnownTime { offset: median.early, known_at: passed });
+        }
         if has_changed {
-            let away_ms = state.stamp_offset(own).saturating_sub(own);
-            if !std::mem::replace(&mut state.is_skewed, away_ms != 0) && away_ms != 0 {
+            let away_ms = state.stamp_offset(own, passed).saturating_sub(own);
+            let is_certain = state.resolved_median(own, passed).is_some_and(|median| median.doubt_ms() == 0);
+            let is_far = is_certain && away_ms.unsigned_abs() > SKEW_WARNING_MS;
+            if !std::mem::replace(&mut state.is_skewed, is_far) && is_far {
                 tracing::error!(
                     event = "clock-skew",
                     ms = away_ms,
@@ -472,6 +567,7 @@ mod tests {
     use std::sync::atomic::{AtomicI64, Ordering};
 
     use super::*;
+    use crate::tables::table::Table;
 
     const HOUR: Duration = Duration::from_secs(3600);
     const HOUR_MS: i64 = 3_600_000;
@@ -559,17 +655,15 @@ mod tests {
         let (clock, clocks) = new_clocks();
         lead_three_voters(&clocks);
         assert!(!clocks.is_group_clock_settled() && clocks.group_time().is_none(), "it knows its own");
-        compare(&clock, &clocks, 2, 0);
-        assert!(clocks.is_group_clock_settled());
         compare(&clock, &clocks, 2, 100);
         assert!(!clocks.is_group_clock_settled());
-        // While the two clocks differ, messages get timestamps by the later one and expire by the earlier one.
+        // While the two clocks differ, the earlier one counts.
         assert_eq!(
             (
                 hours_since_start(clocks.message_timestamp_ms()),
                 hours_since_start(clocks.group_time().unwrap().now_ms())
             ),
-            (100, 0)
+            (0, 0)
         );
         compare(&clock, &clocks, 3, 0);
         assert!(clocks.is_group_clock_settled());
@@ -641,8 +735,88 @@ mod tests {
                 hours_since_start(clocks.time_for_delayed_messages().unwrap().now_ms()),
                 hours_since_start(clocks.message_timestamp_ms())
             ),
-            (100, 200)
+            (100, 100)
         );
+    }
+
+    /// Returns a new leader that has the log of `last`, and has compared its clock with one other.
+    fn succeed(clock: &Arc<TestClock>, last: &Clocks, own_hours: i64, other_hours: i64) -> Clocks {
+        let next = Clocks { doubts: last.doubts.clone(), ..Clocks::new(clock.clone()) };
+        clock.corrected_ms.store(own_hours * HOUR_MS, Ordering::Relaxed);
+        lead_three_voters(&next);
+        compare(clock, &next, 2, other_hours);
+        next
+    }
+
+    fn record_doubt(clocks: &Clocks) {
+        clocks.doubt_commands().into_iter().for_each(|command| clocks.doubts.apply(command).unwrap());
+        assert_eq!(clocks.doubt_commands(), []);
+    }
+
+    #[test]
+    fn clock_that_is_ahead_gets_no_proof_into_the_log() {
+        let (clock, mut clocks) = new_clocks();
+        let mut newest_ms = START_MS - HOUR_MS;
+        for (own, other) in [(0, 48), (48, 0), (0, 48)] {
+            clocks = succeed(&clock, &clocks, own, other);
+            clocks.set_newest_message(newest_ms);
+            newest_ms = clocks.message_timestamp_ms();
+            assert_eq!(hours_since_start(newest_ms), 0);
+            assert_eq!(clocks.time_for_delayed_messages().unwrap().now_ms(), newest_ms);
+        }
+    }
+
+    #[test]
+    fn leader_that_is_seconds_ahead_ends_nothing_early() {
+        let (clock, clocks) = new_clocks();
+        clock.corrected_ms.store(3000, Ordering::Relaxed);
+        lead_three_voters(&clocks);
+        for member in [2, 3] {
+            compare(&clock, &clocks, member, 0);
+            clocks.compare_clock(member, START_MS, Duration::from_secs(5));
+            assert!(clocks.time_for_delayed_messages().unwrap().now_ms().abs_diff(START_MS) <= 1);
+        }
+    }
+
+    #[test]
+    fn end_of_doubt_under_another_leader_ages_nothing() {
+        let (clock, clocks) = new_clocks();
+        let first = succeed(&clock, &clocks, -10, 0);
+        record_doubt(&first);
+        let stored_ms = first.message_timestamp_ms();
+        clock.advance(HOUR);
+        let second = succeed(&clock, &first, -10, 0);
+        let time = second.time_for_delayed_messages().unwrap();
+        assert_eq!(time.age(stored_ms), HOUR);
+        assert_eq!(time.counted_from_ms(START_MS), START_MS, "that may not be the future");
+        let third = succeed(&clock, &second, 0, 0);
+        // The age is the same before and after the log has the end of the doubt.
+        for _ in 0..2 {
+            let time = third.group_time().unwrap();
+            assert_eq!((time.age(stored_ms), time.cutoff_ms(HOUR)), (HOUR, stored_ms));
+            assert_eq!(time.age(START_MS - 20 * HOUR_MS), 21 * HOUR);
+            record_doubt(&third);
+        }
+    }
+
+    #[test]
+    fn leader_forgets_a_doubt_that_was_needless() {
+        let (clock, clocks) = new_clocks();
+        let clocks = succeed(&clock, &clocks, 0, 48);
+        record_doubt(&clocks);
+        assert_eq!(clocks.doubts.present_error_ms(), Some(48 * HOUR_MS));
+        compare(&clock, &clocks, 3, 0);
+        record_doubt(&clocks);
+        assert_eq!(clocks.doubts.all(), []);
+    }
+
+    #[test]
+    fn jump_that_was_mended_during_a_restart_keeps_no_message() {
+        let (clock, clocks) = new_clocks();
+        clock.advance(HOUR);
+        clocks.restore(&[ClockCorrection { until_ms: START_MS, by_ms: 1000 * HOUR_MS }]);
+        clocks.set_voters_while_leading(BTreeSet::from([1]));
+        assert_eq!(clocks.group_time().unwrap().age(START_MS), HOUR);
     }
 
     #[test]

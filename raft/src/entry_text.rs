@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::state::member_identity::node_of;
+use crate::tables::clock_doubts::ClockDoubts;
 use crate::tables::desired_roles::DesiredRoles;
 use crate::tables::members::Members;
 use crate::tables::table::Tables;
@@ -15,7 +16,7 @@ impl EntryText {
     /// Creates a describer for the commands of `tables`, and for those of this crate's own tables.
     pub fn new(tables: Tables) -> Self {
         let members = Arc::new(Members::new(0, tables.max_feature_level()));
-        Self(tables.with(members).with(Arc::<DesiredRoles>::default()))
+        Self(tables.with(members).with(Arc::<DesiredRoles>::default()).with(Arc::<ClockDoubts>::default()))
     }
 
     /// Returns one text for each command of a change.

@@ -117,7 +117,7 @@ impl<'a> Expiry<'a> {
             let scan = self
                 .rounds
                 .threads
-                .run(move || Scan::of(&replica, &confirmations, now.time.now_ms()))
+                .run(move || Scan::of(&replica, &confirmations, &now.time))
                 .await
                 .unwrap_or_default();
             self.schedule.scan_by(scan.next_ms.unwrap_or(i64::MAX));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_message::RecordView;
 use raftmq_message::topic::dlq_topic;
+use raftmq_raft::GroupTime;
 use raftmq_store::StoreError;
 use raftmq_world::Mutation;
 
@@ -54,14 +55,14 @@ fn retries_max(replica: &Replica, group: &str) -> i64 {
 }
 
 impl Scan {
-    pub(super) fn of(replica: &Replica, confirmations: &Confirmations, now_ms: i64) -> Self {
+    pub(super) fn of(replica: &Replica, confirmations: &Confirmations, time: &GroupTime) -> Self {
         let (mut scan, pops) = (Self::default(), &replica.state().pops);
         for (group, topic, queue_id, leases) in pops.queues().all() {
             let queue = PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
             if pops.is_void(group, topic, queue_id) {
                 scan.ended.push(Ended { queue, offset: 0, terms: None, is_last: false });
             } else {
-                scan.add_queue(replica, confirmations, queue, leases, now_ms);
+                scan.add_queue(replica, confirmations, queue, leases, time);
             }
         }
         scan
@@ -73,8 +74,9 @@ impl Scan {
         confirmations: &Confirmations,
         queue: PopQueue,
         leases: &QueueLeases,
-        now_ms: i64,
+        time: &GroupTime,
     ) {
+        let now_ms = time.now_ms();
         let owners = self.owners.entry(queue.group.clone()).or_default();
         let is_orderly = leases.is_orderly;
         let mut have_all_ended = true;
@@ -87,12 +89,14 @@ impl Scan {
             has_proof = has_proof
                 || now_ms - terms.popped_ms >= STORED_PROOF_AGE_MS
                     && confirmations.has_new_proof(&queue.group, &terms);
-            if !terms.has_ended(now_ms) {
+            let counted_ms = time.counted_from_ms(terms.since_ms);
+            if !terms.has_ended(counted_ms) {
                 have_all_ended = false;
                 if let Some(owner) = terms.owner.filter(|_| terms.ends_with_owner) {
                     *owners.entry(owner).or_default() += lease.count();
                 }
-                self.next_ms = Some(self.next_ms.unwrap_or(i64::MAX).min(terms.visible_ms()));
+                let end_ms = now_ms.saturating_add(terms.visible_ms().saturating_sub(counted_ms));
+                self.next_ms = Some(self.next_ms.unwrap_or(i64::MAX).min(end_ms));
             } else if !is_orderly && self.ended.len() < ended_max {
                 self.ended.extend(lease.offsets().map(|offset| ended(offset, terms)));
             }

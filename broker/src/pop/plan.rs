@@ -371,7 +371,10 @@ impl<'a> SubscriptionPlan<'a> {
 
     fn may_redeliver(&self, collection: &Collection<'_>, source: Source, leases: &QueueLeases) -> bool {
         let Some(head) = leases.messages_from(0).next().filter(|_| leases.is_orderly) else { return false };
-        let have_ended = || leases.leases().all(|lease| lease.terms.has_ended(self.round.now_ms));
+        let have_ended = || {
+            let Some(time) = self.sources.replica.group().time_for_delayed_messages() else { return false };
+            leases.leases().all(|lease| lease.terms.has_ended(time.counted_from_ms(lease.terms.since_ms)))
+        };
         let has_attempts = || {
             i64::from(head.1.deliveries) <= i64::from(collection.retries_max.max(0))
                 || self.sources.confirmations.may_pardon(&self.queue_of(source), head)

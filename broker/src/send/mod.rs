@@ -36,6 +36,7 @@ use raftmq_message::RecordView;
 use raftmq_store::IndexFiles;
 
 use crate::error::{Error, NotServing};
+use crate::group_clock::GroupClock;
 use crate::locks::QueueLockManager;
 use crate::replica::Replica;
 use crate::state::{ProducerKeys, Views};
@@ -56,6 +57,8 @@ impl SendEncoder {
         settings: SendSettings,
         views: &Views,
     ) -> Self {
+        let settings =
+            SendSettings { group_clock: Some(GroupClock::new(replica.group().clone())), ..settings };
         Self { replica, locks, settings, keys: views.keys.clone(), index: views.index.clone() }
     }
 

@@ -13,6 +13,7 @@ use raftmq_world::Clock;
 use crate::dynamic_config::DynamicConfigStore;
 use crate::env::BrokerEnv;
 use crate::error::Error;
+use crate::group_clock::GroupClock;
 use crate::traffic::Traffic;
 use crate::transactions::HalfMessageLimit;
 use crate::waiting_room::WaitingRoom;
@@ -32,6 +33,8 @@ pub struct SendSettings {
     pub(super) delay_levels: u32,
     /// Clock by which the due times of delayed messages are computed.
     pub(super) clock: Arc<dyn Clock>,
+    /// Set once the settings belong to a running member.
+    pub(super) group_clock: Option<GroupClock>,
     pub(super) unique_keys: UniqueKeys,
     /// Limits pending half messages.
     pub(super) half_message_limit: Arc<HalfMessageLimit>,
@@ -66,6 +69,7 @@ impl SendSettings {
             }),
             delay_levels,
             clock: env.clock.clone(),
+            group_clock: None,
             unique_keys: UniqueKeys::new(store_host.ip(), process_id, salt),
             half_message_limit,
             waiting_room,

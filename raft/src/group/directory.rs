@@ -12,6 +12,7 @@ use crate::leadership::lease::Leases;
 use crate::log::log_storage::LogStorage;
 use crate::settings::{identity, lease_config};
 use crate::state::member_identity::MemberIdentity;
+use crate::state::peers_file::Peers;
 use crate::state::state_image::had_other_members;
 use crate::state::state_machine::AppliedState;
 use crate::tables::desired_roles::DesiredRoles;
@@ -20,8 +21,8 @@ use crate::tables::table::{FeatureLevel, Tables};
 
 /// The state of a member that is read from its files, before openraft starts.
 pub(super) struct MemberDirectory {
-    /// True if the member has always been alone in its group, which means that no other member can repair its log.
-    pub(super) is_sole_member: bool,
+    /// The content of the file `peers`.
+    pub(super) peers: Peers,
     pub(super) store: Arc<Store>,
     pub(super) member_identity: Arc<MemberIdentity>,
     pub(super) clocks: Arc<Clocks>,
@@ -41,7 +42,10 @@ impl MemberDirectory {
     ) -> Result<Self, StartError> {
         let world = endpoint.world();
         // The configuration alone is not enough: a group that was configured with one member may have grown since.
-        let is_sole_member = config.members.len() == 1 && !had_other_members(&*world.disk, &config.dir);
+        let peers = Peers::read(&*world.disk, &config.dir);
+        let is_sole_member = config.members.len() == 1
+            && peers.addresses.is_empty()
+            && !had_other_members(&*world.disk, &config.dir);
         let store = open_store(config, is_sole_member, endpoint).await?;
         let member_identity = open_identity(store.clone(), config.node_id, world).await?;
         let clocks = Arc::new(Clocks::new(world.clock.clone()));
@@ -52,13 +56,13 @@ impl MemberDirectory {
         let max_feature_level = tables.max_feature_level();
         let members = Arc::new(Members::new(config.node_id, max_feature_level));
         let desired_roles = Arc::<DesiredRoles>::default();
-        let tables = tables.with(members.clone()).with(desired_roles.clone());
+        let tables = tables.with(members.clone()).with(desired_roles.clone()).with(clocks.doubts.clone());
         let state = Arc::new(AppliedState::open(store.clone(), member_identity.clone(), tables, world)?);
         if let Some(reason) = members.too_old_reason() {
             return Err(StartError::ReleaseTooOld(reason));
         }
         Ok(Self {
-            is_sole_member,
+            peers,
             store,
             member_identity,
             clocks,

@@ -11,6 +11,7 @@
 //! | `stop` | stopping a member, on request or after a failure |
 
 mod directory;
+mod doubt_recorder;
 mod handle;
 mod raft_core;
 #[cfg(test)]

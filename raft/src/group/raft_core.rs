@@ -32,7 +32,7 @@ pub(super) struct StartedRaftCore {
     pub(super) raft: RaftCore,
     pub(super) snapshot_installer: Arc<SnapshotInstaller>,
     pub(super) stop_reason: watch::Sender<Option<StopReason>>,
-    /// The member's background tasks: so far only the one that repairs the log.
+    /// The member's background tasks: so far only those for the repair of the log.
     pub(super) tasks: JoinSet<()>,
 }
 
@@ -65,7 +65,6 @@ pub(super) async fn start_core(
         (store.clone(), state.clone(), directory.leases.clone()),
         transport.clone(),
         others.values().cloned().collect(),
-        directory.is_sole_member,
         snapshot_installer.clone(),
     );
     let mut tasks = JoinSet::new();
@@ -89,7 +88,17 @@ pub(super) async fn start_core(
         never = serving_repairs => never,
     };
     match started {
-        Ok(raft) => Ok(StartedRaftCore { raft, snapshot_installer, stop_reason: stop_sender, tasks }),
+        Ok(raft) => {
+            let peers = directory.peers.clone();
+            let saving = peers.save_changes(
+                raft.clone(),
+                member_identity.clone(),
+                store.clone(),
+                world.threads.clone(),
+            );
+            tasks.spawn(in_current_scope(saving));
+            Ok(StartedRaftCore { raft, snapshot_installer, stop_reason: stop_sender, tasks })
+        }
         Err(reason) => {
             tasks.shutdown().await;
             let store = store.clone();
@@ -103,6 +112,10 @@ pub(super) async fn start_core(
 /// Returns the addresses of the other members by node id, taken from both the stored membership and the configuration.
 fn other_members(config: &GroupConfig, directory: &MemberDirectory) -> BTreeMap<u64, String> {
     let mut others = directory.state.members();
+    // A forced recovery leaves the file with the members of the former group.
+    if directory.member_identity.group().is_none_or(|own| directory.peers.group == Some(own)) {
+        others.extend(directory.peers.addresses.clone());
+    }
     others.extend(config.members.iter().map(|member| (member.id, member.raft.clone())));
     others.remove(&config.node_id);
     others

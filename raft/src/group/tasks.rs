@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftmq_world::{World, in_current_scope};
 
+use super::doubt_recorder::record_doubts;
 use super::handle::GroupInner;
 use crate::api::{Member, StopReason};
 use crate::endpoint::Endpoint;
@@ -49,6 +50,11 @@ impl GroupInner {
             self.spawn(self.elections().run());
         }
         self.spawn(self.member_table_updater().run());
+        self.spawn(record_doubts(
+            self.clocks.clone(),
+            self.change_proposer.clone(),
+            self.role_publisher.subscribe(),
+        ));
         self.spawn(self.outage_watch().run());
         // This task is not in `tasks`, because it is the one that shuts `tasks` down.
         raftmq_world::spawn(self.clone().stop_on_failure());

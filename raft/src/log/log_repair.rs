@@ -74,20 +74,29 @@ impl LogRepair {
         (store, state, leases): (Arc<Store>, Arc<AppliedState>, Arc<Leases>),
         transport: Transport,
         seeds: Vec<String>,
-        is_sole_member: bool,
         snapshot_installer: Arc<SnapshotInstaller>,
     ) -> Self {
         let corruption_found = Arc::new(Notify::new());
-        let notify = corruption_found.clone();
-        // A sole member cannot get frames from anyone.
-        if !is_sole_member {
-            store.set_corruption_listener(Box::new(move || notify.notify_one()));
+        let repair = Self { store, state, leases, transport, seeds, corruption_found, snapshot_installer };
+        if !repair.seeds.is_empty() {
+            repair.listen_for_corruption();
         }
-        Self { store, state, leases, transport, seeds, corruption_found, snapshot_installer }
+        repair
+    }
+
+    /// Makes readers of corrupt frames wait for a repair instead of failing.
+    fn listen_for_corruption(&self) {
+        let notify = self.corruption_found.clone();
+        self.store.set_corruption_listener(Box::new(move || notify.notify_one()));
     }
 
     /// Repairs each corrupt frame that the store reports. Runs until its task is cancelled.
     pub(crate) async fn run(self) {
+        // A sole member cannot get frames from anyone until its group grows.
+        while self.seeds.is_empty() && self.state.members().len() < 2 {
+            sleep(MISSING_FRAMES_RETRY_INTERVAL).await;
+        }
+        self.listen_for_corruption();
         loop {
             let corrupt_frames = self.store.corrupt_frames();
             if corrupt_frames.is_empty() {

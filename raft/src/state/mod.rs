@@ -6,10 +6,12 @@
 //! | `vote_file` | this member's vote |
 //! | `state_machine` | application of committed entries, and checkpoints |
 //! | `state_image` | the replicated tables and the membership as of one entry |
+//! | `peers_file` | the members that can repair this one's log |
 //! | `clock_file` | corrections of this member's clock |
 
 pub(crate) mod clock_file;
 pub(crate) mod member_identity;
+pub(crate) mod peers_file;
 pub(crate) mod state_image;
 pub(crate) mod state_machine;
 pub(crate) mod vote_file;

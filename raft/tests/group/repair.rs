@@ -442,3 +442,24 @@ async fn leader_skips_expired_corruption_that_a_follower_waits_for() {
     stop_all(&groups).await;
     second.shutdown().await;
 }
+
+/// Neither the configuration nor a checkpoint tells the founder that its group has grown.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn founder_without_a_checkpoint_of_its_members_is_repaired() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = &members()[..1];
+    let (_, founder) = replacement::start_founding_members(members, dir.path()).await;
+    let expected = bodies("before the growth", 1);
+    send_messages(&founder, 0, &expected).await;
+    founder.set_desired_roles(&[(2, raftmq_raft::DesiredRole::Learner)], false).await.unwrap();
+    let (_, joined) = replacement::start_joining_node(2, members, dir.path()).await;
+    let own = node_dir(dir.path(), 1);
+    wait_until("the copy", || read_all(&joined, 0) == expected && own.join("peers").exists()).await;
+    founder.shutdown().await;
+    ["metadata", "dispatched"].iter().for_each(|name| remove_path(&own.join(name)));
+    corrupt_message(dir.path(), 1, &expected[0]);
+    let starting = try_start(group_config(1, members, dir.path()), 2, World::system());
+    let founder = timeout(TIMEOUT, starting).await.unwrap().unwrap();
+    wait_until("the repaired message", || read_all(&founder, 0) == expected).await;
+    stop_all(&[founder, joined]).await;
+}

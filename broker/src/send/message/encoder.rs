@@ -136,10 +136,14 @@ impl MessageEncoder<'_> {
         if !timing.is_delayed() {
             return Ok(None);
         }
-        let SendSettings { delay_levels, clock, .. } = self.settings;
+        let SendSettings { delay_levels, clock, group_clock, .. } = self.settings;
+        let is_relative = timing.is_timed && properties::get(list, names::TIMER_DELIVER_MS).is_none();
+        let now_ms = match group_clock {
+            Some(group_clock) if is_relative => group_clock.delay_start_ms(self.send.born_timestamp_ms),
+            _ => clock.now_ms(),
+        };
         let limits = (*delay_levels, room.delay_max(self.config.timer_delay_max));
-        let delayed =
-            redirect::redirect_for_delay(list, timing, self.target_queue(), limits, clock.now_ms())?;
+        let delayed = redirect::redirect_for_delay(list, timing, self.target_queue(), limits, now_ms)?;
         // A consumer that cannot send a message back would stop at it.
         if delayed.is_some() && !is_retry_queue(self.send.topic) {
             room.delayed.admit(bytes)?;
