@@ -406,3 +406,35 @@ tests:
             exp_annotations:
               summary: "n1 has logged the event host-setup"
               runbook: docs/monitoring.md#host-setup
+
+  - name: task stalls and recovers
+    interval: 1m
+    input_series:
+      - {series: 'raftmq_task_stalled_seconds{broker_name="a", task="timers"}', values: '0+60x3 0'}
+    alert_rule_test:
+      - {alertname: RaftMQTaskStalled, eval_time: 2m, exp_alerts: []}
+      - alertname: RaftMQTaskStalled
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, broker_name: a, task: timers}
+            exp_annotations:
+              summary: >-
+                The task timers of a makes no progress:
+                `raftmq cluster overview` names the cause and the remedy
+              runbook: docs/monitoring.md#task-stalled
+      - {alertname: RaftMQTaskStalled, eval_time: 4m, exp_alerts: []}
+
+  - name: inodes run out
+    interval: 1m
+    input_series:
+      - {series: 'raftmq_disk_inodes{instance="n1"}', values: '100x40'}
+      - {series: 'raftmq_disk_free_inodes{instance="n1"}', values: '11x19 8x20'}
+    alert_rule_test:
+      - {alertname: RaftMQFewInodes, eval_time: 30m, exp_alerts: []}
+      - alertname: RaftMQFewInodes
+        eval_time: 36m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "Only 8% of the inodes of n1 are free"
+              runbook: docs/monitoring.md#disk-full

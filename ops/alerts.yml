@@ -112,6 +112,23 @@ groups:
           summary: "The disk of {{ $labels.instance }} is filling: {{ $value | humanizePercentage }} is free"
           runbook: docs/monitoring.md#disk-full
 
+      - alert: RaftMQFewInodes
+        expr: raftmq_disk_free_inodes / raftmq_disk_inodes < 0.1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Only {{ $value | humanizePercentage }} of the inodes of {{ $labels.instance }} are free"
+          runbook: docs/monitoring.md#disk-full
+
+      - alert: RaftMQTaskStalled
+        expr: raftmq_task_stalled_seconds > 120
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The task {{ $labels.task }} of {{ $labels.broker_name }} makes no progress:
+            `raftmq cluster overview` names the cause and the remedy
+          runbook: docs/monitoring.md#task-stalled
+
       - alert: RaftMQDiskFull
         expr: raftmq_disk_full == 1
         for: 1m
@@ -214,7 +231,7 @@ groups:
       - alert: RaftMQEvent
         expr: |
           raftmq:log_events:recent{
-            event!~"two-groups|disk-failure",
+            event!~"two-groups|disk-failure|task-stalled",
             event!~"no-leader|member-unreachable|clock-skew|disk-full|overload|upgrade-unfinished|name-server-unreachable"
           }
         labels: {severity: warning}

@@ -1,6 +1,7 @@
 //! The requests and answers by which a node has a member execute its part of an operation. Both are JSON.
 
 use raftmq_api::{Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput};
+use raftmq_broker::tasks::Stall;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};
 use serde::{Deserialize, Serialize};
@@ -126,6 +127,9 @@ pub(crate) struct MemberReport {
     pub(crate) retention_hold: Option<String>,
     /// The consumer groups whose messages have expired unconsumed, with the number of these messages.
     pub(crate) losses: Vec<(String, u64)>,
+    /// Earlier releases report none.
+    #[serde(default)]
+    pub(crate) stalls: Vec<Stall>,
     pub(crate) history: Vec<Throughput>,
 }
 

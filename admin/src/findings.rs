@@ -8,6 +8,7 @@ use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::text::{counted, format_number, format_rate};
 use raftmq_api::time::format_duration;
 use raftmq_api::*;
+use raftmq_broker::tasks::Stall;
 use raftmq_message::topic::RETRY_PREFIX;
 
 use crate::call::MemberReport;
@@ -188,6 +189,10 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
             text,
             "Synchronise the clocks, for example with NTP. Delays and retention depend on them.",
         ));
+    }
+    for Stall { task, effect, cause, remedy } in report.iter().flat_map(|report| &report.stalls) {
+        let text = format!("The task {task} of node {node} makes no progress, so {effect}: {cause}");
+        found.push(finding(Critical, text, remedy));
     }
     if let Some(parts) = report.map(|report| report.corrupt_parts).filter(|parts| *parts > 0) {
         let text = format!("The log of node {node} has {}.", counted(parts, "corrupt part"));
@@ -416,6 +421,18 @@ mod tests {
                 .contains("catching up")
         );
         assert!(cause(&[0], |group| group.summary.consumers = 2).contains("consumers are idle"));
+    }
+
+    #[test]
+    fn stalled_task_is_named_with_cause_and_remedy() {
+        let [task, effect, cause, remedy] =
+            ["timers", "all is late", "no space", "Free it."].map(String::from);
+        let report =
+            MemberReport { stalls: vec![Stall { task, effect, cause, remedy }], ..Default::default() };
+        let member = Member { node: 3, state: MemberState::Leader, ..Member::default() };
+        let found = of_member(&Broker::default(), &member, Some(&Arc::new(report)));
+        assert_eq!(found[0].text, "The task timers of node 3 makes no progress, so all is late: no space");
+        assert_eq!(found[0].remedy, "Free it.");
     }
 
     #[test]

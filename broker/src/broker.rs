@@ -33,6 +33,7 @@ use crate::retention::Retention;
 use crate::send::{SendEncoder, SendSettings};
 use crate::state::{State, Views};
 use crate::table_usage::TableUsageMonitor;
+use crate::tasks::Task;
 use crate::traffic::Traffic;
 use crate::transactions::{EndTransaction, HalfMessageLimit, Transactions};
 use crate::waiting_room::WaitingRoom;
@@ -284,7 +285,12 @@ impl<C: Connection> Broker<C> {
             broker_task(broker(), |broker| Box::pin(broker.retention.run(&broker.transactions))),
             broker_task(broker(), |broker| Box::pin(broker.group_cleaner.run())),
             broker_task(broker(), |broker| Box::pin(broker.table_usage.run())),
+            broker_task(broker(), |broker| Box::pin(broker.watch_tasks())),
         ]
+    }
+
+    async fn watch_tasks(&self) {
+        self.replica.tasks().run(|| self.replica.role().role == Role::Leader).await;
     }
 
     async fn serve_pops(&self) {
@@ -298,7 +304,7 @@ impl<C: Connection> Broker<C> {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
-            self.delay.drop_delivered_timers();
+            self.delay.drop_delivered_timers().await;
         }
     }
 
@@ -321,6 +327,7 @@ impl<C: Connection> Broker<C> {
             }
             let (mut complete, mut has_failed) = (!(is_leader && now.ready), false);
             while !complete {
+                let step = self.replica.tasks().begin(Task::SystemTopics);
                 complete = tokio::select! {
                     // The next iteration of the outer loop handles the new role.
                     changed = role.changed() => {
@@ -333,6 +340,7 @@ impl<C: Connection> Broker<C> {
                     completed = self.config_manager.create_system_topics_and_groups(self.clients.consumer_groups()) => match completed {
                         Ok(()) => true,
                         Err(error) => {
+                            step.fail(&error);
                             // The warning is logged once, because on a full disk every attempt fails until space is free.
                             if !std::mem::replace(&mut has_failed, true) {
                                 tracing::warn!(%error, "system topics cannot be created yet");

@@ -31,12 +31,13 @@ use crate::state::{
     GroupCommand, Groups, OffsetCommand, OffsetCommit, Offsets, Removal, Removals, SubscriptionGroup,
     UnusedGroupCommand, UnusedGroups,
 };
+use crate::tasks::{TIME_UNKNOWN, Task, TaskStep};
 
-/// One log entry marks at most this many groups as unused. Even with names of the maximum length, they take up only half of the
-/// size limit for a [`Change`].
-const UNUSED_GROUPS_PER_CHANGE_MAX: usize = 512;
+/// One log entry marks at most this many groups as unused. With the longest names it fits the smallest
+/// segment.
+const UNUSED_GROUPS_PER_CHANGE_MAX: usize = 200;
 /// The deletion of a group removes at most this many of its empty topics, so that it fits into a change.
-const TOPICS_PER_CHANGE_MAX: usize = 512;
+const TOPICS_PER_CHANGE_MAX: usize = 200;
 
 /// Deletes unused consumer groups while this member leads.
 pub(crate) struct GroupCleaner<C: Connection> {
@@ -87,15 +88,17 @@ impl<C: Connection> GroupCleaner<C> {
             let retention_time = self.retention_time();
             let pause = scan_interval(retention_time.unwrap_or(Duration::MAX));
             tokio::time::sleep(self.clock.until_next_tick(pause)).await;
+            let step = self.replica.tasks().begin(Task::UnusedGroups);
             let (Some(retention_time), Ok(term)) = (retention_time, self.replica.leader_term()) else {
                 continue;
             };
             // Without the Raft group's time (computed from the voters' clocks), it is unknown how long a consumer group has
             // been unused.
-            let Some(time) = self.replica.group().time() else { continue };
-            if let Err(error) = self.find_and_delete_unused_groups(term, retention_time, &time).await {
-                tracing::debug!(%error, "unused consumer groups cannot be deleted yet");
-            }
+            let Some(time) = self.replica.group().time() else {
+                step.fail(TIME_UNKNOWN);
+                continue;
+            };
+            self.find_and_delete_unused_groups(&step, term, retention_time, &time).await;
         }
     }
 
@@ -105,12 +108,14 @@ impl<C: Connection> GroupCleaner<C> {
         config.unused_group_retention.filter(|_| config.auto_create_group)
     }
 
+    /// A change that fails holds up no other. Full disks refuse to mark groups, but still delete them.
     async fn find_and_delete_unused_groups(
         &self,
+        step: &TaskStep<'_>,
         term: u64,
         retention_time: Duration,
         time: &GroupTime,
-    ) -> Result<(), Error> {
+    ) {
         let search = UnusedGroupSearch {
             replica: self.replica.clone(),
             queues: self.queues.clone(),
@@ -122,14 +127,22 @@ impl<C: Connection> GroupCleaner<C> {
         found.new.retain(|group| self.has_no_consumers(group));
         for groups in found.new.chunks(UNUSED_GROUPS_PER_CHANGE_MAX) {
             let command = UnusedGroupCommand::Add { since_ms: self.clock.now_ms(), groups: groups.to_vec() };
-            self.replica.change_table_in_term::<UnusedGroups>(Purpose::Ordinary, term, &command).await?;
+            let marked =
+                self.replica.change_table_in_term::<UnusedGroups>(Purpose::Ordinary, term, &command).await;
+            marked.unwrap_or_else(|error| step.fail(error));
+            step.advance();
         }
         for group in &found.expired {
-            if self.has_no_consumers(group) {
-                self.delete_group(term, group).await?;
+            if self.has_no_consumers(group)
+                && let Err(error) = self.delete_group(term, group).await
+            {
+                step.fail(format_args!("the consumer group {group}: {error}"));
+                if self.replica.leader_term() != Ok(term) {
+                    return;
+                }
             }
+            step.advance();
         }
-        Ok(())
     }
 
     fn has_no_consumers(&self, group: &str) -> bool {

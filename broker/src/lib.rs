@@ -27,6 +27,7 @@
 //! | `parcel`, [`whole_queue`] | the layout of carried messages, and reads that find them |
 //! | [`waiting_timers`], [`waiting_room`] | timer messages by due time; limits on messages that wait |
 //! | `group_cleaner` | deletion of unused consumer groups |
+//! | [`tasks`] | background tasks that make no progress |
 //! | `table_usage` | warnings before a replicated table is full |
 //! | [`traffic`], [`traffic_histograms`] | message counts and rates by queue; delivery times and sizes |
 //! | `group_clock` | the Raft group's time, which decides when delayed messages are due |
@@ -74,6 +75,7 @@ pub mod retry_queues;
 pub mod send;
 pub mod state;
 mod table_usage;
+pub mod tasks;
 mod term_entry;
 #[cfg(test)]
 mod tests;

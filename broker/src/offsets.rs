@@ -26,6 +26,7 @@ use crate::retry_queues::is_retry_queue_of;
 use crate::state::{
     AppliedReset, OffsetCommand, OffsetCommit, Offsets, PendingReset, PopCommand, Pops, RETRIES_FEATURE_LEVEL,
 };
+use crate::tasks::Task;
 
 /// In a replicated command, a consumer offset takes at most this many bytes besides its group and topic names. These are four
 /// varints: the lengths of the two names, the queue id and the offset.
@@ -351,12 +352,14 @@ impl PendingOffsets {
     pub async fn run(&self, replica: &Replica) {
         loop {
             if self.is_idle() {
+                replica.tasks().rest(Task::Offsets);
                 self.added.notified().await;
             }
             tokio::select! {
                 () = tokio::time::sleep(OFFSETS_BATCH_DELAY) => {}
                 () = self.urgent.notified() => {}
             }
+            let _step = replica.tasks().begin(Task::Offsets);
             self.flush(replica).await;
         }
     }
@@ -368,6 +371,7 @@ impl PendingOffsets {
         let ProposalRound { term, waiters, clears, commits } = self.next_proposal_round();
         let outcome = self.propose_round(replica, term, clears, commits).await;
         if let Err(error) = &outcome {
+            replica.tasks().fail(Task::Offsets, error);
             tracing::debug!(%error, "consumer offsets cannot be committed yet");
         }
         for waiter in waiters {

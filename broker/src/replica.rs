@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use crate::error::{Error, NotServing};
 use crate::limits::MESSAGE_VISIBILITY_WAIT_MAX;
 use crate::state::{State, SubscriptionGroup};
+use crate::tasks::TaskMonitor;
 
 /// A proposal that takes longer than this gets the result "outcome unknown", as clients do not wait longer
 /// for a response.
@@ -58,6 +59,7 @@ pub struct Replica {
     role: watch::Receiver<RoleState>,
     node_id: u64,
     stopping: AtomicBool,
+    tasks: TaskMonitor,
 }
 
 impl Replica {
@@ -65,6 +67,7 @@ impl Replica {
     pub fn new(group: Group, state: State) -> Self {
         Self {
             role: group.watch_role(),
+            tasks: TaskMonitor::new(group.clock()),
             node_id: group.config().node_id,
             group,
             state,
@@ -80,6 +83,11 @@ impl Replica {
     /// Returns the replicated state, as far as this member has applied it.
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    /// Returns the progress of the background tasks.
+    pub fn tasks(&self) -> &TaskMonitor {
+        &self.tasks
     }
 
     /// Returns this member's store.

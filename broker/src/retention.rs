@@ -43,6 +43,7 @@ use crate::error::{Error, LimitReached};
 use crate::owed::Retries;
 use crate::replica::Replica;
 use crate::state::{CARRY_FEATURE_LEVEL, Carried, CarryCommand, ExpiryCommand, ExpiryOffsets, Recall};
+use crate::tasks::{TIME_UNKNOWN, Task, TaskStep};
 use crate::transactions::{OpenTransactions, Transactions};
 use crate::waiting_room::WaitingRoom;
 use crate::waiting_timers::WaitingTimers;
@@ -192,8 +193,12 @@ impl Retention {
             if !is_requested && self.clock.monotonic() < paused_until {
                 continue;
             }
+            let step = self.replica.tasks().begin(Task::Retention);
             // Nothing expires while the Raft group's time, which is computed from the voters' clocks, is unknown.
-            let Some(time) = self.replica.group().time() else { continue };
+            let Some(time) = self.replica.group().time() else {
+                step.fail(TIME_UNKNOWN);
+                continue;
+            };
             let scan = self.prepare_scan(settings, (term, time), is_requested, &mut full_disks, &open);
             let decided = self.threads.run(move || scan.decide_expiry()).await;
             // Discard the result if the settings changed during the scan, because the new ones may keep more messages.
@@ -209,13 +214,13 @@ impl Retention {
                         full_disks = FullDisks::default();
                     }
                     paused_until = self.clock.monotonic() + PAUSE_PER_KEPT_MESSAGE * decision.kept_messages;
-                    Box::pin(self.apply_decision(Mandate { term, version }, decision, &open)).await;
+                    Box::pin(self.apply_decision(&step, Mandate { term, version }, decision, &open)).await;
                 }
-                Some(Err(_)) if had_failed => {}
+                Some(Err(error)) if had_failed => step.fail(error),
                 Some(Err(error)) => {
                     tracing::error!(%error, "the scan for expired messages failed and is repeated");
                 }
-                None => tracing::error!(event = "internal-error", "the scan for expired messages has failed"),
+                None => step.fail("its scan has panicked"),
             }
         }
     }
@@ -280,7 +285,13 @@ impl Retention {
 
     /// Acts on the result of a retention scan: records what holds back deletion, if anything, and proposes the new expiry
     /// offsets.
-    async fn apply_decision(&self, mandate: Mandate, decision: ExpiryDecision, open: &OpenTransactions) {
+    async fn apply_decision(
+        &self,
+        task: &TaskStep<'_>,
+        mandate: Mandate,
+        decision: ExpiryDecision,
+        open: &OpenTransactions,
+    ) {
         let group = self.replica.group();
         let mut hold = decision.hold;
         let mut outcome = Ok(());
@@ -290,6 +301,7 @@ impl Retention {
                 break;
             }
             outcome = self.expire_segments(mandate, step, open).await;
+            task.advance();
             if outcome.is_err() {
                 let expired = self.replica.state().expiry_offsets.log_expiry_offset();
                 let is_freeing = expired > self.replica.store().min_physical_offset();
@@ -303,6 +315,7 @@ impl Retention {
         group.allow_term_entries_on_full_disk(hold.as_ref().is_some_and(|hold| hold.until_leader_acts));
         self.set_hold(hold);
         if let Err(error) = outcome.and(self.expire_topics(mandate, decision.topics).await) {
+            task.fail(&error);
             tracing::debug!(%error, "expired offsets were not committed; the next scan repeats them");
         }
     }

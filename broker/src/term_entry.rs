@@ -6,6 +6,7 @@
 use raftmq_raft::ProposeError;
 
 use crate::replica::{Replica, TermEntry};
+use crate::tasks::Task;
 
 /// Outcome of appending a log entry that is valid in one term only.
 #[derive(Debug)]
@@ -21,8 +22,18 @@ pub(crate) enum TermEntryOutcome {
 }
 
 /// Appends an entry and waits for the outcome. Nothing is appended unless this member is still the leader of `term`.
-pub(crate) async fn append_in_term(replica: &Replica, term: u64, entry: TermEntry) -> TermEntryOutcome {
-    match replica.submit_and_wait(entry, Some(term)).await {
+/// Any other outcome than success counts as a failure of `task`.
+pub(crate) async fn append_in_term(
+    replica: &Replica,
+    task: Task,
+    term: u64,
+    entry: TermEntry,
+) -> TermEntryOutcome {
+    match replica
+        .submit_and_wait(entry, Some(term))
+        .await
+        .inspect_err(|error| replica.tasks().fail(task, error))
+    {
         Ok(_) => TermEntryOutcome::Done,
         Err(
             ProposeError::Busy { .. }

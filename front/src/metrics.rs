@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raftmq_broker::clients::Client;
 use raftmq_broker::dynamic_config::DynamicConfig;
@@ -9,7 +10,7 @@ use raftmq_broker::lag::{TopicLag, consumer_lags};
 use raftmq_broker::retention::UnconsumedLoss;
 use raftmq_broker::traffic::TopicTraffic;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
-use raftmq_world::HistogramCounts;
+use raftmq_world::{HistogramCounts, InodeUsage};
 
 use crate::group::group_context::GroupContext;
 use crate::group::stats::BrokerStats;
@@ -45,6 +46,10 @@ pub struct BrokerMetrics {
     /// True if expired messages are kept because of delayed messages, transactions or consumers.
     pub is_retention_held: bool,
     pub unconsumed_losses: Vec<UnconsumedLoss>,
+    /// The time for which each background task is stalled.
+    pub stall_times: BTreeMap<&'static str, Duration>,
+    /// `None` if the file system has no limit.
+    pub inodes: Option<InodeUsage>,
     /// Leader only.
     pub lags: Vec<TopicLag>,
     /// Leader only.
@@ -109,6 +114,8 @@ impl BrokerMetrics {
             oldest_message_age_ms: oldest_message_age_ms(context),
             is_retention_held: broker.retention.hold().is_some(),
             unconsumed_losses: broker.retention.unconsumed_losses(),
+            stall_times: broker.replica.tasks().stall_times(),
+            inodes: context.process.world.disk.inodes(&broker.replica.group().config().dir),
             lags: Vec::new(),
             producers: Vec::new(),
             consumers: Vec::new(),

@@ -160,8 +160,8 @@ impl GroupServer {
         Ok(())
     }
 
-    /// Takes one of the connection permits of the node that sent `theirs`, or returns the reason why it is not allowed to
-    /// connect.
+    /// Takes one of the connection permits of the node that sent `theirs`, or returns the reason why it is
+    /// not allowed to connect.
     fn acquire_connection(&self, theirs: &Hello) -> Result<OwnedSemaphorePermit, String> {
         let node = theirs.node();
         // A removed node is admitted, because it learns of its removal through its membership query.

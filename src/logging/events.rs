@@ -30,6 +30,7 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
     event("disk-failure", "check the disk and the permissions of the data directory"),
     event("corrupt-data", "check the disk, and replace it if this happens again"),
     event("overload", "find the slow disk or member that this line names, or send less"),
+    event("task-stalled", "remove the cause that this line names, or move the leadership to another node"),
     event("table-limit", "delete unused topics or consumer groups, or raise the limit"),
     event("connection-limit", "close unused connections, or raise the limit on open files"),
     event("unconsumed-expired", "start the group's consumers, or raise retain_unconsumed_hours"),

@@ -55,6 +55,7 @@ impl LocalMember {
                 .collect(),
             retention_hold: retention.hold().map(|hold| hold.by.to_string()),
             losses: losses.map(|loss| (loss.group, loss.messages)).collect(),
+            stalls: self.broker().replica.tasks().stalls(),
             history: self.history.lock().throughput(),
         }
     }

@@ -23,6 +23,7 @@ use super::schedule::{
 use crate::group_clock::{ClockReading, GroupClock};
 use crate::limits::DELAYED_DELIVERY_MESSAGES_MAX;
 use crate::replica::{self, Replica};
+use crate::tasks::{TIME_UNKNOWN, Task};
 use crate::term_entry::{self, TermEntryOutcome};
 use crate::waiting_timers::WaitingTimers;
 
@@ -53,6 +54,7 @@ pub(super) struct DeliveryDriver {
 /// the replicated progress. `wake` is notified when new delayed messages arrive.
 pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
     driver: DeliveryDriver,
+    task: Task,
     term: u64,
     make: impl Fn(&Replica) -> L,
     wake: Arc<Notify>,
@@ -66,8 +68,10 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
         DeliveryLimit { messages: DELAYED_DELIVERY_MESSAGES_MAX, bytes: driver.bytes, omit: false };
     let (mut limit, mut has_failed) = (default_limit, false);
     while wait_until_ready(&mut role, term).await {
+        let step = driver.replica.tasks().begin(task);
         let now = driver.clock.now();
         if !now.is_group_time {
+            step.fail(TIME_UNKNOWN);
             tokio::time::sleep(DELIVERY_RETRY_DELAY).await;
             continue;
         }
@@ -78,6 +82,7 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
                 action
             }
             None => {
+                step.fail("its planning has panicked");
                 tracing::error!(
                     event = "internal-error",
                     "planning a delivery of delayed messages has panicked and is repeated"
@@ -93,10 +98,13 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
             Ok(DeliveryAction::Wait(wait)) => {
                 has_failed = false;
                 drop(no_recall);
+                drop(step);
                 sleep(&driver.clock, wait, &wake, &mut role).await;
                 continue;
             }
             Err(error) => {
+                drop(no_recall);
+                step.fail(&error);
                 if !std::mem::replace(&mut has_failed, true) {
                     tracing::error!(event = "disk-failure", %error, "delayed messages cannot be read");
                 }
@@ -106,7 +114,7 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
         };
         has_failed = false;
         let (has_more, progress) = (delivery.has_more && limit == default_limit, delivery.progress);
-        let outcome = append_delivery(&driver.replica, term, delivery).await;
+        let outcome = append_delivery(&driver.replica, task, term, delivery).await;
         drop(no_recall);
         match outcome {
             TermEntryOutcome::Done => {
@@ -189,12 +197,13 @@ async fn sleep(
 }
 
 /// Appends the delivered messages and the new progress as one log entry, provided that `term` is still the current term.
-async fn append_delivery(replica: &Replica, term: u64, delivery: Delivery) -> TermEntryOutcome {
+async fn append_delivery(replica: &Replica, task: Task, term: u64, delivery: Delivery) -> TermEntryOutcome {
     let Delivery { records, count, progress, .. } = delivery;
     match Change::new::<DelayTable>(&progress) {
         Ok(change) => {
             let change = Some(change).filter(|_| !Mutation::DeliverWithoutProgress.is_on());
-            term_entry::append_in_term(replica, term, replica::TermEntry { records, count, change }).await
+            term_entry::append_in_term(replica, task, term, replica::TermEntry { records, count, change })
+                .await
         }
         Err(error) => TermEntryOutcome::Refused(error.to_string()),
     }
@@ -266,7 +275,7 @@ mod tests {
             has_more: false,
         };
         assert!(matches!(
-            append_delivery(&replica, term - 1, delivery()).await,
+            append_delivery(&replica, Task::DelayLevel(7), term - 1, delivery()).await,
             TermEntryOutcome::NotAppended
         ));
         assert_eq!(replica.state().delay.next_offset_of_level(7), 0);
@@ -276,7 +285,7 @@ mod tests {
             next: replica.state().delay.next_offset_of_level(7),
             plans: made.clone(),
         };
-        let driving = tokio::spawn(run_schedule(driver, term, make, Arc::default()));
+        let driving = tokio::spawn(run_schedule(driver, Task::DelayLevel(7), term, make, Arc::default()));
         while replica.state().delay.next_offset_of_level(7) < 3 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

@@ -43,6 +43,7 @@ use crate::group_clock::GroupClock;
 use crate::limits::{DELAY_PROGRESS_BYTES_MAX, SUBMIT_BATCH_BYTES};
 use crate::replica::Replica;
 use crate::state::RecallOutcome;
+use crate::tasks::Task;
 use crate::waiting_timers::WaitingTimers;
 use driver::DeliveryDriver;
 use level::LevelSchedule;
@@ -127,6 +128,7 @@ impl DelayDelivery {
                 schedules.spawn(in_current_scope(driver::run_schedule(
                     // Only timer messages can be recalled, so a level excludes nobody.
                     DeliveryDriver { recall_lock: Arc::default(), ..self.driver.clone() },
+                    Task::DelayLevel(level),
                     term,
                     make,
                     wake.clone(),
@@ -135,6 +137,7 @@ impl DelayDelivery {
             let make = |replica: &Replica| TimerSchedule::new(replica.state().delay.timer_progress());
             schedules.spawn(in_current_scope(driver::run_schedule(
                 self.driver.clone(),
+                Task::Timers,
                 term,
                 make,
                 self.timer_wake.clone(),
@@ -147,19 +150,21 @@ impl DelayDelivery {
         }
     }
 
-    /// Removes the entries of delivered messages from the timer index, and starts a repair if the index is corrupt. Every member
-    /// does this, because any of them may become leader.
-    pub fn drop_delivered_timers(&self) {
+    /// Removes the entries of delivered messages from the timer index, and repairs it if it is corrupt.
+    /// Every member does this, because any of them may become leader.
+    pub async fn drop_delivered_timers(&self) {
+        let step = self.driver.replica.tasks().begin(Task::TimerIndex);
         let DeliveryDriver { replica, timers, threads, .. } = &self.driver;
         let timers = &timers.index;
         timers.drop_before(replica.state().delay.timer_progress().due_ms);
         if timers.is_corrupt() {
             let (replica, timers) = (replica.clone(), timers.clone());
-            threads.block(Box::new(move || {
-                if let Err(error) = timers.repair(replica.store(), TIMER_TOPIC, 0) {
-                    tracing::error!(event = "corrupt-data", %error, "corrupt timer entries cannot be repaired yet");
-                }
-            }));
+            if let Some(Err(error)) =
+                threads.run(move || timers.repair(replica.store(), TIMER_TOPIC, 0)).await
+            {
+                step.fail(&error);
+                tracing::error!(event = "corrupt-data", "corrupt timer entries are not repaired: {error}");
+            }
         }
     }
 

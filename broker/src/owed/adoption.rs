@@ -1,6 +1,7 @@
 //! Finds the owners of pop retries that have no offset. A leader of feature level 6 stores retries without
 //! one, and leaves them behind when their group is deleted.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use raftmq_message::topic::pop_retry_origins;
@@ -9,17 +10,67 @@ use super::retries::Retries;
 use crate::error::Error;
 use crate::retry_queues::is_shared;
 use crate::state::PopQueue;
+use crate::tasks::TaskStep;
+
+/// One step reads at most this many messages of a queue.
+const SEARCHED_PER_STEP_MAX: u64 = 16 * 1024;
+
+/// A queue that a pair may have used without an offset.
+pub(super) struct Orphan {
+    queue: PopQueue,
+    popped_topic: String,
+    unsearched: Range<u64>,
+}
 
 impl Retries {
-    pub(super) async fn adopt(self: &Arc<Self>, term: u64) -> Result<(), Error> {
-        for (queue, offset) in self.on_thread(Self::find_orphans).await? {
-            self.start(term, queue.key(), offset).await?;
+    /// Searches a part of each queue in `orphans`, which is `None` at first. Returns true if there is more
+    /// to search at once. A queue that fails stays in the list, and holds up no other.
+    pub(super) async fn adopt(
+        self: &Arc<Self>,
+        step: &TaskStep<'_>,
+        term: u64,
+        orphans: &mut Option<Vec<Orphan>>,
+    ) -> bool {
+        if orphans.is_none() {
+            *orphans =
+                self.on_thread(|own| Ok(own.find_orphans())).await.map_err(|error| step.fail(error)).ok();
         }
-        Ok(())
+        let Some(orphans) = orphans else { return false };
+        let mut has_more = false;
+        for mut orphan in std::mem::take(orphans) {
+            match self.search(term, &orphan).await {
+                Ok(next) => {
+                    orphan.unsearched.start = next;
+                    has_more |= !orphan.unsearched.is_empty();
+                }
+                Err(error) => step.fail(format_args!("the topic {}: {error}", orphan.queue.topic)),
+            }
+            if !orphan.unsearched.is_empty() {
+                orphans.push(orphan);
+            }
+            step.advance();
+        }
+        has_more
     }
 
-    /// Returns each queue that a pair has used without an offset, with the offset that it gets.
-    fn find_orphans(&self) -> Result<Vec<(PopQueue, u64)>, Error> {
+    /// Gives a pair its offset if the next part of the queue has a retry for it. Returns the offset at which
+    /// the search goes on.
+    async fn search(self: &Arc<Self>, term: u64, orphan: &Orphan) -> Result<u64, Error> {
+        let Range { start, end } = orphan.unsearched;
+        let part_end = end.min(start + SEARCHED_PER_STEP_MAX);
+        let queue = orphan.queue.clone();
+        let first_own = self.on_thread(move |own| {
+            let read = |offset| own.read_own(&queue, offset, |_| Some(offset)).transpose();
+            (start..part_end).find_map(read).transpose()
+        });
+        let Some(offset) = first_own.await? else { return Ok(part_end) };
+        // A deleted group is owed nothing, but its rights still protect these messages.
+        let is_owed = self.replica.state().offsets.has_begun(&orphan.queue.group, &orphan.popped_topic);
+        self.start(term, orphan.queue.key(), if is_owed { offset } else { end }).await?;
+        Ok(end)
+    }
+
+    fn find_orphans(&self) -> Vec<Orphan> {
         let state = self.replica.state();
         let mut orphans = Vec::new();
         for stored in state.topics.all() {
@@ -30,16 +81,12 @@ impl Retries {
                     continue;
                 }
                 let queue = PopQueue { group: group.to_owned(), topic: name.clone(), queue_id: 0 };
-                let unread = self.unread(&queue);
-                for offset in unread.clone() {
-                    if self.read_own(&queue, offset, |_| Some(()))?.is_some() {
-                        // A deleted group is owed nothing, but its rights still protect these messages.
-                        orphans.push((queue, if is_owed { offset } else { unread.end }));
-                        break;
-                    }
+                let unsearched = self.unread(&queue);
+                if !unsearched.is_empty() {
+                    orphans.push(Orphan { queue, popped_topic: topic.to_owned(), unsearched });
                 }
             }
         }
-        Ok(orphans)
+        orphans
     }
 }

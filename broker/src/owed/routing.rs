@@ -16,6 +16,7 @@ use crate::readers::{GroupReads, Protocol};
 use crate::replica::TermEntry;
 use crate::retry_queues::Pair;
 use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops, RequestMode};
+use crate::tasks::Task;
 
 const ROUTING_INTERVAL: Duration = Duration::from_secs(1);
 /// A new leader waits this long for the consumers that pull, before it takes their retries away.
@@ -56,31 +57,25 @@ impl Retries {
 
     async fn lead(self: &Arc<Self>, term: u64) {
         let began = Instant::now();
-        let mut has_adopted = false;
-        let mut last_failure = String::new();
+        let mut orphans = None;
         loop {
-            let mut outcomes = Vec::new();
+            let step = self.replica.tasks().begin(Task::Retries);
             let readers = self.offsets.readers.present();
+            let mut has_more = false;
             if self.replica.group().feature_level() >= POP_FEATURE_LEVEL {
-                if !has_adopted {
-                    outcomes.push(self.adopt(term).await.map(|()| false));
-                    has_adopted = outcomes[0].is_ok();
-                }
+                has_more = self.adopt(&step, term, &mut orphans).await;
                 for (group, reads) in &readers {
-                    outcomes.push(self.reopen(group).await.map(|()| false));
+                    let fail = |error: Error| step.fail(format!("the consumer group {group}: {error}"));
+                    self.reopen(group).await.unwrap_or_else(fail);
                     for (queue, to) in self.misplaced(group, reads, began.elapsed() >= FIRST_PULL_WAIT) {
-                        outcomes.push(self.move_next(term, queue, to).await);
+                        has_more |= self.move_next(term, queue, to).await.map_err(fail) == Ok(true);
+                        step.advance();
                     }
                     tokio::task::consume_budget().await;
                 }
             }
-            let mut errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
-            let failure = errors.find(|error| !matches!(error, Error::NotServing(_))).map(Error::to_string);
-            if let Some(failure) = failure.filter(|failure| *failure != last_failure) {
-                tracing::warn!("retries cannot be moved to their consumers yet: {failure}");
-                last_failure = failure;
-            }
-            if !outcomes.iter().any(|outcome| matches!(outcome, Ok(true))) {
+            drop(step);
+            if !has_more {
                 sleep(ROUTING_INTERVAL).await;
             }
         }

@@ -22,6 +22,7 @@ use crate::limits::LEASE_END_BYTES_MAX;
 use crate::replica::{Replica, TermEntry};
 use crate::send::MessageCopy;
 use crate::state::{PopCommand, PopQueue, Pops, Receipt, short_id};
+use crate::tasks::{TIME_UNKNOWN, Task};
 use crate::term_entry::{TermEntryOutcome, append_in_term};
 
 /// While there are leases, scans are between these times apart.
@@ -104,8 +105,10 @@ impl<'a> Expiry<'a> {
     pub(super) async fn run(mut self) {
         loop {
             self.wait_for_scan().await;
+            let step = self.rounds.sources.replica.tasks().begin(Task::LeaseExpiry);
             let (replica, now) = (self.rounds.sources.replica.clone(), self.rounds.clock.now());
             if !now.is_group_time || replica.leader_term() != Ok(self.term) {
+                step.fail(TIME_UNKNOWN);
                 continue;
             }
             // Rounds report the leases that the scan does not see.
@@ -126,7 +129,9 @@ impl<'a> Expiry<'a> {
             join_all(scan.proven.iter().map(|group| self.store_proofs(group))).await;
             self.release_absent_owners(scan.owners).await;
             let mut ended = VecDeque::from(scan.ended);
-            while !ended.is_empty() && self.end_next_leases(&mut ended).await.is_some() {}
+            while !ended.is_empty() && self.end_next_leases(&mut ended).await.is_some() {
+                step.advance();
+            }
         }
     }
 
@@ -178,6 +183,7 @@ impl<'a> Expiry<'a> {
         loop {
             let has_leases = self.rounds.sources.replica.state().pops.count() > 0;
             if !has_leases {
+                self.rounds.sources.replica.tasks().rest(Task::LeaseExpiry);
                 // Only an earlier time than this one wakes the task.
                 self.schedule.next_ms.store(i64::MAX, Ordering::Relaxed);
             }
@@ -299,6 +305,7 @@ impl<'a> Expiry<'a> {
     }
 
     fn log_failure(&mut self, reason: String) {
+        self.rounds.sources.replica.tasks().fail(Task::LeaseExpiry, &reason);
         if self.failure != reason {
             tracing::warn!("popped messages cannot be delivered again yet: {reason}");
             self.failure = reason;
@@ -323,7 +330,9 @@ impl<'a> Expiry<'a> {
         let outcome = match Change::from_commands::<Pops>(commands) {
             _ if self.schedule.is_outcome_unknown() => return None,
             Ok(None) => return Some(0),
-            Ok(change) => append_in_term(replica, self.term, TermEntry { change, ..entry }).await,
+            Ok(change) => {
+                append_in_term(replica, Task::LeaseExpiry, self.term, TermEntry { change, ..entry }).await
+            }
             Err(error) => TermEntryOutcome::Refused(error.to_string()),
         };
         match outcome {

@@ -20,6 +20,7 @@ use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, PULL_BYTES_MAX, 
 use crate::pull::{QueueSearch, find};
 use crate::retry_queues::{is_retry_queue, popped_topic};
 use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases};
+use crate::tasks::Task;
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
 const NOT_READY_PAUSE: Duration = Duration::from_millis(5);
@@ -80,6 +81,8 @@ impl<'a> Rounds<'a> {
             }
             // Requests that were read from sockets together get into one round.
             tokio::task::yield_now().await;
+            // Clients get the errors of a round, so only a round that hangs is a stall.
+            let _step = replica.tasks().begin(Task::Pops);
             let _alone = self.parts.retries.turn.lock().await;
             while let Ok(input) = inputs.try_recv() {
                 self.accept(input);

@@ -36,6 +36,7 @@ use crate::limits::{
 use crate::offsets::PendingOffsets;
 use crate::replica::{ReadRole, Replica};
 use crate::state::SubscriptionGroup;
+use crate::tasks::Task;
 use crate::traffic::Traffic;
 
 /// Pulls that wait for a disk read may exceed the limits on held pulls by this number. This lets consumers with a backlog make
@@ -513,6 +514,7 @@ impl PullService {
 
     /// Answers a batch of due pulls. Returns `false` if there were none.
     async fn answer_due_pulls(self: &Arc<Self>) -> bool {
+        let _step = self.validator.replica.tasks().begin(Task::HeldPulls);
         let (mut arrived, mut expired) = (Vec::new(), Vec::new());
         {
             let mut hold_table = self.hold_table.lock();

@@ -14,6 +14,7 @@ use crate::dynamic_config::RetentionSettings;
 use crate::queues::store_time;
 use crate::replica::Replica;
 use crate::state::{CARRY_FEATURE_LEVEL, Topic};
+use crate::tasks::Task;
 use crate::transactions::OpenTransactions;
 
 /// One scan for expired messages. It runs on a thread that may wait for the disk.
@@ -145,7 +146,11 @@ impl RetentionScan {
                 let unconsumed = first_unconsumed(&self.replica)?;
                 decision.hold = unconsumed.filter(|hold| hold.physical_offset < segment.end);
             }
-            if decision.hold.is_some() || read_end < segment.end {
+            if read_end < segment.end {
+                self.replica.tasks().fail(Task::Retention, "the transactions of a segment are not read yet");
+                break;
+            }
+            if decision.hold.is_some() {
                 break;
             }
             if let ExpiryReason::FullDisk(disk) = segment.reason {

@@ -23,6 +23,7 @@ use crate::error::{Error, LimitReached};
 use crate::group_clock::ClockReading;
 use crate::limits::{MESSAGE_VISIBILITY_WAIT_MAX, TRANSACTIONS_PER_ENTRY};
 use crate::replica::{Replica, TermEntry};
+use crate::tasks::Task;
 use crate::term_entry::{self, TermEntryOutcome};
 
 /// Pause before a retry when the log accepts no transaction decisions or the store cannot be read.
@@ -103,6 +104,7 @@ impl Transactions {
             if term.is_none() {
                 self.refuse_end_transactions();
             }
+            let step = self.replica.tasks().begin(Task::Transactions);
             let now = self.clock.now();
             let knows_time = now.is_group_time && term.is_some();
             let update = terms.leadership_update(term, knows_time);
@@ -112,6 +114,7 @@ impl Transactions {
                 Ok(ReplayProgress::More) => continue,
                 Ok(ReplayProgress::Plan(plan)) => plan,
                 Err(error) => {
+                    step.fail(&error);
                     if !had_failed {
                         tracing::error!(
                             event = "disk-failure",
@@ -125,6 +128,7 @@ impl Transactions {
             };
             terms.record_replay(term, knows_time);
             let Some(term) = term.filter(|_| !plan.is_empty()) else {
+                drop(step);
                 self.wait_for_work(&mut role, knows_time).await;
                 continue;
             };
@@ -209,10 +213,10 @@ impl Transactions {
         if Mutation::CommitWithoutNote.is_on() {
             let messages = split_off_messages(&mut entry, plan.ops_at);
             if messages.count > 0 {
-                term_entry::append_in_term(&self.replica, term, messages).await;
+                term_entry::append_in_term(&self.replica, Task::Transactions, term, messages).await;
             }
         }
-        match term_entry::append_in_term(&self.replica, term, entry).await {
+        match term_entry::append_in_term(&self.replica, Task::Transactions, term, entry).await {
             TermEntryOutcome::Done => {
                 self.count_decisions(&plan);
                 plan.complete_end_transactions(&Ok(()));
