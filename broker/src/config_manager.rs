@@ -221,8 +221,15 @@ impl ConfigManager {
                 check_group_name(name).map_err(|error| Error::InvalidGroup(Box::new(error)))?;
                 self.reset_inherited_retry_topic(name).await?;
                 let group = SubscriptionGroup::new(name);
-                self.add_entry(Purpose::Consumption, group, self.limits().groups, LimitReached::Groups)
-                    .await?;
+                let groups = &self.replica.state().groups;
+                self.add_entry(
+                    groups,
+                    Purpose::Consumption,
+                    group,
+                    self.limits().groups,
+                    LimitReached::Groups,
+                )
+                .await?;
                 state.groups.get(name).ok_or_else(absent)?
             }
         };
@@ -293,7 +300,8 @@ impl ConfigManager {
     /// Creates a topic. Unlike `put_topic`, it leaves an existing topic unchanged.
     async fn add_topic(&self, purpose: Purpose, topic: Topic) -> Result<(), Error> {
         self.check_topic(&topic)?;
-        self.add_entry(purpose, topic, self.limits().topics, LimitReached::Topics).await
+        let topics = &self.replica.state().topics;
+        self.add_entry(topics, purpose, topic, self.limits().topics, LimitReached::Topics).await
     }
 
     /// Creates or replaces an entry of `table`. If the table already has `max` entries, a new one is refused with the error
@@ -306,7 +314,7 @@ impl ConfigManager {
         full: fn(usize) -> LimitReached,
     ) -> Result<(), Error> {
         if !table.has(value.name()) {
-            self.add_entry(Purpose::Ordinary, value.clone(), max, full).await?;
+            self.add_entry(table, Purpose::Ordinary, value.clone(), max, full).await?;
             // If another request created an entry of this name first, the table holds a different value, which is replaced
             // below.
             if table.get(value.name()).as_deref() == Some(&value) {
@@ -320,13 +328,18 @@ impl ConfigManager {
     /// checked when the command is applied.
     async fn add_entry<T: Named>(
         &self,
+        table: &NamedTable<T>,
         purpose: Purpose,
         value: T,
         max: usize,
         full: fn(usize) -> LimitReached,
     ) -> Result<(), Error> {
-        let command = NamedCommand::Add { value, max: u32::try_from(max).unwrap_or(u32::MAX) };
         let term = self.replica.leader_term()?;
+        // Tasks and heartbeats keep trying, and would add a useless entry to the log each time.
+        if table.count() >= max && !table.has(value.name()) {
+            return Err(full(max).into());
+        }
+        let command = NamedCommand::Add { value, max: u32::try_from(max).unwrap_or(u32::MAX) };
         match self.replica.change_table_in_term::<NamedTable<T>>(purpose, term, &command).await? {
             AddOutcome::Full => Err(full(max).into()),
             AddOutcome::Done => Ok(()),
@@ -438,5 +451,22 @@ mod tests {
             !has_fewer_queues(&cluster(4), &cluster(16)),
             "the number of queues of a cluster topic is the operators' choice"
         );
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn full_table_refuses_without_writing_to_the_log() {
+        const ATTEMPTS: u64 = 20;
+        let dir = tempfile::tempdir().unwrap();
+        let replica = crate::tests::start_single_member(dir.path()).await;
+        let mut config = crate::dynamic_config::DynamicConfig::default();
+        config.tables.topics = 1;
+        let config = Arc::new(DynamicConfigStore::new(replica.state().config_overrides.clone(), config));
+        let manager = ConfigManager::new(replica.clone(), 18, (config, Vec::new()), &Limits::default());
+        for _ in 0..ATTEMPTS {
+            let created = manager.create_system_topics_and_groups([]).await;
+            assert_eq!(created, Err(LimitReached::Topics(1).into()));
+        }
+        assert!(replica.store().log().last().unwrap().index < ATTEMPTS);
+        replica.group().shutdown().await;
     }
 }
