@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use crate::owed::{self, Backlog};
-use crate::queues::store_time;
 use crate::replica::Replica;
+use crate::whole_queue::record_at;
 
 /// One report looks for the oldest unconsumed message in at most this many queues, because each look may read from the disk. The
 /// topics with the most unconsumed messages come first.
@@ -56,6 +56,7 @@ pub fn consumer_lags(replica: &Replica) -> Vec<TopicLag> {
 fn oldest_age_ms(replica: &Replica, backlog: &[Backlog]) -> Option<u64> {
     // Store times never decrease along the log (invariant 6), so only the first of these messages has to be read.
     let units = backlog.iter().filter_map(Backlog::first_unit);
-    let stored_ms = store_time(replica.store(), units.min_by_key(|unit| unit.physical_offset)?).ok()??;
+    let record = record_at(replica, units.map(|unit| unit.physical_offset).min()?)?;
+    let stored_ms = raftmq_message::record::store_timestamp_ms(&record)?;
     Some(replica.group().clock().now_ms().saturating_sub(stored_ms).max(0).unsigned_abs())
 }

@@ -63,6 +63,7 @@ const SCAN_INTERVAL_DIVISOR: u32 = 8;
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// Interval of scans while a disk is fuller than `diskSpaceCleanForciblyRatio` allows, or the log [grows fast](grows_fast).
 const URGENT_SCAN_INTERVAL: Duration = Duration::from_secs(1);
+const FREED_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// One change lets at most this many topics expire. With the longest names it fits the smallest segment.
 const TOPICS_PER_CHANGE_MAX: usize = 200;
 /// The next scan waits this long for each pending message that it will probably read in vain again.
@@ -305,7 +306,9 @@ impl Retention {
             if outcome.is_err() {
                 let expired = self.replica.state().expiry_offsets.log_expiry_offset();
                 let is_freeing = expired > self.replica.store().min_physical_offset();
-                hold = step.hold.clone().map(|own| RetentionHold { until_leader_acts: !is_freeing, ..own });
+                // The free space is measured a moment after a deletion, so only a scan that frees nothing tells.
+                let until_leader_acts = !is_freeing && at == 0;
+                hold = step.hold.clone().map(|own| RetentionHold { until_leader_acts, ..own });
                 break;
             }
             if let Some(full) = decision.forced_by.filter(|_| at + 1 == decision.steps.len()) {
@@ -329,6 +332,7 @@ impl Retention {
     ) -> Result<(), Error> {
         let Mandate { term, .. } = mandate;
         let end = step.end;
+        self.wait_for_freed_space().await;
         // Copies of only a part would free nothing. The check allows for twice the bytes that it is given.
         if step.cost > 0 && !self.replica.store().has_space_for(step.cost / 2) {
             let why = format!("the disk has no space to carry {} bytes of pending messages", step.cost);
@@ -357,6 +361,18 @@ impl Retention {
         expired.map_err(|error| self.replica.store_error(&error))?;
         self.add_losses(losses);
         self.forget_recalls(term, recalled).await
+    }
+
+    /// While the disks are full, waits a moment for the deletion of the segments that have expired.
+    async fn wait_for_freed_space(&self) {
+        let expired = self.replica.state().expiry_offsets.log_expiry_offset();
+        let deadline = self.clock.monotonic() + URGENT_SCAN_INTERVAL;
+        while self.replica.store().min_physical_offset() < expired
+            && self.replica.group().check_disk_space().is_err()
+            && self.clock.monotonic() < deadline
+        {
+            tokio::time::sleep(FREED_SPACE_POLL_INTERVAL).await;
+        }
     }
 
     async fn forget_recalls(&self, term: u64, mut recalls: Vec<Recall>) -> Result<(), Error> {

@@ -421,9 +421,20 @@ impl Store {
         self.disk_space.has_spare_space_for(needed, self.log.preallocated_bytes())
     }
 
-    /// Has the disk count as full this many bytes earlier. [Other entries](Self::has_space_for) may use them.
-    pub fn keep_free(&self, bytes: u64) {
-        self.disk_space.keep_free(bytes);
+    /// Has the disk count as full earlier, to keep space for the copies of this many bytes of pending messages.
+    pub fn keep_space_for(&self, pending_bytes: u64) {
+        self.disk_space.keep_space_for(pending_bytes, self.log.segment_bytes());
+    }
+
+    /// Returns the bytes that are [kept](Self::keep_space_for). They count as used.
+    pub fn kept_bytes(&self) -> u64 {
+        self.disk_space.kept().total()
+    }
+
+    /// True if there are pending messages, and copies of this size leave the space to carry the others.
+    pub fn has_space_to_deliver(&self, bytes: u64) -> bool {
+        let carrying = self.disk_space.kept().carrying;
+        carrying > 0 && self.has_spare_space_for(bytes + carrying / 2)
     }
 
     /// Returns the space in the log that a full disk keeps for the entries that free it.

@@ -33,8 +33,7 @@ impl LocalMember {
 
     /// Returns the age of a message, or 0 if it cannot be read.
     pub(super) fn age_ms(&self, unit: Option<Unit>) -> u64 {
-        let record = unit
-            .and_then(|unit| self.broker().replica.store().record(unit.physical_offset, unit.size).ok()?);
+        let record = unit.and_then(|unit| self.broker().queues.record_at(unit.physical_offset.cast_signed()));
         let stored_ms = record.and_then(|record| raftmq_message::record::store_timestamp_ms(&record));
         stored_ms.map_or(0, |stored_ms| self.now_ms().saturating_sub(stored_ms).max(0).unsigned_abs())
     }

@@ -11,6 +11,7 @@ use crate::queues::message_at;
 use crate::replica::Replica;
 use crate::retry_queues::{addressee, is_retry_queue_of, is_shared};
 use crate::state::QueueLeases;
+use crate::whole_queue::WholeQueue;
 
 /// In a retry queue with several owners, this many messages are read to tell whose they are. Later ones count
 /// for every owner, until the leader has moved them apart.
@@ -29,6 +30,8 @@ pub struct Backlog {
     leases: Option<Arc<QueueLeases>>,
     /// Leases count from this offset on. It is below `first` if their messages are carried.
     leased_from: u64,
+    /// The oldest message in flight, if it has expired.
+    first_carried: Option<Unit>,
     /// The sorted offsets from `next` on of other groups' retries.
     foreign: Vec<u64>,
 }
@@ -56,7 +59,22 @@ impl Backlog {
         }
         let is_carried = leases.as_ref().is_some_and(|leases| !leases.is_orderly);
         let leased_from = committed.filter(|_| is_carried).unwrap_or(first);
-        Self { queue_id, committed, first, next, max_offset, queue, leases, leased_from, foreign }
+        let oldest = leases.as_ref().filter(|_| leased_from < min_offset).and_then(|leases| leases.first());
+        let place = oldest.and_then(|at| WholeQueue::new(replica, topic, queue_id).place_at(at).ok()?);
+        let first_carried =
+            place.map(|own| Unit { physical_offset: own.physical_offset, size: own.size, tags_code: 0 });
+        Self {
+            queue_id,
+            committed,
+            first,
+            next,
+            max_offset,
+            queue,
+            leases,
+            leased_from,
+            first_carried,
+            foreign,
+        }
     }
 
     /// Returns the backlog by the replicated offset, without commits that are on their way into the log.
@@ -116,7 +134,7 @@ impl Backlog {
 
     /// Returns the unit of the oldest unconsumed message.
     pub fn first_unit(&self) -> Option<Unit> {
-        self.unit_at(self.oldest_offset()?)
+        self.first_carried.or_else(|| self.unit_at(self.oldest_offset()?))
     }
 }
 

@@ -354,7 +354,7 @@ impl<'a> Expiry<'a> {
 /// because other copies would take the space that its expiry needs.
 fn copy_limit(replica: &Replica) -> Option<u64> {
     replica.group().check_disk_space().err()?;
-    let store = replica.store();
+    let store = Some(replica.store()).filter(|store| !store.has_space_to_deliver(0))?;
     let start = replica.state().expiry_offsets.log_expiry_offset().max(store.min_physical_offset());
     Some(store.next_segment(start).map_or(start, |(end, _)| end))
 }

@@ -30,11 +30,11 @@ pub(super) fn parcel_bytes(store: &Store) -> usize {
     SUBMIT_BATCH_BYTES.min((store.log().segment_bytes() / 16) as usize)
 }
 
-/// Returns the space that a message takes in the log when it is carried. A large one may also waste as much
-/// at the end of a segment.
+/// Returns the space that a message takes in the log when it is carried. That includes its share of the end
+/// of a segment, which stays empty if the message does not fit there.
 pub(super) fn cost_of(store: &Store, place: &Place) -> u64 {
     let bytes = u64::from(place.size) + PLACE_BYTES as u64;
-    if bytes > store.log().segment_bytes() / 8 { 2 * bytes } else { bytes }
+    bytes + bytes * bytes / store.log().segment_bytes().saturating_sub(bytes).max(bytes)
 }
 
 #[derive(Clone)]

@@ -67,15 +67,16 @@ impl Census {
         self.delayed + self.halves + self.in_flight
     }
 
-    /// Limits new messages so that the pending ones of any one segment can still be carried.
+    /// Limits new messages so that the pending ones can still be carried and delivered.
     pub(super) fn enforce(self, replica: &Replica, room: &WaitingRoom) {
         let store = replica.store();
         let Some(disk) = store.disk_state() else { return };
         let own = disk.log_bytes.saturating_add(disk.usage.free);
-        store.keep_free(self.total().min(store.log().segment_bytes()).min(own / 4));
+        store.keep_space_for(self.total());
         let reports = replica.group().disks().into_iter().skip(1);
         let fullest = reports.map(|report| report.used).filter(|used| *used >= TELLING_PERCENT_MIN).max();
-        let smallest = fullest.map_or(own, |used| own.min(disk.log_bytes / u64::from(used) * 100));
+        let smallest = fullest
+            .map_or(own, |used| own.min((disk.log_bytes + store.kept_bytes()) / u64::from(used) * 100));
         room.delayed.set_use(self.delayed, smallest);
         room.halves.set_use(self.halves, smallest);
     }

@@ -110,9 +110,9 @@ impl RetentionScan {
         }
         let kept = segments.split_off(freed);
         if let Some(hold) = kept.first().and_then(|segment| segment.hold.clone()) {
-            // The newest segment never expires, so it cannot make up for anything.
-            let is_last = store.next_segment(kept.last().map_or(first, |segment| segment.end)).is_none();
-            decision.hold = Some(RetentionHold { until_leader_acts: is_last || !pays_later, ..hold });
+            let can_carry = self.replica.group().feature_level() >= CARRY_FEATURE_LEVEL
+                && store.has_space_for(kept[0].cost / 2);
+            decision.hold = Some(RetentionHold { until_leader_acts: !can_carry, ..hold });
             decision.forced_by = None;
             decision.kept_messages = kept.iter().map(|segment| segment.messages).fold(0, u32::saturating_add);
         }
@@ -128,7 +128,9 @@ impl RetentionScan {
     /// Returns true if it is worth writing `cost` bytes to free `bytes`. The gain exceeds what carrying itself
     /// wastes, so an idle log comes to rest.
     fn pays(&self, cost: u64, bytes: u64) -> bool {
-        let gain_min = (cost / 4).max(self.replica.store().log().segment_bytes() / 2);
+        let is_full = self.replica.group().check_disk_space().is_err();
+        let gain_min =
+            (cost / if is_full { 10 } else { 4 }).max(self.replica.store().log().segment_bytes() / 2);
         self.replica.group().feature_level() >= CARRY_FEATURE_LEVEL && bytes >= cost + gain_min
     }
 

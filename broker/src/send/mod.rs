@@ -101,13 +101,7 @@ impl SendEncoder {
         send_back: &SendBack<'_>,
         out: &mut RecordBuffer,
     ) -> Result<Option<EncodedSend>, SendError> {
-        send_back::encode_send_back(
-            &self.settings,
-            self.replica.state(),
-            self.replica.store(),
-            send_back,
-            out,
-        )
+        send_back::encode_send_back(&self.settings, &self.replica, send_back, out)
     }
 
     /// Appends a copy of a dead letter for the retry topic of its group. Writes nothing on an error.

@@ -12,7 +12,6 @@ use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, names};
 use raftmq_message::topic::{dlq_topic, retry_topic};
 use raftmq_message::{RecordParts, RecordView};
-use raftmq_store::Store;
 
 use super::dead_letter::existing_group;
 use super::records::{
@@ -21,8 +20,10 @@ use super::records::{
 use super::redirect::{self, Redirect};
 use crate::error::Error;
 use crate::perm;
+use crate::replica::Replica;
 use crate::state::{State, SubscriptionGroup};
 use crate::traffic::{TrafficCounts, TrafficKind};
+use crate::whole_queue::record_at;
 
 /// Delay level of a message's first retry, 10 s by default. Each further redelivery adds one level.
 const FIRST_RETRY_LEVEL: i32 = 3;
@@ -47,11 +48,11 @@ pub struct SendBack<'a> {
 /// zero retry queues. Writes nothing on an error.
 pub(super) fn encode_send_back(
     settings: &SendSettings,
-    state: &State,
-    store: &Store,
+    replica: &Replica,
     send_back: &SendBack<'_>,
     out: &mut RecordBuffer,
 ) -> Result<Option<EncodedSend>, SendError> {
+    let state = replica.state();
     let group = existing_group(state, send_back.group)?;
     if settings.dynamic_config.current().permission & perm::WRITE == 0 {
         return Err(Error::Forbidden("sending").into());
@@ -60,7 +61,7 @@ pub(super) fn encode_send_back(
         return Ok(None);
     }
     let retry_queue = retry_queue(settings, state, &group)?;
-    let found = u64::try_from(send_back.offset).ok().and_then(|offset| store.record_at(offset));
+    let found = u64::try_from(send_back.offset).ok().and_then(|offset| record_at(replica, offset));
     let lost_error = || Error::MessageNotFound(send_back.offset);
     let slice = found.ok_or_else(lost_error)?;
     let record = RecordView::parse(&slice).map_err(|_| lost_error())?;

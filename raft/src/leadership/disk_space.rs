@@ -9,8 +9,8 @@
 //!
 //! A segment of expired messages may have to be kept until a delayed message in it is delivered, or a transaction in it is
 //! decided. Both steps append *term entries*: entries that are valid only in the term in which the leader prepared them. While
-//! the deletion of a segment is waiting for them, term entries may use half of the reserve. At other times they wait for free
-//! space, so that the reserve remains available to the changes that free disk space.
+//! the deletion of a segment is waiting for them, term entries may use half of the reserve. At other times they get only
+//! the space that members keep for them, so that the reserve remains for the entries that free disk space.
 //!
 //! Consumers go on while this member and a majority have spare space for their changes: see [`Purpose`].
 //!
@@ -174,7 +174,7 @@ impl GroupDiskSpace {
         if self.check_own_disk().is_ok() {
             SpaceLevel::Messages
         } else if self.members.level() >= SpaceLevel::FEATURE_LEVEL && self.store.has_spare_space_for(0) {
-            SpaceLevel::Consumers
+            if self.store.has_space_to_deliver(0) { SpaceLevel::Deliveries } else { SpaceLevel::Consumers }
         } else {
             SpaceLevel::Exhausted
         }
@@ -190,23 +190,27 @@ impl GroupDiskSpace {
         let admitted = AdmittedChange { total: &self.admitted_bytes, bytes };
         match purpose {
             Purpose::Ordinary => self.check_new_proposal()?,
-            Purpose::Consumption => self.check_consumption(earlier, bytes)?,
+            Purpose::Consumption => self.check_spare_space(SpaceLevel::Consumers, earlier, bytes)?,
             Purpose::Delivery => self.check_term_entry(earlier + bytes, false)?,
             Purpose::FreeingSpace => self.check_space_freeing_command(bytes)?,
         }
         Ok(admitted)
     }
 
-    /// Checks the space for a consumer's change that follows changes of `earlier` bytes in flight.
-    fn check_consumption(&self, earlier: u64, bytes: u64) -> Result<(), ProposeError> {
+    /// Checks the space for an entry of this level that follows changes of `earlier` bytes in flight.
+    fn check_spare_space(&self, level: SpaceLevel, earlier: u64, bytes: u64) -> Result<(), ProposeError> {
         let Err(disk_full) = self.check_new_proposal() else { return Ok(()) };
         // The followers' reports do not count the entries that are on their way, so these have to be few.
         let undispatched = self.store.log().end().saturating_sub(self.store.dispatched_physical_offset());
         let is_far_ahead = earlier.max(undispatched) > self.store.last_space_bytes() / 4;
-        if is_far_ahead || !self.store.has_spare_space_for(earlier + bytes) {
+        let fits = match level {
+            SpaceLevel::Deliveries => self.store.has_space_to_deliver(earlier + bytes),
+            _ => self.store.has_spare_space_for(earlier + bytes),
+        };
+        if is_far_ahead || !fits {
             return Err(disk_full);
         }
-        self.follower_space.lock().check_majority(self.own, SpaceLevel::Consumers, self.clock.monotonic())
+        self.follower_space.lock().check_majority(self.own, level, self.clock.monotonic())
     }
 
     /// Checks that there is room for a table change of `bytes` bytes whose effect is to free disk space. Such a change may use
@@ -230,7 +234,10 @@ impl GroupDiskSpace {
     /// Checks that there is space for a term entry (see the module documentation) of this many bytes.
     pub(crate) fn check_term_entry(&self, bytes: u64, frees_space: bool) -> Result<(), ProposeError> {
         let frees_space = frees_space || self.term_entries_free_space.load(Ordering::Relaxed);
-        if frees_space && self.store.has_space_for(bytes) { Ok(()) } else { self.check_new_proposal() }
+        if frees_space && self.store.has_space_for(bytes) {
+            return Ok(());
+        }
+        self.check_spare_space(SpaceLevel::Deliveries, 0, bytes)
     }
 
     /// Sets whether term entries may use part of the reserve. Pass true while expired messages cannot be deleted until such

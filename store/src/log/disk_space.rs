@@ -20,7 +20,6 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use raftmq_world::{Disk, DiskUsage, InodeUsage};
@@ -139,8 +138,22 @@ pub(crate) struct DiskSpace {
     reserve: Option<u64>,
     last_check: RwLock<SpaceCheck>,
     reserve_file: ReserveFile,
-    /// The bytes beside the reserve that new messages must leave free.
-    kept_free: AtomicU64,
+    kept: RwLock<KeptSpace>,
+}
+
+/// The bytes beside the reserve that new messages must leave free for pending ones.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct KeptSpace {
+    /// For the copies of one segment, and for what copying adds to the size of all.
+    pub(crate) carrying: u64,
+    /// For so many deliveries that carrying the other messages frees space afterwards.
+    delivery: u64,
+}
+
+impl KeptSpace {
+    pub(crate) fn total(self) -> u64 {
+        self.carrying + self.delivery
+    }
 }
 
 /// The result of one check of the free disk space. Sizes are in bytes.
@@ -171,12 +184,19 @@ impl DiskSpace {
             reserve,
             last_check: RwLock::default(),
             reserve_file: file,
-            kept_free: AtomicU64::new(0),
+            kept: RwLock::default(),
         }
     }
 
-    pub(crate) fn keep_free(&self, bytes: u64) {
-        self.kept_free.store(bytes, Ordering::Relaxed);
+    pub(crate) fn keep_space_for(&self, pending_bytes: u64, segment_bytes: u64) {
+        let disk = self.state().map_or(0, |state| state.log_bytes.saturating_add(state.usage.free));
+        let pending = pending_bytes.min(disk);
+        let carrying = (pending.min(segment_bytes) + pending / 16).min(disk / 4);
+        *self.kept.write() = KeptSpace { carrying, delivery: pending / 8 };
+    }
+
+    pub(crate) fn kept(&self) -> KeptSpace {
+        *self.kept.read()
     }
 
     /// Returns the number of bytes to keep free on a disk of `all` bytes: `self.reserve` if it is set, otherwise the default.
@@ -273,7 +293,7 @@ impl DiskSpace {
         let mut last_check = self.last_check.write();
         let was_full = last_check.disk_full.is_some();
         let scarce_inodes = inodes.filter(|inodes| !inodes.leaves(with_hysteresis(inodes.reserve, was_full)));
-        let kept_free = self.kept_free.load(Ordering::Relaxed);
+        let kept_free = self.kept().total();
         let is_full =
             scarce_inodes.is_some() || is_full(unclaimed.saturating_sub(kept_free), reserve, log, was_full);
         *last_check = SpaceCheck {
@@ -291,7 +311,8 @@ impl DiskSpace {
             allocatable_with_reserve: log.allocatable_bytes(free, 0),
             free,
             reserve,
-            used_percent: log.used_percent(usage.free),
+            used_percent: LogSpace { allocated: log.allocated + kept_free, ..log }
+                .used_percent(usage.free.saturating_sub(kept_free)),
             state: Some(DiskState { usage, reserve_bytes: reserve, log_bytes: log.allocated }),
         };
         match &last_check.disk_full {

@@ -54,6 +54,8 @@ async fn receipts_and_attempts_outlive_their_segments() {
     expire_all(&f).await;
     let f = f.restart().await;
     let mut client = f.client().await;
+    let lag = raftmq_broker::lag::consumer_lags(&f.broker.context.replica).remove(0);
+    assert!(lag.in_flight == 3 && lag.age_ms > Some(0), "{lag:?}");
     client.call_ok(held[0].acknowledgement()).await;
     client.call_ok(held[1].release()).await;
     let again = client.pop(pop_of(32)).await;

@@ -102,3 +102,26 @@ async fn operators_and_expiry_have_space_that_consumers_cannot_take() {
     wait_until(|| member.group.store().queue("%RETRY%G_T", 0).is_some()).await;
     stop_members(vec![member]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn space_for_pending_messages_counts_as_used_and_takes_their_retries() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, mut client) = start_alone(dir.path()).await;
+    let store = member.group.store();
+    client.store(&["a"]).await;
+    let held = client.pop(pop_of(1)).await;
+    for _ in 0..10 {
+        client.call_ok(send_with("TIMER_DELAY_SEC=9000;", "").with_body(vec![0; 100 << 10])).await;
+    }
+    let retention = &member.broker.context.broker.retention;
+    wait_until(|| retention.request_scan().is_ok() && store.kept_bytes() > 1 << 20).await;
+    // Without the kept space, this would be enough for the four pieces that new messages need.
+    member.disk.set_free_bytes(3 << 20);
+    wait_until(|| member.group.check_disk_space().is_err()).await;
+    let log_bytes = store.disk_state().unwrap().log_bytes;
+    assert!(u64::from(store.disk_used_percent()) > 100 * log_bytes / (log_bytes + (3 << 20)) + 5);
+    client.call_ok(held[0].release()).await;
+    assert_eq!(bodies(&client.pop(pop_of(1)).await), ["a"]);
+    assert!(!store.has_space_to_deliver(2 << 20) && store.has_space_for(2 << 20));
+    stop_members(vec![member]).await;
+}

@@ -145,6 +145,8 @@ pub(crate) enum SpaceLevel {
     Exhausted,
     /// Messages are refused, but the changes of consumers fit.
     Consumers,
+    /// The deliveries of pending messages fit too, and leave the space to carry the others.
+    Deliveries,
     Messages,
 }
 
@@ -157,11 +159,14 @@ impl SpaceLevel {
             Self::Exhausted => 0,
             Self::Messages => 1,
             Self::Consumers => 2,
+            Self::Deliveries => 3,
         }
     }
 
     fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Exhausted, Self::Consumers, Self::Messages].into_iter().find(|level| level.to_byte() == byte)
+        [Self::Exhausted, Self::Consumers, Self::Deliveries, Self::Messages]
+            .into_iter()
+            .find(|level| level.to_byte() == byte)
     }
 }
 
