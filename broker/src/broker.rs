@@ -110,6 +110,8 @@ impl<C: Connection> Broker<C> {
         // size and must also fit into one log segment.
         let entry_bytes =
             FRAME_PAYLOAD_BYTES_MAX.min(group.config().segment_bytes as usize - FRAME_HEADER_BYTES);
+        // The tables may be older than the last deletion of a segment, until the log is applied again.
+        views.derived.queues().expire(group.store().min_physical_offset());
         let cluster = group.config().cluster.clone();
         let dynamic_config =
             Arc::new(DynamicConfigStore::new(state.config_overrides.clone(), startup_config));

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftmq_raft::RoleState;
+use raftmq_raft::{Role, RoleState};
 use raftmq_store::StoreError;
 use raftmq_world::{Clock as _, Mutation};
 use tokio::sync::watch;
@@ -164,6 +164,9 @@ impl Transactions {
         let (replica, transaction_state, planner) =
             (self.replica.clone(), self.transaction_state.clone(), self.planner.clone());
         let replaying = self.threads.run(move || {
+            if replica.role().role != Role::Leader {
+                transaction_state.lock().add_late_parcels(&replica);
+            }
             let is_more = replay_queues(&mut transaction_state.lock(), &replica, &now, update);
             let progress = is_more.map(|is_more| match limit {
                 _ if is_more => ReplayProgress::More,

@@ -47,6 +47,8 @@ pub(super) struct TransactionState {
     first_unexpired: u64,
     /// True if this member has led since the replay began; see [`Self::confirm_parcels`].
     is_confirmed: bool,
+    /// True if the replay began before this member had applied the expiry of its deleted segments.
+    began_early: bool,
 }
 
 /// Reads one of the two queues in batches.
@@ -95,6 +97,10 @@ impl<'a> QueueReader<'a> {
     }
 }
 
+fn lacks_parcels(replica: &Replica) -> bool {
+    replica.state().expiry_offsets.log_expiry_offset() < replica.store().min_physical_offset()
+}
+
 impl TransactionState {
     pub(super) fn new(dynamic_config: Arc<DynamicConfigStore>) -> Self {
         Self {
@@ -107,6 +113,7 @@ impl TransactionState {
             counted_checks: BTreeMap::new(),
             first_unexpired: 0,
             is_confirmed: false,
+            began_early: false,
         }
     }
 
@@ -120,6 +127,13 @@ impl TransactionState {
         self.is_confirmed = true;
     }
 
+    /// Starts again when a follower has got the parcels that it lacked, so that its lists are complete.
+    pub(super) fn add_late_parcels(&mut self, replica: &Replica) {
+        if self.began_early && !lacks_parcels(replica) {
+            *self = Self::new(self.dynamic_config.clone());
+        }
+    }
+
     /// Starts with the carried half messages. Returns `None` while a parcel is not dispatched.
     fn start(
         &mut self,
@@ -129,7 +143,11 @@ impl TransactionState {
         now: &ClockReading,
     ) -> Result<Option<ReplayStart>, StoreError> {
         let is_confirmed = self.is_confirmed && self.next_offsets.is_none();
-        *self = Self { is_confirmed, ..Self::new(self.dynamic_config.clone()) };
+        *self = Self {
+            is_confirmed,
+            began_early: lacks_parcels(replica),
+            ..Self::new(self.dynamic_config.clone())
+        };
         let start = self.find_replay_start(replica.store(), &(unexpired.op_offset..op_end))?;
         let carried = start.half_offset..unexpired.half_offset;
         let queue = WholeQueue::new(replica, TRANS_HALF_TOPIC, 0);
