@@ -151,6 +151,20 @@ impl Command {
         Self { flag: self.flag & !FLAG_ONEWAY, ..self }
     }
 
+    /// The former name, kept for programs that use the client crate.
+    #[deprecated(note = "use `with_own_memory`")]
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        self.with_own_memory()
+    }
+
+    /// The former name, kept for programs that use the client crate.
+    #[deprecated(note = "use `expecting_response`")]
+    #[must_use]
+    pub fn answered(self) -> Self {
+        self.expecting_response()
+    }
+
     pub fn is_response(&self) -> bool {
         self.flag & FLAG_RESPONSE != 0
     }

@@ -16,6 +16,10 @@ pub use text::TextError;
 pub(crate) use value::Value;
 pub use value::ValueTypeError;
 
+/// The former name, kept for programs that use the client crate.
+#[deprecated(note = "use `ValueTypeError`")]
+pub type ShapeError = ValueTypeError;
+
 /// Reasons for which a body cannot be decoded or encoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {

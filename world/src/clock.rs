@@ -21,7 +21,18 @@ pub trait Clock: Debug + Send + Sync + 'static {
 
     /// Returns the time since an arbitrary moment in the past; it never decreases. It also counts the time in which the machine
     /// is suspended, unlike the timers of tokio: a leader that resumes must find its leases expired.
-    fn monotonic(&self) -> Duration;
+    ///
+    /// Every clock has to implement this method. The default serves those that implement its former name.
+    fn monotonic(&self) -> Duration {
+        #[expect(deprecated, reason = "clocks of released programs have only this method")]
+        self.passed()
+    }
+
+    /// The former name, kept for programs that use the client crate.
+    #[deprecated(note = "use `monotonic`")]
+    fn passed(&self) -> Duration {
+        self.monotonic()
+    }
 }
 
 impl dyn Clock {
@@ -39,12 +50,6 @@ impl dyn Clock {
         let since = self.monotonic().as_nanos() % nanos;
         // The difference is at most one interval, so it fits into 64 bits.
         Duration::from_nanos((nanos - since) as u64)
-    }
-
-    /// The former name of [`monotonic`](Self::monotonic), kept for programs that use the client crate.
-    #[deprecated(note = "use `monotonic`")]
-    pub fn passed(&self) -> Duration {
-        self.monotonic()
     }
 
     /// The former name of [`until_next_tick`](Self::until_next_tick), kept for programs that use the client crate.
@@ -110,6 +115,24 @@ mod tests {
         fn monotonic(&self) -> Duration {
             Duration::ZERO
         }
+    }
+
+    #[test]
+    #[expect(deprecated, reason = "the former name is tested")]
+    fn clock_implements_either_name_and_has_both() {
+        #[derive(Debug)]
+        struct ReleasedClock;
+        impl Clock for ReleasedClock {
+            fn now_ms(&self) -> i64 {
+                0
+            }
+
+            fn passed(&self) -> Duration {
+                Duration::MAX
+            }
+        }
+        assert_eq!(ReleasedClock.monotonic(), Duration::MAX);
+        assert_eq!(EasternClock.passed(), Duration::ZERO);
     }
 
     #[test]

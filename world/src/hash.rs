@@ -12,6 +12,9 @@ use std::sync::OnceLock;
 
 /// A hash map whose iteration order depends on the seed.
 pub type HashMap<K, V> = std::collections::HashMap<K, V, SeededState>;
+/// The former name, kept for programs that use the client crate.
+#[deprecated(note = "use `SeededState`")]
+pub type Seeded = SeededState;
 /// A hash set whose iteration order depends on the seed.
 pub type HashSet<K> = std::collections::HashSet<K, SeededState>;
 

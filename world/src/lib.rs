@@ -32,6 +32,7 @@ mod clock;
 mod credentials;
 mod disk;
 mod disk_layer;
+mod former_names;
 pub mod hash;
 mod histogram;
 mod inherited;
@@ -59,6 +60,8 @@ pub use clock::{Clock, SystemClock};
 pub use credentials::Credentials;
 pub use disk::{Disk, DiskFile, DiskUsage, InodeUsage, PAGE_BYTES, WriteWatch, data_end};
 pub use disk_layer::{DiskLayer, FileLayer};
+#[expect(deprecated, reason = "released programs use these names")]
+pub use former_names::{AfterCrash, Carried, Kept};
 pub use histogram::{Histogram, HistogramCounts};
 pub use inherited::{inherit_sockets, is_inherited, unused_listeners};
 pub use log_scope::{LogScope, in_current_scope, spawn};
