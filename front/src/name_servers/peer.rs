@@ -14,6 +14,8 @@ pub(crate) enum PeerError {
     Refused { code: i32, remark: String },
     #[error("the request cannot be created: {0}")]
     Body(String),
+    #[error("the broker at {0} has this broker name")]
+    NameTaken(String),
 }
 
 /// Sends a request to `address`, a `host:port`, and waits for a successful answer. `max_wait` includes the time for

@@ -17,6 +17,7 @@ use crate::group::group_context::GroupContext;
 use crate::group::leader::LeaderReachability;
 use crate::group::registration_status::NameServerStatus;
 use crate::limits::{REGISTRATION_INTERVAL, REGISTRATION_RETRY_DELAY};
+use crate::name_servers::name_guard::NameGuard;
 use crate::name_servers::name_server::{NameServer, RegistrationSession};
 use crate::name_servers::peer::PeerError;
 
@@ -32,6 +33,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) 
     let mut settings = context.state.config_overrides.subscribe();
     let mut is_leaving = context.registration_status.is_leaving.subscribe();
     let mut session = None;
+    let mut guard = NameGuard::default();
     let mut reachability = LeaderReachability::new(context);
     let (mut was_cut_off, mut not_forwarded) = (false, None);
     loop {
@@ -44,7 +46,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) 
             session = None;
         }
         let has_joined = context.replica.group().has_joined();
-        let mut outcome = register(&name_server, &mut session, is_cut_off).await;
+        let mut outcome = register(&name_server, &mut guard, &mut session, is_cut_off).await;
         if let (Err(PeerError::Call(_)), Some(leader)) = (&outcome, name_server.leader_identity())
             && not_forwarded.is_none_or(|(identity, until)| identity != leader || until <= Instant::now())
         {
@@ -78,7 +80,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) 
                     context,
                     index,
                     NameServerStatus { is_failing: true, ..NameServerStatus::default() },
-                    true,
+                    !matches!(error, PeerError::NameTaken(_)),
                 );
                 Instant::now() + REGISTRATION_RETRY_DELAY
             }
@@ -99,7 +101,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) 
     }
     // Register once more before unregistering: the name server may still list this member under the leader's broker id 0, which
     // now belongs to another member.
-    let outcome = register(&name_server, &mut session, false).await;
+    let outcome = register(&name_server, &mut guard, &mut session, false).await;
     // Mark the name server as failing, so that topic changes stop waiting for their registration there.
     record_outcome(
         context,
@@ -127,10 +129,14 @@ async fn wait_until_closed(context: &GroupContext, session: Option<&Registration
 /// Registers everything that the name server does not know yet. Returns the topic table version that it knows afterwards.
 async fn register(
     name_server: &NameServer<'_>,
+    guard: &mut NameGuard,
     session: &mut Option<RegistrationSession>,
     is_cut_off: bool,
 ) -> Result<u64, PeerError> {
     let before = session.take();
+    if name_server.identity().is_some() {
+        guard.check(name_server, before.is_some()).await?;
+    }
     // A member that must not register in its current role returns this version anyway, so that topic changes do not wait for a
     // registration that will not happen.
     let version = name_server.context.state.topics.version();
