@@ -36,6 +36,10 @@ pub(crate) enum MigrateAction {
         /// End it although they have messages that are not consumed
         #[arg(long)]
         force: bool,
+        /// Copy delayed messages and dead letters to the new broker first. Run it again to continue. A
+        /// delayed message arrives twice if its old broker still runs when it is due
+        #[arg(long)]
+        carry: bool,
     },
 }
 
@@ -50,6 +54,9 @@ pub(crate) struct CommonArgs {
     /// Do not wait for this consumer group, as it is out of use
     #[arg(long, value_name = "GROUP", value_delimiter = ',')]
     ignore_group: Vec<String>,
+    /// Go on despite the problem or the unknown with this name. It holds for this command only
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    waive: Vec<String>,
     /// The seconds within which all clients learn of a new route. Official clients ask every 30 s, and rebalance every 20 s
     #[arg(long, value_name = "SECONDS", default_value_t = 55, value_parser = clap::value_parser!(u64).range(..=86_400))]
     route_seconds: u64,
@@ -98,6 +105,8 @@ impl CommonArgs {
             route_time: Duration::from_secs(self.route_seconds),
             ignores_order: false,
             skips_users: false,
+            waived: self.waive.iter().cloned().collect(),
+            carries: false,
         }
     }
 
@@ -125,7 +134,8 @@ pub(crate) async fn run(action: &MigrateAction, world: &World) -> anyhow::Result
         MigrateAction::Undo { common, ignore_order } => {
             Options { ignores_order: *ignore_order, ..common.options() }
         }
-        MigrateAction::Status(common) | MigrateAction::Finish { common, .. } => common.options(),
+        MigrateAction::Status(common) => common.options(),
+        MigrateAction::Finish { common, carry, .. } => Options { carries: *carry, ..common.options() },
     };
     let print = |line: &str| print_line(one_line(line));
     let mut migration = Migration::open(options, world, &print).await?;
@@ -141,9 +151,8 @@ pub(crate) async fn run(action: &MigrateAction, world: &World) -> anyhow::Result
             common.confirm(&migration.describe_undo()?)?;
             Box::pin(migration.undo()).await
         }
-        MigrateAction::Finish { common, force } => {
-            common.confirm(&migration.describe_finish(*force).await?)?;
-            migration.finish().await
+        MigrateAction::Finish { common, force, .. } => {
+            Box::pin(migration.finish(*force, |effect| common.confirm(effect))).await
         }
     }
 }

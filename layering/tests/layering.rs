@@ -45,7 +45,7 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         ],
         tests_may_use: &[],
     },
-    CrateRule { name: "migrate", may_use: &["remoting", "message", "world"], tests_may_use: &[] },
+    CrateRule { name: "migrate", may_use: &["access", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule {
         name: "bench",
         may_use: &["client", "grpc", "remoting", "message", "world"],
@@ -73,7 +73,7 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     CrateRule {
         name: "cluster-tests",
         may_use: &["checks", "client", "grpc", "remoting", "message"],
-        tests_may_use: &[],
+        tests_may_use: &["testkit"],
     },
     CrateRule {
         name: "fuzz-targets",

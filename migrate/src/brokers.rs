@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
-use raftmq_message::topic::{group_of_retry_topic, is_system_group};
+use raftmq_message::topic::is_system_group;
 use raftmq_remoting::body::{
-    ConsumeStats, GroupList, KvTable, LockBatchRequest, LockBatchResponse, MessageQueue,
-    SubscriptionGroupConfig, SubscriptionGroupWrapper, TopicConfig, TopicConfigSerializeWrapper, TopicOffset,
-    TopicStatsTable,
+    GroupList, KvTable, LockBatchRequest, LockBatchResponse, MessageQueue, MessageRequestModes,
+    SubscriptionGroupConfig, SubscriptionGroupWrapper, TopicConfig, TopicConfigSerializeWrapper,
 };
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::CreateTopicHeader;
@@ -88,106 +87,61 @@ impl Cluster {
         broker: &str,
         group: &SubscriptionGroupConfig,
     ) -> anyhow::Result<()> {
+        let added = group.attributes.iter().map(|(name, value)| (format!("+{name}"), value.clone()));
+        let change = SubscriptionGroupConfig { attributes: added.collect(), ..group.clone() };
         let request =
-            command(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, []).with_body(fastjson::to_vec(group)?);
+            command(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, []).with_body(fastjson::to_vec(&change)?);
         self.tell(broker, request)
             .await
             .map(drop)
             .with_context(|| format!("create the group {}", group.group_name))
     }
 
-    /// Returns the groups that subscribe to a topic or have offsets in it. Broadcasting groups are left out, as brokers do not
-    /// know their offsets.
-    pub(crate) async fn readers(&self, broker: &str, topic: &str) -> anyhow::Result<BTreeSet<String>> {
+    /// Returns the groups of applications that subscribe to a topic or have offsets in it.
+    pub(crate) async fn subscribers(&self, broker: &str, topic: &str) -> anyhow::Result<BTreeSet<String>> {
+        let listed: GroupList =
+            self.ask(broker, command(request::QUERY_TOPIC_CONSUME_BY_WHO, [("topic", topic)])).await?;
+        Ok(listed.group_list.into_iter().filter(|group| !is_system_group(group)).collect())
+    }
+
+    /// Returns true if a group has members that broadcast. Brokers do not know their offsets.
+    pub(crate) async fn is_broadcasting(&self, broker: &str, group: &str) -> anyhow::Result<bool> {
         #[derive(Default, Deserialize)]
         #[serde(rename_all = "camelCase", default)]
         struct Members {
             message_model: String,
         }
-        let listed: GroupList =
-            self.ask(broker, command(request::QUERY_TOPIC_CONSUME_BY_WHO, [("topic", topic)])).await?;
-        if let Some(named) = group_of_retry_topic(topic) {
-            // The retries of pops belong to the group with an offset there, whose name is not the topic's.
-            let mut owners = BTreeSet::from_iter(listed.group_list);
-            // A spare name shortens a long group.
-            owners.retain(|group| named.starts_with(&format!("{group:.100}")));
-            return Ok(if owners.is_empty() { [named.to_owned()].into() } else { owners });
+        let request = command(request::GET_CONSUMER_CONNECTION_LIST, [("consumerGroup", group)]);
+        // A group without members is refused.
+        let members: Members = body_of(broker, self.call_broker(broker, request).await?).unwrap_or_default();
+        Ok(members.message_model == "BROADCASTING")
+    }
+
+    /// Returns the request modes, or `None` if the broker cannot pop.
+    pub(crate) async fn request_modes(&self, broker: &str) -> anyhow::Result<Option<MessageRequestModes>> {
+        if !self.settings(broker).await?.contains_key("defaultMessageRequestMode") {
+            return Ok(None);
         }
-        let mut readers = BTreeSet::new();
-        for group in listed.group_list.into_iter().filter(|group| !is_system_group(group)) {
-            let request = command(request::GET_CONSUMER_CONNECTION_LIST, [("consumerGroup", &group)]);
-            // A group without members is refused.
-            let members: Members =
-                body_of(broker, self.call_broker(broker, request).await?).unwrap_or_default();
-            if members.message_model != "BROADCASTING" {
-                readers.insert(group);
-            }
-        }
-        Ok(readers)
+        self.ask(broker, command(request::GET_ALL_MESSAGE_REQUEST_MODE, [])).await.map(Some)
     }
 
-    /// Returns the first and last offset of each queue of a topic. A topic that does not exist has no queues.
-    pub(crate) async fn queue_ends(
-        &self,
-        broker: &str,
-        topic: &str,
-    ) -> anyhow::Result<BTreeMap<i32, TopicOffset>> {
-        let stats: TopicStatsTable =
-            match self.call_broker(broker, command(request::GET_TOPIC_STATS_INFO, [("topic", topic)])).await?
-            {
-                answer if answer.code == response::TOPIC_NOT_EXIST => return Ok(BTreeMap::new()),
-                answer => body_of(broker, answer)?,
-            };
-        Ok(stats.offset_table.into_iter().map(|(queue, ends)| (queue.queue_id, ends)).collect())
-    }
-
-    /// Returns the number of messages behind a group's offsets in a topic, without those that have expired.
-    pub(crate) async fn backlog(&self, broker: &str, group: &str, topic: &str) -> anyhow::Result<u64> {
-        self.backlog_within(broker, group, topic, &self.queue_ends(broker, topic).await?).await
-    }
-
-    /// Returns the [`backlog`](Self::backlog) for a caller that has the topic's [`queue_ends`](Self::queue_ends).
-    pub(crate) async fn backlog_within(
-        &self,
-        broker: &str,
-        group: &str,
-        topic: &str,
-        ends: &BTreeMap<i32, TopicOffset>,
-    ) -> anyhow::Result<u64> {
-        let stats: ConsumeStats = self
-            .ask(broker, command(request::GET_CONSUME_STATS, [("consumerGroup", group), ("topic", topic)]))
-            .await?;
-        // RocketMQ leaves out a topic to which no member subscribes, as with the retries of pops.
-        if stats.offset_table.is_empty() && group_of_retry_topic(topic).is_some() {
-            let mut backlog = 0;
-            for (&queue_id, ends) in ends {
-                let queue = MessageQueue { broker_name: broker.into(), queue_id, topic: topic.into() };
-                let first = self.offset(group, &queue).await?.max(ends.min_offset);
-                backlog += u64::try_from(ends.max_offset.saturating_sub(first)).unwrap_or(0);
-            }
-            return Ok(backlog);
-        }
-        let backlogs = stats.offset_table.iter().map(|(queue, offsets)| {
-            let first = ends.get(&queue.queue_id).map_or(0, |ends| ends.min_offset);
-            u64::try_from(offsets.broker_offset.saturating_sub(offsets.consumer_offset.max(first)))
-                .unwrap_or(0)
-        });
-        Ok(backlogs.sum())
-    }
-
-    /// Returns a group's offset in a queue. Brokers also answer 0 for some queues in which it has none.
-    pub(crate) async fn offset(&self, group: &str, queue: &MessageQueue) -> anyhow::Result<i64> {
-        let fields =
-            [("consumerGroup", group), ("topic", &queue.topic), ("queueId", &queue.queue_id.to_string())];
+    /// Returns a group's offset in a queue. RocketMQ 4 also answers 0 for some queues in which it has none.
+    pub(crate) async fn offset(&self, group: &str, queue: &MessageQueue) -> anyhow::Result<Option<i64>> {
+        let fields = [
+            ("consumerGroup", group),
+            ("topic", &queue.topic),
+            ("queueId", &queue.queue_id.to_string()),
+            ("setZeroIfNotFound", "false"),
+        ];
         match self.call_broker(&queue.broker_name, command(request::QUERY_CONSUMER_OFFSET, fields)).await? {
-            answer if answer.code == response::QUERY_NOT_FOUND => Ok(0),
-            answer => Ok(successful(&queue.broker_name, answer)?.ext.get_i64("offset")?.unwrap_or(0)),
+            answer if answer.code == response::QUERY_NOT_FOUND => Ok(None),
+            answer => Ok(successful(&queue.broker_name, answer)?.ext.get_i64("offset")?),
         }
     }
 
     /// Makes a group read a queue from its start, unless it has read some of it already.
     pub(crate) async fn start_at_zero(&self, group: &str, queue: &MessageQueue) -> anyhow::Result<()> {
-        if self.offset(group, queue).await? <= 0 {
+        if self.offset(group, queue).await?.is_none_or(|offset| offset <= 0) {
             let fields = [
                 ("consumerGroup", group),
                 ("topic", &queue.topic),

@@ -25,6 +25,11 @@ pub(crate) struct Cluster {
     known: RefCell<ClusterInfo>,
 }
 
+/// The error of a broker that is down or out of reach.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct NoAnswer(String);
+
 /// Returns a request with these header fields.
 pub(crate) fn command<const N: usize>(code: i32, fields: [(&str, &str); N]) -> Command {
     Command::request(code, fields.into_iter().collect())
@@ -126,7 +131,7 @@ impl Cluster {
             let is_late = Instant::now() >= deadline;
             match answer.await {
                 Ok(answer) if is_late || !is_temporary(answer.code) => return Ok(answer),
-                Err(error) if is_late => bail!("{broker} does not answer: {error:#}"),
+                Err(error) if is_late => bail!(NoAnswer(format!("{broker} does not answer: {error:#}"))),
                 _ => sleep(RETRY_PAUSE).await,
             }
             self.refresh().await?;
@@ -144,6 +149,6 @@ impl Cluster {
     }
 }
 
-fn is_temporary(code: i32) -> bool {
+pub(crate) fn is_temporary(code: i32) -> bool {
     matches!(code, response::SYSTEM_BUSY | response::SERVICE_NOT_AVAILABLE | response::NOT_LEADER_FOR_QUEUE)
 }

@@ -1,40 +1,62 @@
 //! Moves the topics of running brokers to another broker, while clients go on. Either side may be RocketMQ or RaftMQ.
 //!
-//! No message is copied. Producers are sent to the new broker, and consumers read both until the old one is empty. Undoing a
+//! Producers are sent to the new broker, and consumers read both until the old one is empty. Undoing a
 //! migration is the same procedure in the other direction.
 //!
 //! | module | content |
 //! |---|---|
 //! | `plan` | chooses the brokers, and says what will be done |
+//! | `fit` | finds the names, limits and features that the new broker would refuse |
 //! | `prepare` | creates groups, read-only topics and offsets on the new broker |
 //! | `users` | copies users and their permissions |
 //! | `order` | keeps orderly consumers from the new queues until they have read the old ones |
 //! | `switch` | sends a topic's producers to the new queues |
-//! | `status` | counts what the old brokers still have |
+//! | `status`, `topic_kind` | account for every queue of the old brokers |
+//! | `pending`, `popped` | find their half messages, delayed messages and messages in flight |
+//! | `findings` | the obstacles to a step, and their waivers |
+//! | `carry`, `ledger` | copy delayed messages and dead letters, and remember which |
 //! | `record` | the file that remembers a migration |
-//! | `cluster`, `brokers` | requests to name servers and brokers |
+//! | `cluster`, `brokers`, `queues`, `profile` | requests to name servers and brokers |
 //!
 //! *Invariant*: every step can be repeated, so a command that was interrupted is simply run again.
 
 mod brokers;
+mod carry;
 mod cluster;
+mod findings;
+mod fit;
+mod ledger;
 mod migration;
 mod order;
+mod pending;
 mod plan;
+mod popped;
 mod prepare;
+mod profile;
+mod queues;
 mod record;
 mod status;
 mod switch;
+mod topic_kind;
 mod users;
 
+use std::time::Duration;
+
 use anyhow::{bail, ensure};
+use tokio::time::Instant;
 
 use crate::brokers::{READ, WRITE};
+use crate::findings::Findings;
 use crate::migration::listed;
 pub use crate::migration::{Migration, Options};
+use crate::status::Account;
+
+const NOT_DONE: &str = "the migration is not done yet; --force gives up what is listed";
+/// The old brokers are counted again if the operator takes longer than this to confirm.
+const ACCOUNT_AGE_MAX: Duration = Duration::from_secs(1);
 
 impl Migration<'_> {
-    /// Prints what [`start`](Self::start) would do. Changes nothing.
+    /// Prints what [`start`](Self::start) would do, and fails if there is a problem. Changes nothing.
     ///
     /// # Errors
     /// The brokers are not clear, or one does not answer. All other methods fail in these cases too.
@@ -47,7 +69,12 @@ impl Migration<'_> {
         self.choose_brokers().await?;
         self.survey().await?;
         self.add_topics().await?;
-        self.print_plan().await
+        let mut findings = Findings::new(&self.options.waived);
+        self.print_plan(&mut findings).await?;
+        self.check_fit(&mut findings).await?;
+        self.print(&findings)?;
+        ensure!(findings.is_clear(), "nothing was changed, because of the problems above");
+        Ok(())
     }
 
     /// Moves the topics that [`plan`](Self::plan) has found, and returns when no consumer is held back any more.
@@ -60,8 +87,9 @@ impl Migration<'_> {
     /// Prints what the old brokers still have, and what [`finish`](Self::finish) waits for.
     pub async fn status(&mut self) -> anyhow::Result<()> {
         self.ensure_is_running()?;
-        let count = self.print_obstacles().await?;
-        self.say(if count == 0 {
+        let findings = self.account().await?.findings;
+        self.print(&findings)?;
+        self.say(if findings.is_clear() {
             "nothing is left: `raftmq migrate finish` ends the migration"
         } else {
             "the migration is not done yet"
@@ -76,8 +104,9 @@ impl Migration<'_> {
         } else {
             (&self.record.from, &self.record.to)
         };
+        let copies = if self.ledger.carried.is_empty() { "" } else { " Carried messages arrive twice." };
         Ok(format!(
-            "Producers return to {}, and consumers read what {} has stored.",
+            "Producers return to {}, and consumers read what {} has stored.{copies}",
             listed(old),
             listed(new)
         ))
@@ -99,22 +128,74 @@ impl Migration<'_> {
         self.move_topics().await
     }
 
-    /// Checks that the old brokers have nothing left, unless `is_forced`, and returns what [`finish`](Self::finish) will do.
-    pub async fn describe_finish(&mut self, is_forced: bool) -> anyhow::Result<String> {
+    /// Ends the migration if the old brokers have nothing left, or if it `is_forced`. `confirm` is told the
+    /// effect before anything changes.
+    pub async fn finish(
+        &mut self,
+        is_forced: bool,
+        confirm: impl FnOnce(&str) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         self.ensure_is_running()?;
-        let count = self.print_obstacles().await?;
-        ensure!(count == 0 || is_forced, "the migration is not done yet; --force gives up what is listed");
-        Ok(match self.record.is_undone {
-            true => "The record of the migration is closed.".to_owned(),
-            false => format!(
-                "{} will refuse sends, and the migration cannot be undone afterwards.",
-                listed(&self.record.from)
-            ),
-        })
+        let carries = self.options.carries;
+        ensure!(!(carries && self.record.is_undone), "an undo carries nothing over: leave out --carry");
+        let mut account = self.check_finish(is_forced).await?;
+        let counted_at = Instant::now();
+        confirm(&self.describe_finish(&account))?;
+        if counted_at.elapsed() > ACCOUNT_AGE_MAX {
+            account = self.check_finish(is_forced).await?;
+        }
+        if carries {
+            account = Box::pin(self.carry_all(account, is_forced)).await?;
+        }
+        if !account.findings.is_clear() && !is_forced {
+            self.print(&account.findings)?;
+            bail!(NOT_DONE);
+        }
+        if !account.left_behind.is_empty() {
+            self.say(format!("not copied, and lost with the old data: {}", listed(&account.left_behind)))?;
+        }
+        self.close().await?;
+        let Some(due_ms) = account.first_duplicate_ms else { return Ok(()) };
+        self.say(format!(
+            "stop {} for good within {} s: each carried message that becomes due there arrives twice",
+            listed(&self.record.from),
+            (due_ms.saturating_sub(self.now_ms()) / 1000 - 1).max(0)
+        ))
     }
 
-    /// Ends the migration.
-    pub async fn finish(&mut self) -> anyhow::Result<()> {
+    /// Prints what the old brokers have, and fails unless `finish` may begin.
+    async fn check_finish(&mut self, is_forced: bool) -> anyhow::Result<Account> {
+        let account = self.account().await?;
+        self.print(&account.findings)?;
+        if self.options.carries {
+            self.check_delays(&account.to_carry).await?;
+            ensure!(is_forced || !account.findings.prevents_carrying, NOT_DONE);
+        } else {
+            ensure!(is_forced || account.findings.is_clear(), NOT_DONE);
+        }
+        Ok(account)
+    }
+
+    fn describe_finish(&self, account: &Account) -> String {
+        if self.record.is_undone {
+            return "The record of the migration is closed.".to_owned();
+        }
+        let from = listed(&self.record.from);
+        let end = format!("{from} will refuse sends, and the migration cannot be undone afterwards.");
+        if !self.options.carries {
+            return end;
+        }
+        let messages = account.to_carry.values().flatten();
+        let dead = messages.clone().filter(|message| message.due_ms.is_none()).count();
+        format!(
+            "{} delayed messages and {dead} dead letters will be copied to {}. Those that become due before \
+             {from} is stopped arrive twice. {end}",
+            messages.count() - dead,
+            listed(&self.record.to)
+        )
+    }
+
+    async fn close(&mut self) -> anyhow::Result<()> {
         self.release_all().await?;
         self.restore_name_servers().await?;
         // A broker that the migration has turned away from may have other work.

@@ -6,14 +6,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::ensure;
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, is_system_topic, reply_topic};
+use raftmq_message::topic::reply_topic;
 use raftmq_remoting::body::TopicConfig;
 use raftmq_world::World;
 use tokio::time::Instant;
 
 use crate::brokers::WRITE;
 use crate::cluster::Cluster;
+use crate::ledger::Ledger;
 use crate::record::Record;
+use crate::topic_kind::TopicKind;
 
 /// The operator's choices for a migration.
 #[derive(Clone, Debug)]
@@ -35,6 +37,10 @@ pub struct Options {
     /// Lets orderly consumers read the new queues at once.
     pub ignores_order: bool,
     pub skips_users: bool,
+    /// The names of the unknowns and differences that hold this command up no more.
+    pub waived: BTreeSet<String>,
+    /// Copies delayed messages and dead letters when the migration is finished.
+    pub carries: bool,
 }
 
 /// A migration, with a connection to its cluster.
@@ -46,7 +52,10 @@ pub struct Migration<'a> {
     pub(crate) topics: BTreeMap<String, BTreeMap<String, TopicConfig>>,
     /// The time at which the held locks were last renewed.
     pub(crate) renewed_at: Option<Instant>,
-    world: &'a World,
+    pub(crate) ledger: Ledger,
+    /// The topics whose names follow from the settings of brokers.
+    named_topics: BTreeMap<String, TopicKind>,
+    pub(crate) world: &'a World,
     output: &'a dyn Fn(&str) -> std::io::Result<()>,
 }
 
@@ -76,7 +85,36 @@ impl<'a> Migration<'a> {
             .unwrap_or_default();
         record.ignored_groups.extend(options.ignored_groups.clone());
         let cluster = Cluster::connect(options.name_servers.clone(), world).await?;
-        Ok(Self { cluster, options, record, topics: BTreeMap::new(), renewed_at: None, world, output })
+        let mut migration = Self {
+            cluster,
+            options,
+            record,
+            topics: BTreeMap::new(),
+            renewed_at: None,
+            ledger: Ledger::default(),
+            named_topics: BTreeMap::new(),
+            world,
+            output,
+        };
+        migration.read_ledger()?;
+        Ok(migration)
+    }
+
+    pub(crate) fn ledger_dir(&self) -> anyhow::Result<Option<PathBuf>> {
+        let record = std::path::absolute(&self.options.record)?;
+        Ok(self.record.carried_since_ms.map(|ms| record.with_extension(format!("carried-{ms}"))))
+    }
+
+    pub(crate) fn read_ledger(&mut self) -> anyhow::Result<()> {
+        if let Some(dir) = self.ledger_dir()? {
+            self.ledger = Ledger::read(&*self.world.disk, dir)?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if delayed messages and dead letters have to be told apart, and not just counted.
+    pub(crate) fn lists_messages(&self) -> bool {
+        self.options.carries || self.record.carried_since_ms.is_some()
     }
 
     pub(crate) fn say(&self, line: impl Display) -> anyhow::Result<()> {
@@ -110,8 +148,18 @@ impl<'a> Migration<'a> {
     pub(crate) async fn survey(&mut self) -> anyhow::Result<()> {
         for broker in self.record.from.union(&self.record.to) {
             self.topics.insert(broker.clone(), self.cluster.topics(broker).await?);
+            let traces = self.cluster.settings(broker).await?.remove("msgTraceTopicName");
+            self.named_topics.extend(traces.map(|topic| (topic, TopicKind::Traces)));
+        }
+        for (name, cluster) in self.cluster.brokers() {
+            self.named_topics.insert(reply_topic(&cluster), TopicKind::Bookkeeping);
+            self.named_topics.extend([name, cluster].map(|topic| (topic, TopicKind::BuiltIn)));
         }
         Ok(())
+    }
+
+    pub(crate) fn kind_of(&self, topic: &str) -> TopicKind {
+        self.named_topics.get(topic).copied().unwrap_or_else(|| TopicKind::of(topic))
     }
 
     pub(crate) fn topic_on(&self, broker: &str, topic: &str) -> Option<&TopicConfig> {
@@ -139,28 +187,20 @@ impl<'a> Migration<'a> {
 
     /// Returns the topics that applications have on the old brokers. Brokers create the others by themselves.
     pub(crate) fn application_topics(&self) -> BTreeSet<String> {
-        let of_brokers: BTreeSet<_> = self
-            .cluster
-            .brokers()
-            .into_iter()
-            .flat_map(|(name, cluster)| [name, reply_topic(&cluster), cluster])
-            .collect();
-        let is_own = |topic: &&String| {
-            let prefixes = [RETRY_PREFIX, DLQ_PREFIX, "RMQ_SYS_", "DefaultHeartBeatSyncerTopic"];
-            is_system_topic(topic)
-                || of_brokers.contains(*topic)
-                || prefixes.iter().any(|prefix| topic.starts_with(prefix))
-        };
         let all =
             self.record.from.iter().filter_map(|broker| self.topics.get(broker)).flat_map(BTreeMap::keys);
-        all.filter(|topic| !is_own(topic)).cloned().collect()
+        all.filter(|topic| self.kind_of(topic) == TopicKind::Application).cloned().collect()
     }
 
-    /// Returns the groups that read a topic on the old brokers.
+    /// Returns the groups that read a topic on the old brokers, and keep their offsets there.
     pub(crate) async fn old_readers(&self, topic: &str) -> anyhow::Result<BTreeSet<String>> {
         let mut readers = BTreeSet::new();
         for (broker, _) in self.old_copies(topic) {
-            readers.extend(self.cluster.readers(broker, topic).await?);
+            for group in self.cluster.subscribers(broker, topic).await? {
+                if !self.cluster.is_broadcasting(broker, &group).await? {
+                    readers.insert(group);
+                }
+            }
         }
         Ok(readers)
     }

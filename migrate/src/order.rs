@@ -238,7 +238,7 @@ impl Migration<'_> {
             .into_iter()
             .filter(|(broker, _)| !self.record.topics[name].after.is_writable_on(broker))
         {
-            backlog += self.cluster.backlog(broker, group, name).await?;
+            backlog += self.readable_backlog(broker, group, name).await?;
         }
         Ok(backlog)
     }
@@ -246,9 +246,17 @@ impl Migration<'_> {
     async fn new_backlog(&self, name: &str, group: &str) -> anyhow::Result<u64> {
         let mut backlog = 0;
         for broker in self.new_brokers_of(name) {
-            backlog += self.cluster.backlog(&broker, group, name).await?;
+            backlog += self.readable_backlog(&broker, group, name).await?;
         }
         Ok(backlog)
+    }
+
+    /// Returns a group's backlog in the queues that routes offer to consumers.
+    async fn readable_backlog(&self, broker: &str, group: &str, name: &str) -> anyhow::Result<u64> {
+        let count = self.topic_on(broker, name).map_or(0, |config| config.read_queue_nums);
+        let mut ends = self.cluster.ends(broker, name, count).await?;
+        ends.retain(|id, _| *id < count);
+        Ok(self.cluster.backlogs(broker, group, name, &ends).await?.values().sum())
     }
 
     fn report(
@@ -265,6 +273,6 @@ impl Migration<'_> {
             .iter()
             .flat_map(|(name, groups)| groups.iter().map(move |group| format!("{group} in {name}")))
             .collect();
-        self.say(format!("{activity}: {}", listed(&pairs)))
+        self.say(format!("{activity}: {}; --ignore-group names a group that is out of use", listed(&pairs)))
     }
 }

@@ -9,6 +9,7 @@ use raftmq_remoting::codes::{request, response};
 
 use crate::brokers::{Table, WRITE};
 use crate::cluster::{body_of, command};
+use crate::findings::Findings;
 use crate::migration::{Migration, listed};
 use crate::record::{TopicMove, TopicSetup};
 
@@ -64,7 +65,8 @@ impl Migration<'_> {
         match &groups[..] {
             [group] => Ok(group.clone()),
             [] => bail!(
-                "no RaftMQ group to move to is registered: start one with these name servers in --namesrv, or name a broker with --to"
+                "no RaftMQ group to move to is registered: start one with these name servers in --namesrv \
+                 and a --broker-name that no old broker has, or name a broker with --to"
             ),
             _ => bail!("{} are RaftMQ groups: choose the new one with --to", listed(&groups)),
         }
@@ -119,7 +121,7 @@ impl Migration<'_> {
         Ok(orders)
     }
 
-    pub(crate) async fn print_plan(&self) -> anyhow::Result<()> {
+    pub(crate) async fn print_plan(&self, findings: &mut Findings) -> anyhow::Result<()> {
         let (from, to, topics) =
             (listed(&self.record.from), listed(&self.record.to), self.topics_to_switch());
         self.say(format!("from {from} to {to}"))?;
@@ -131,8 +133,13 @@ impl Migration<'_> {
             if !groups.is_empty() {
                 self.say(format!("copy the consumer groups {}", listed(&groups)))?;
             }
+            let modes = self.missing_modes(broker, &topics).await?;
+            let groups: BTreeSet<_> = modes.iter().map(|mode| &mode.consumer_group).collect();
+            if !groups.is_empty() {
+                self.say(format!("copy the request modes of {}", listed(groups)))?;
+            }
         }
-        self.print_users().await?;
+        self.print_users(findings).await?;
         for name in &topics {
             self.print_topic(name).await?;
         }

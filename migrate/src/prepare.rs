@@ -3,28 +3,39 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Context;
 use futures_util::future::try_join_all;
-use raftmq_remoting::body::{SubscriptionGroupConfig, TopicConfig};
+use raftmq_remoting::body::{MessageRequestMode, SubscriptionGroupConfig, TopicConfig};
+use raftmq_remoting::codes::request;
+use raftmq_remoting::fastjson;
 
 use crate::brokers::queues_of;
+use crate::cluster::command;
 use crate::migration::Migration;
+use crate::profile::Profile;
+
+fn default_group(name: &str) -> SubscriptionGroupConfig {
+    SubscriptionGroupConfig { group_name: name.to_owned(), ..SubscriptionGroupConfig::default() }
+}
 
 impl Migration<'_> {
     pub(crate) async fn prepare(&mut self, topics: &[String]) -> anyhow::Result<()> {
-        for broker in &self.record.to {
-            for group in self.missing_groups(broker).await?.values() {
-                self.cluster.put_group(broker, group).await?;
-            }
-        }
-        let (mut readers, mut has_new_queues) = (BTreeMap::new(), false);
+        let mut readers = BTreeMap::new();
         for name in topics {
-            let groups = self.old_readers(name).await?;
-            for broker in self.new_brokers_of(name) {
-                self.create_hidden(&broker, name).await?;
-                has_new_queues |= self.topic_on(&broker, name).is_some_and(|config| config.perm == 0);
-                self.start_groups_at_zero(&broker, name, &groups).await?;
+            readers.insert(name.clone(), self.old_readers(name).await?);
+        }
+        let mut has_new_queues = false;
+        for broker in self.record.to.clone() {
+            let new = self.cluster.profile(&broker).await?;
+            let left_out = self.create_groups(&new, &readers.values().flatten().cloned().collect()).await?;
+            for (name, groups) in &readers {
+                if self.new_brokers_of(name).contains(&broker) {
+                    self.create_hidden(&new, name).await?;
+                    has_new_queues |= self.topic_on(&broker, name).is_some_and(|config| config.perm == 0);
+                    self.start_groups_at_zero(&broker, name, &(groups - &left_out)).await?;
+                }
             }
-            readers.insert(name.clone(), groups);
+            self.copy_modes(&new, topics).await?;
         }
         if !self.options.ignores_order {
             has_new_queues |= self.hold_back(&readers).await?;
@@ -63,6 +74,78 @@ impl Migration<'_> {
         Ok(missing)
     }
 
+    /// Returns the [`missing_groups`](Self::missing_groups), and those `readers` that have only offsets.
+    pub(crate) async fn groups_to_create(
+        &self,
+        broker: &str,
+        readers: &BTreeSet<String>,
+    ) -> anyhow::Result<BTreeMap<String, SubscriptionGroupConfig>> {
+        let existing = self.cluster.groups(broker).await?;
+        let mut missing = self.missing_groups(broker).await?;
+        for name in readers.iter().filter(|name| !existing.contains_key(*name)) {
+            missing.entry(name.clone()).or_insert_with(|| default_group(name));
+        }
+        Ok(missing)
+    }
+
+    /// Creates the missing groups. Returns those that are left out, as they are ignored and would be refused.
+    async fn create_groups(
+        &self,
+        new: &Profile,
+        readers: &BTreeSet<String>,
+    ) -> anyhow::Result<BTreeSet<String>> {
+        let mut left_out = BTreeSet::new();
+        for (name, mut group) in self.groups_to_create(&new.name, readers).await? {
+            if self.record.ignored_groups.contains(&name) && new.group_refusal(&group).is_some() {
+                left_out.insert(name);
+            } else {
+                group.attributes.retain(|name, value| new.takes_attribute(name, value));
+                self.cluster.put_group(&new.name, &group).await?;
+            }
+        }
+        Ok(left_out)
+    }
+
+    /// Returns the old brokers' request modes for these topics, unless `broker` has its own.
+    pub(crate) async fn missing_modes(
+        &self,
+        broker: &str,
+        topics: &[String],
+    ) -> anyhow::Result<Vec<MessageRequestMode>> {
+        let mut existing = self.cluster.request_modes(broker).await?.unwrap_or_default();
+        let mut missing = Vec::new();
+        for old in &self.record.from {
+            let mut modes = self.cluster.request_modes(old).await?.unwrap_or_default();
+            for topic in topics {
+                let existing = existing.message_request_mode_map.entry(topic.clone()).or_default();
+                for (group, mode) in modes.message_request_mode_map.remove(topic).unwrap_or_default() {
+                    if existing.insert(group, mode.clone()).is_none() {
+                        missing.push(mode);
+                    }
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    async fn copy_modes(&self, new: &Profile, topics: &[String]) -> anyhow::Result<()> {
+        if self.cluster.request_modes(&new.name).await?.is_none() {
+            return Ok(());
+        }
+        for mode in self.missing_modes(&new.name, topics).await? {
+            let group = &mode.consumer_group;
+            if self.topic_on(&new.name, &mode.topic).is_some()
+                && new.group_refusal(&default_group(group)).is_none()
+            {
+                let request =
+                    command(request::SET_MESSAGE_REQUEST_MODE, []).with_body(fastjson::to_vec(&mode)?);
+                let told = self.cluster.tell(&new.name, request).await;
+                told.with_context(|| format!("copy the request mode of {group} in {}", mode.topic))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns a topic's settings for a new broker, which has as many queues as all old ones together and no permission yet.
     pub(crate) fn new_topic(&self, name: &str) -> TopicConfig {
         let mut topic = TopicConfig {
@@ -84,17 +167,14 @@ impl Migration<'_> {
     }
 
     /// Creates a topic unless it exists. Clients cannot use it yet, so no consumer takes a lock or chooses an offset.
-    async fn create_hidden(&mut self, broker: &str, name: &str) -> anyhow::Result<()> {
+    async fn create_hidden(&mut self, new: &Profile, name: &str) -> anyhow::Result<()> {
+        let broker = &new.name;
         if self.topic_on(broker, name).is_some() {
             return Ok(());
         }
         let mut topic = self.new_topic(name);
-        if let Err(error) = self.cluster.put_topic(broker, &topic).await {
-            // RocketMQ and RaftMQ each have attributes that the other refuses.
-            topic.attributes.retain(|key, _| key == "message.type");
-            self.cluster.put_topic(broker, &topic).await?;
-            self.say(format!("topic {name}: of its attributes, only message.type is copied: {error:#}"))?;
-        }
+        topic.attributes.retain(|name, value| new.takes_attribute(name, value));
+        self.cluster.put_topic(broker, &topic).await?;
         self.topics.entry(broker.to_owned()).or_default().insert(name.to_owned(), topic);
         Ok(())
     }

@@ -23,6 +23,8 @@ pub(crate) struct Record {
     /// The name servers at which `orderMessageEnable` has to be turned off again.
     pub(crate) ordering_name_servers: BTreeSet<String>,
     pub(crate) topics: BTreeMap<String, TopicMove>,
+    /// The time at which carrying began. It names the ledger, which no later migration may use.
+    pub(crate) carried_since_ms: Option<i64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -77,6 +79,7 @@ impl Record {
     pub(crate) fn turn_around(&mut self) {
         std::mem::swap(&mut self.from, &mut self.to);
         self.is_undone = true;
+        self.carried_since_ms = None;
         for topic in self.topics.values_mut() {
             let TopicMove { before, after, .. } = std::mem::take(topic);
             *topic = TopicMove { before: after, after: before, ..TopicMove::default() };

@@ -4,15 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
+use raftmq_access::{
+    Actions, AddressPattern, HIDDEN_SECRET, PlainPermission, ResourcePattern, check_secret, check_user_name,
+};
 use raftmq_remoting::Command;
-use raftmq_remoting::body::{PlainAccessConfig, PlainAclConfig, UserInfo};
+use raftmq_remoting::body::{AclInfo, PlainAccessConfig, PlainAclConfig, UserInfo};
 use raftmq_remoting::codes::{request, response};
 
 use crate::cluster::{body_of, command};
+use crate::findings::Findings;
 use crate::migration::{Migration, listed};
-
-/// The text that a broker shows in place of a secret.
-const HIDDEN_SECRET: &str = "******";
 
 /// The access rules that a new broker lacks.
 #[derive(Default)]
@@ -23,23 +24,44 @@ struct MissingRules {
     hidden: BTreeSet<String>,
     /// The addresses that need no login, if the new broker lacks one of them.
     trusted_addresses: BTreeSet<String>,
+    /// The reasons for which RaftMQ would refuse some of `users`.
+    refusals: Vec<String>,
+}
+
+impl MissingRules {
+    fn check(&mut self, user: &str, outcome: Result<(), String>) {
+        self.refusals.extend(outcome.err().map(|reason| format!("the user {user} is refused: {reason}")));
+    }
 }
 
 impl Migration<'_> {
-    pub(crate) async fn print_users(&self) -> anyhow::Result<()> {
+    pub(crate) async fn print_users(&self, findings: &mut Findings) -> anyhow::Result<()> {
         for broker in &self.record.to {
-            let MissingRules { users, hidden, trusted_addresses } = self.missing_rules(broker).await?;
+            let MissingRules { users, hidden, trusted_addresses, refusals } =
+                self.missing_rules(broker).await.unwrap_or_else(|error| {
+                    findings.refuse(format!("{error:#}"));
+                    MissingRules::default()
+                });
             if !users.is_empty() {
                 self.say(format!("copy the users {}", listed(users.keys())))?;
             }
             if !trusted_addresses.is_empty() {
                 self.say(format!("trust the addresses {} without a login", listed(&trusted_addresses)))?;
             }
-            anyhow::ensure!(
-                hidden.is_empty(),
-                "the secrets of {} cannot be read: create these users on {broker} first, or add --skip-users",
-                listed(&hidden)
-            );
+            if !hidden.is_empty() {
+                findings.refuse(format!(
+                    "the secrets of {} cannot be read: create these users on {broker} first, or add \
+                     --skip-users",
+                    listed(&hidden)
+                ));
+            }
+            if self.cluster.profile(broker).await?.is_raftmq() {
+                let addresses =
+                    trusted_addresses.iter().filter_map(|list| AddressPattern::parse_list(list).err());
+                for reason in refusals.into_iter().chain(addresses) {
+                    findings.refuse(format!("{reason}; change that for {broker}, or add --skip-users"));
+                }
+            }
         }
         Ok(())
     }
@@ -98,6 +120,7 @@ impl Migration<'_> {
             if account.secret_key == HIDDEN_SECRET {
                 missing.hidden.insert(account.access_key.clone());
             } else {
+                missing.check(&account.access_key, check_account(account));
                 missing.users.insert(account.access_key.clone(), vec![account_request(account)]);
             }
         }
@@ -116,10 +139,12 @@ impl Migration<'_> {
                 self.cluster.tell(old, command(request::AUTH_GET_USER, [("username", name)])).await?,
                 format!("User:{name}"),
             );
-            if matches!(&*body_of::<UserInfo>(old, user.clone())?.password, "" | HIDDEN_SECRET) {
+            let secret = body_of::<UserInfo>(old, user.clone())?.password;
+            if matches!(&*secret, "" | HIDDEN_SECRET) {
                 missing.hidden.insert(name.clone());
                 continue;
             }
+            missing.check(name, check_user_name(name).and(check_secret(&secret)));
             let mut requests =
                 vec![command(request::AUTH_CREATE_USER, [("username", name)]).with_body(user.body)];
             let rules = self
@@ -127,6 +152,7 @@ impl Migration<'_> {
                 .call_broker(old, command(request::AUTH_GET_ACL, [("subject", &subject)]))
                 .await?;
             if rules.code == response::SUCCESS && !rules.body.is_empty() {
+                missing.check(name, check_rules(&body_of(old, rules.clone())?));
                 requests
                     .push(command(request::AUTH_CREATE_ACL, [("subject", &subject)]).with_body(rules.body));
             }
@@ -142,6 +168,27 @@ impl Migration<'_> {
             serde_json::from_slice(list).with_context(|| format!("read the users of {broker}"))?;
         Ok(users.into_iter().map(|user| user.username).collect())
     }
+}
+
+fn check_account(account: &PlainAccessConfig) -> Result<(), String> {
+    check_user_name(&account.access_key)?;
+    check_secret(&account.secret_key)?;
+    AddressPattern::parse_list(&account.white_remote_address)?;
+    for default in [&account.default_topic_perm, &account.default_group_perm] {
+        if !default.is_empty() {
+            PlainPermission::parse(default)?;
+        }
+    }
+    let mut named = account.topic_perms.iter().chain(&account.group_perms);
+    named.try_for_each(|text| PlainPermission::parse_named(text).map(drop))
+}
+
+fn check_rules(rules: &AclInfo) -> Result<(), String> {
+    rules.policies.iter().flat_map(|policy| &policy.entries).try_for_each(|entry| {
+        ResourcePattern::parse(&entry.resource)?;
+        Actions::parse(entry.actions.iter().map(String::as_str))?;
+        entry.source_ips.iter().try_for_each(|source| AddressPattern::parse(source).map(drop))
+    })
 }
 
 fn account_request(account: &PlainAccessConfig) -> Command {

@@ -1,5 +1,8 @@
 //! `raftmq migrate` and `raftmq cluster drain` between two groups. `scripts/migration` has RocketMQ's brokers and official clients.
 
+mod from_rocketmq;
+mod rocketmq;
+
 use raftmq_client::{
     Client, ClientConfig, Message, MessageQueue, Producer, PullConsumer, PullOptions, TopicConfig,
 };

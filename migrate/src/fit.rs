@@ -1,0 +1,216 @@
+//! Finds the names, limits and features of the old brokers that the new one would refuse.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftmq_message::topic::validate_topic;
+use raftmq_remoting::body::{ClusterInfo, SubscriptionGroupWrapper};
+use raftmq_remoting::codes::request;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use crate::cluster::{body_of, command};
+use crate::findings::Findings;
+use crate::migration::{Migration, listed};
+use crate::profile::{Profile, QUEUES_MAX};
+
+/// Settings, each with the value that clients may rely on and the effect of losing it.
+const RELIED_ON: [(&str, &str, &str); 8] = [
+    ("autoCreateTopicEnable", "true", "sends to new topics will fail"),
+    ("autoCreateSubscriptionGroup", "true", "new consumer groups will be refused"),
+    ("rejectTransactionMessage", "false", "transactional sends will fail"),
+    ("enablePropertyFilter", "true", "SQL filters will be refused"),
+    ("defaultMessageRequestMode", "POP", "groups without a request mode will pull"),
+    ("defaultMessageRequestMode", "PULL", "groups without a request mode will pop"),
+    ("enableLmq", "true", "light queues will get no messages"),
+    ("enableMultiDispatch", "true", "a message will reach only one queue"),
+];
+
+fn check_attributes(
+    new: &Profile,
+    owner: &str,
+    attributes: &BTreeMap<String, String>,
+    findings: &mut Findings,
+) {
+    for (name, value) in attributes.iter().filter(|(name, value)| !new.takes_attribute(name, value)) {
+        let text = format!("{owner} loses {name}={value}, which {} does not support", new.name);
+        if new.is_raftmq() {
+            findings.differ(name, text + "; stop using it");
+        } else {
+            findings.note(text);
+        }
+    }
+}
+
+fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
+    let both = |name: &str| {
+        let [before, after] =
+            [old, new].map(|side| side.settings.get(name).map_or("not set", String::as_str));
+        format!("{name} is {before} on {} and {after} on {}", old.name, new.name)
+    };
+    let is_lower = |name| old.number(name).zip(new.number(name)).is_some_and(|(old, new)| new < old);
+    let mut differ = |name: &str, effect: &str| {
+        let remedy = if new.settings.contains_key(name) { "make them equal" } else { "stop using it" };
+        // Every group of RaftMQ has all features on, so its settings do not show which are in use.
+        if old.is_raftmq() && !new.is_raftmq() {
+            findings.note(format!("{}, so {effect}", both(name)));
+        } else {
+            findings.differ(name, format!("{}, so {effect}; {remedy}", both(name)));
+        }
+    };
+    if is_lower("maxMessageSize") {
+        differ("maxMessageSize", "larger messages will be refused");
+    }
+    if new.timer_seconds_max() < old.timer_seconds_max() {
+        differ("timerMaxDelaySec", &format!("timers above {} s will not work", new.timer_seconds_max()));
+    }
+    if old.level_delays_ms().is_some_and(|old| new.level_delays_ms().is_none_or(|new| !new.starts_with(&old)))
+    {
+        differ("messageDelayLevel", "delayed messages and retries will come at other times");
+    }
+    const TYPE_CHECK: &str = "enableTopicMessageTypeCheck";
+    if new.is_on(TYPE_CHECK) && !old.is_on(TYPE_CHECK) {
+        differ(TYPE_CHECK, "messages of another type than their topic's will be refused");
+    }
+    for (name, value, effect) in RELIED_ON {
+        let [before, after] = [old, new].map(|side| side.settings.get(name).map(|actual| actual == value));
+        // A broker without the setting lacks the feature.
+        if before == Some(true) && !after.unwrap_or(matches!(value, "false" | "PULL")) {
+            differ(name, effect);
+        }
+    }
+    for (name, effect) in [("fileReservedTime", "messages expire"), ("transactionCheckMax", "checks end")] {
+        if is_lower(name) {
+            findings.note(format!("{}, so {effect} earlier", both(name)));
+        }
+    }
+    for (name, text) in old.blind_spots() {
+        findings.note(format!("`finish` will need --waive {name}, as {text}"));
+    }
+}
+
+impl Migration<'_> {
+    /// Checks the move of the chosen topics that are not switched yet.
+    pub(crate) async fn check_fit(&self, findings: &mut Findings) -> anyhow::Result<()> {
+        let topics = self.topics_to_switch();
+        if topics.is_empty() {
+            return Ok(());
+        }
+        self.check_name_servers(findings).await?;
+        for broker in &self.record.to {
+            let new = self.cluster.profile(broker).await?;
+            for old in &self.record.from {
+                compare_settings(&self.cluster.profile(old).await?, &new, findings);
+                self.check_features(old, &topics, findings).await?;
+            }
+            self.check_tables(&new, &topics, findings).await?;
+            if self.cluster.request_modes(broker).await?.is_none()
+                && self.missing_modes(broker, &topics).await?.iter().any(|mode| mode.mode == "POP")
+            {
+                findings.differ("pop", format!("{broker} cannot serve the groups that pop; let them pull"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_name_servers(&self, findings: &mut Findings) -> anyhow::Result<()> {
+        for addr in &self.cluster.name_servers {
+            let answer = self.cluster.call(addr, command(request::GET_BROKER_CLUSTER_INFO, [])).await?;
+            let info: ClusterInfo = body_of(addr, answer)?;
+            for broker in self.record.to.iter().filter(|name| !info.broker_addr_table.contains_key(*name)) {
+                findings.refuse(format!("{broker} is not registered at {addr}; give it all name servers"));
+            }
+        }
+        for broker in &self.record.from {
+            let own = self.cluster.settings(broker).await?.remove("namesrvAddr").unwrap_or_default();
+            if own.split_terminator(';').count() > self.cluster.name_servers.len() {
+                findings.note(format!("{broker} has the name servers {own}, and --from needs all of them"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_features(
+        &self,
+        old: &str,
+        topics: &[String],
+        findings: &mut Findings,
+    ) -> anyhow::Result<()> {
+        #[derive(Default, Deserialize)]
+        #[serde(rename_all = "camelCase", default)]
+        struct StaticTopics {
+            topic_queue_mapping_detail_map: BTreeMap<String, IgnoredAny>,
+        }
+        let mapped: StaticTopics = self.cluster.ask(old, command(request::GET_ALL_TOPIC_CONFIG, [])).await?;
+        for name in topics.iter().filter(|name| mapped.topic_queue_mapping_detail_map.contains_key(*name)) {
+            findings.refuse(format!("the static topic {name} cannot be moved; name the others with --topic"));
+        }
+        let groups: SubscriptionGroupWrapper =
+            self.cluster.ask(old, command(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG, [])).await?;
+        for (group, table) in groups.forbidden_table {
+            let names = listed(topics.iter().filter(|name| table.get(*name).is_some_and(|bits| *bits != 0)));
+            if !names.is_empty() {
+                let text =
+                    format!("{old} forbids {group} to read {names}, which is not copied; lift the ban");
+                findings.differ("forbiddenTable", text);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the topics, groups and offsets that `prepare` creates.
+    async fn check_tables(
+        &self,
+        new: &Profile,
+        topics: &[String],
+        findings: &mut Findings,
+    ) -> anyhow::Result<()> {
+        let broker = &new.name;
+        let existing = self.cluster.groups(broker).await?;
+        let mut topic_count = self.topics[broker].len();
+        let mut offset_count = 0;
+        let mut readers = BTreeSet::new();
+        for name in topics {
+            let wanted = self.new_topic(name);
+            let present = self.topic_on(broker, name);
+            let queues = present.unwrap_or(&wanted).read_queue_nums;
+            let groups = self.old_readers(name).await?;
+            offset_count += groups.len() * usize::try_from(queues).unwrap_or(0);
+            readers.extend(groups);
+            if present.is_some() {
+                continue;
+            }
+            topic_count += 1;
+            if let Err(error) = validate_topic(name) {
+                findings.refuse(format!("{broker} refuses {name}: {error}; name the others with --topic"));
+            } else if new.is_raftmq() && queues > QUEUES_MAX {
+                findings.refuse(format!(
+                    "{name} needs {queues} queues, and {broker} allows {QUEUES_MAX}; create it there with \
+                     fewer, and the permission 4"
+                ));
+            }
+            check_attributes(new, &format!("the topic {name}"), &wanted.attributes, findings);
+        }
+        let groups = self.groups_to_create(broker, &readers).await?;
+        for (name, group) in groups.iter().filter(|(name, _)| !self.record.ignored_groups.contains(*name)) {
+            if let Some(reason) = new.group_refusal(group) {
+                findings.refuse(format!(
+                    "{broker} refuses the group {name}: {reason}; change it, or leave it out with \
+                     --ignore-group"
+                ));
+            }
+            check_attributes(new, &format!("the group {name}"), &group.attributes, findings);
+        }
+        // Each group gets a retry topic.
+        let needs = [
+            ("maxTopicCount", topic_count + groups.len()),
+            ("maxSubscriptionGroupCount", existing.len() + groups.len()),
+            ("maxConsumerOffsetCount", offset_count),
+        ];
+        for (setting, needed) in needs {
+            if let Some(limit) = new.number(setting).filter(|limit| *limit < needed as i64) {
+                findings.refuse(format!("{setting} is {limit} on {broker}; raise it to at least {needed}"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,132 @@
+//! The settings, the version and the counters of a broker.
+
+use std::ops::RangeInclusive;
+
+use anyhow::Context;
+use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, validate_group};
+use raftmq_remoting::body::SubscriptionGroupConfig;
+
+use crate::brokers::Table;
+use crate::cluster::Cluster;
+
+/// The versions of RocketMQ for which all places of messages are known.
+const KNOWN_VERSIONS: RangeInclusive<(u32, u32)> = (4, 9)..=(5, 5);
+
+/// A topic of RaftMQ has at most this many queues.
+pub(crate) const QUEUES_MAX: i32 = 1024;
+
+pub(crate) const TIMERS_IN_ROCKSDB: &str = "timerRocksDBEnable";
+const POPS_IN_ROCKSDB: &str = "keeps popped messages in RocksDB, where no request counts them; let \
+    consumers run for their longest invisible time and retry delay after the backlog has reached 0";
+/// The settings with which RocketMQ keeps messages outside its queues, each with its effect and the remedy.
+const HIDING_SETTINGS: [(&str, &str); 5] = [
+    ("popConsumerKVServiceEnable", POPS_IN_ROCKSDB),
+    ("popConsumerKVServiceInit", POPS_IN_ROCKSDB),
+    (TIMERS_IN_ROCKSDB, "does not tell whether its due timers are delivered; check that they arrive on time"),
+    ("enableLmq", "may have light queues, which no request lists; check that their consumers are done"),
+    ("messageStorePlugIn", "may keep messages in a plug-in; check that nobody needs them"),
+];
+
+pub(crate) struct Profile {
+    pub(crate) name: String,
+    pub(crate) settings: Table,
+    pub(crate) counters: Table,
+}
+
+impl Cluster {
+    pub(crate) async fn profile(&self, broker: &str) -> anyhow::Result<Profile> {
+        let settings = self.settings(broker).await?;
+        Ok(Profile { name: broker.to_owned(), settings, counters: self.runtime_info(broker).await? })
+    }
+}
+
+impl Profile {
+    pub(crate) fn is_raftmq(&self) -> bool {
+        self.counters.contains_key("raftRole")
+    }
+
+    pub(crate) fn is_on(&self, setting: &str) -> bool {
+        self.settings.get(setting).is_some_and(|value| !matches!(value.as_str(), "" | "false"))
+    }
+
+    pub(crate) fn number(&self, setting: &str) -> Option<i64> {
+        self.settings.get(setting)?.parse().ok()
+    }
+
+    pub(crate) fn counter(&self, key: &str) -> anyhow::Result<u64> {
+        let count = self.counters.get(key).and_then(|text| text.parse().ok());
+        count.with_context(|| format!("{} reports no valid {key}", self.name))
+    }
+
+    /// Returns the longest delay of a timer, which is 0 on a broker without timers.
+    pub(crate) fn timer_seconds_max(&self) -> i64 {
+        const DEFAULT: i64 = 3 * 86_400;
+        let has_timers = self.is_raftmq() || self.is_on("timerWheelEnable");
+        if has_timers { self.number("timerMaxDelaySec").unwrap_or(DEFAULT) } else { 0 }
+    }
+
+    pub(crate) fn level_delays_ms(&self) -> Option<Vec<i64>> {
+        const UNITS: [(char, i64); 4] = [('s', 1000), ('m', 60_000), ('h', 3_600_000), ('d', 86_400_000)];
+        let delay_ms = |level: &str| {
+            UNITS.iter().find_map(|(unit, ms)| ms.checked_mul(level.strip_suffix(*unit)?.parse().ok()?))
+        };
+        self.settings.get("messageDelayLevel")?.split_whitespace().map(delay_ms).collect()
+    }
+
+    /// Returns true if the broker takes this attribute of a topic or group.
+    pub(crate) fn takes_attribute(&self, name: &str, value: &str) -> bool {
+        match name {
+            "dedup.window.ms" | "retention.ms" => self.is_raftmq(),
+            _ if !self.is_raftmq() => true,
+            "message.type" => {
+                ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"].contains(&value)
+            }
+            "queue.type" => value == "SimpleCQ",
+            "cleanup.policy" => value == "DELETE",
+            "reserve.time" => value == "-1",
+            "priority.factor" => value == "100",
+            _ => false,
+        }
+    }
+
+    /// Returns the reason why the broker would not create this group.
+    pub(crate) fn group_refusal(&self, group: &SubscriptionGroupConfig) -> Option<String> {
+        if !self.is_raftmq() {
+            None
+        } else if let Err(error) = validate_group(&group.group_name) {
+            Some(error.to_string())
+        } else if group.group_name.len() > CONSUMER_GROUP_LEN_MAX {
+            Some(format!("its name has more than {CONSUMER_GROUP_LEN_MAX} characters"))
+        } else if !(0..=QUEUES_MAX).contains(&group.retry_queue_nums) {
+            Some(format!("its retryQueueNums is not within 0 to {QUEUES_MAX}"))
+        } else {
+            (group.broker_id.min(group.which_broker_when_consume_slowly) < 0)
+                .then(|| "it names a broker id below 0".to_owned())
+        }
+    }
+
+    /// Returns the reasons why the broker may have messages that cannot be counted, each with its name.
+    pub(crate) fn blind_spots(&self) -> Vec<(&'static str, String)> {
+        if self.is_raftmq() {
+            return Vec::new();
+        }
+        let mut settings: Vec<_> = HIDING_SETTINGS.into_iter().filter(|(name, _)| self.is_on(name)).collect();
+        settings.dedup_by_key(|(_, effect)| *effect);
+        if self.settings.is_empty() {
+            settings.push(("settings", "does not tell its settings; check it with its own tools"));
+        }
+        let broker = &self.name;
+        let mut spots: Vec<_> =
+            settings.into_iter().map(|(name, effect)| (name, format!("{broker} {effect}"))).collect();
+        let version = self.counters.get("brokerVersionDesc").map_or("none", String::as_str);
+        let mut numbers = version.trim_start_matches('V').split('_').map_while(|part| part.parse().ok());
+        if !numbers.next().zip(numbers.next()).is_some_and(|version| KNOWN_VERSIONS.contains(&version)) {
+            let text = format!(
+                "{broker} has the version {version}, which may keep messages elsewhere than 4.9 to 5.5; \
+                 check it with its own tools"
+            );
+            spots.push(("version", text));
+        }
+        spots
+    }
+}
