@@ -90,7 +90,9 @@ impl Cluster {
                 None => self.offset(group, &queue).await?.unwrap_or(0),
             };
             // RaftMQ keeps a message in flight even after its queue's start has passed it.
-            let delivered = offsets.map_or(0, |offsets| offsets.pull_offset.min(ends.max_offset));
+            let delivered = offsets.map_or(0, |offsets| {
+                offsets.pull_offset.saturating_sub_unsigned(length(ends.max_offset..offsets.broker_offset))
+            });
             let unread = length(consumed.max(ends.min_offset)..ends.max_offset);
             backlogs.insert(*id, unread.max(length(consumed..delivered)));
         }
