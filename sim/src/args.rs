@@ -3,11 +3,19 @@
 use clap::Args;
 use raftmq_sim::{FaultKind, Promise};
 
-#[derive(Args, Clone, Debug)]
+pub(crate) const DEFAULT_TIME_LIMIT_S: u64 = 900;
+
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct FaultArgs {
     /// Inject faults for this many simulated seconds. Default: 20, or 60 if the group's members change
     #[arg(long)]
     pub(crate) seconds: Option<u64>,
+    /// The longest delay of the kind `longdelays`, and the length of its run. Default: 12
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=365))]
+    pub(crate) days: Option<u32>,
+    /// Fail a seed that has not ended after this many real seconds. Default: 900
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) time_limit: Option<u64>,
     /// Only inject these kinds of faults, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = parse_kind)]
     pub(crate) kinds: Vec<FaultKind>,
@@ -97,6 +105,8 @@ impl FaultArgs {
         if let Some(seconds) = self.seconds {
             args.extend(["--seconds".to_owned(), seconds.to_string()]);
         }
+        args.extend(self.days.map(|days| format!("--days={days}")));
+        args.extend(self.time_limit.map(|seconds| format!("--time-limit={seconds}")));
         args.extend(self.secure.then(|| "--secure".to_owned()));
         if !self.leave.is_empty() {
             let left: Vec<_> =

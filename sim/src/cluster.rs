@@ -356,6 +356,16 @@ impl Cluster {
         &self.full_disk_times
     }
 
+    /// Returns a checksum of all files of the founding nodes.
+    pub(crate) fn disk_checksum(&self) -> u32 {
+        (0..MEMBER_COUNT).fold(0, |sum, member| {
+            self.machine(member).copy_files().files().fold(sum, |sum, (path, content)| {
+                let sum = crc32c::crc32c_append(sum, path.as_os_str().as_encoded_bytes());
+                crc32c::crc32c_append(sum, &content.bytes)
+            })
+        })
+    }
+
     /// Returns the number of terms with a leader, over all groups.
     pub fn election_count(&self) -> u64 {
         self.terms.lock().len() as u64

@@ -18,9 +18,10 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_world::{Disk, DiskFile, DiskUsage, Random, memory_file};
+use raftmq_world::{Disk, DiskFile, DiskUsage, InodeUsage, Random, memory_file};
 
 use crate::background::is_background;
+use crate::space::{BLOCK_BYTES, Space, blocks_of};
 use crate::time::MachineClock;
 
 const SECTOR_BYTES: usize = 512;
@@ -143,6 +144,10 @@ struct MachineState {
     faults: DiskFaults,
     /// The size of the disk. `None` if it never fills up by itself.
     size: Option<DiskSize>,
+    /// The blocks and inodes of the file system. Unlike `size`, which is only reported, they make writes fail.
+    capacity: Option<Space>,
+    /// The space that the files take; `None` if it has to be counted again.
+    used: Option<Space>,
     syncs: u64,
     renames: u64,
     power_loss_trigger: Option<PowerLossTrigger>,
@@ -165,6 +170,8 @@ struct File {
     recent_uses: Mutex<RecentUses>,
     /// Ranges with allocated disk space, written or not.
     allocated: Mutex<Vec<Range<u64>>>,
+    /// The numbers of the blocks that were allocated or written.
+    blocks: Mutex<BTreeSet<u64>>,
 }
 
 /// The sectors of a file: their durable content (zeros if missing), and the versions that were written since the last sync.
@@ -265,6 +272,16 @@ impl Machine {
         self.state.lock().size
     }
 
+    /// Gives the disk a file system that refuses writes beyond this space.
+    pub(crate) fn set_capacity(&self, capacity: Space) {
+        self.state.lock().capacity = Some(capacity);
+    }
+
+    /// Returns the space that the files take on a disk with a capacity.
+    pub(crate) fn used_space(&self) -> Space {
+        self.state.lock().used()
+    }
+
     /// Returns the disk usage.
     pub fn usage(&self) -> DiskUsage {
         self.state.lock().usage()
@@ -334,7 +351,15 @@ impl Machine {
         if process_end == ProcessEnd::PowerLost {
             // The part of the unsynced data that survives varies at random, from zero to four quarters.
             let copy = self.after_power_loss(&state.files, self.random.below(5));
-            state.files = entries_from_copy(&copy);
+            let before = std::mem::replace(state.files_mut(), entries_from_copy(&copy));
+            for (path, entry) in state.files.iter().filter(|_| state.capacity.is_some()) {
+                if let (DiskEntry::File(file), DiskEntry::File(old)) = (entry, &before[path])
+                    && file.live.len() == old.live.len()
+                {
+                    file.blocks.lock().clone_from(&old.blocks.lock());
+                    file.allocated.lock().clone_from(&old.allocated.lock());
+                }
+            }
         }
     }
 
@@ -425,7 +450,7 @@ impl Machine {
 
     /// Replaces all files on the disk. Only use this while the machine has no process.
     pub fn replace_files(&self, copy: &DiskCopy) {
-        self.state.lock().files = entries_from_copy(copy);
+        *self.state.lock().files_mut() = entries_from_copy(copy);
     }
 
     /// Returns a random duration for a sync. The same durations simulate the time that background threads spend working.
@@ -487,6 +512,7 @@ fn durable_file(path: &Path, len: usize, filled: &[u8]) -> io::Result<Arc<File>>
         let mut sector = Box::new([0; SECTOR_BYTES]);
         sector[..bytes.len()].copy_from_slice(bytes);
         sectors.durable.insert(number as u64, sector);
+        file.blocks.lock().insert((number * SECTOR_BYTES) as u64 / BLOCK_BYTES);
     }
     *file.sectors.lock() = sectors;
     file.allocated.lock().push(0..len as u64);
@@ -496,7 +522,7 @@ fn durable_file(path: &Path, len: usize, filled: &[u8]) -> io::Result<Arc<File>>
 impl File {
     fn new(path: &Path, len: u64) -> io::Result<Self> {
         let (live, sectors, recent_uses) = (memory_file(path, len)?, Mutex::default(), Mutex::default());
-        Ok(Self { live, sectors, recent_uses, allocated: Mutex::default() })
+        Ok(Self { live, sectors, recent_uses, allocated: Mutex::default(), blocks: Mutex::default() })
     }
 
     /// Records that a process has read or written a range.
@@ -594,7 +620,44 @@ impl File {
 }
 
 impl MachineState {
-    fn usage(&self) -> DiskUsage {
+    /// Returns the files for a change that may free space.
+    fn files_mut(&mut self) -> &mut BTreeMap<PathBuf, DiskEntry> {
+        self.used = None;
+        &mut self.files
+    }
+
+    fn used(&mut self) -> Space {
+        let files = self.files.iter().map(|(path, entry)| (path.as_path(), entry.block_count()));
+        *self.used.get_or_insert_with(|| Space::of_files(files))
+    }
+
+    /// Takes space of the file system, or fails as a full disk does.
+    fn take_space(&mut self, needed: Space) -> io::Result<()> {
+        let Some(capacity) = self.capacity else { return Ok(()) };
+        let used = self.used().plus(needed);
+        if used.bytes > capacity.bytes || used.inodes > capacity.inodes {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.used = Some(used);
+        Ok(())
+    }
+
+    /// Adds a file. It needs its space before a file with the same path is freed.
+    fn insert(&mut self, path: &Path, entry: DiskEntry) -> io::Result<()> {
+        let before = self.files.range(..path.to_owned()).next_back();
+        let after = self.files.range(path.to_owned()..).next();
+        let neighbours: Vec<_> = before.into_iter().chain(after).map(|(own, _)| own.as_path()).collect();
+        self.take_space(Space::of_file(path, entry.block_count(), &neighbours))?;
+        if self.files.insert(path.to_owned(), entry).is_some() {
+            self.used = None;
+        }
+        Ok(())
+    }
+
+    fn usage(&mut self) -> DiskUsage {
+        if let Some(Space { bytes: all, .. }) = self.capacity {
+            return DiskUsage { free: all.saturating_sub(self.used().bytes), all };
+        }
         let free = self.faults.free_bytes.unwrap_or(DiskUsage::EMPTY.free);
         let Some(DiskSize { total: all, other_files: others }) = self.size else {
             return DiskUsage { free, ..DiskUsage::EMPTY };
@@ -605,6 +668,13 @@ impl MachineState {
 }
 
 impl DiskEntry {
+    fn block_count(&self) -> u64 {
+        match self {
+            Self::File(file) => file.blocks.lock().len() as u64,
+            Self::Small(content) => (content.len() as u64).div_ceil(BLOCK_BYTES),
+        }
+    }
+
     /// Returns the disk space that the file takes.
     fn space(&self) -> usize {
         match self {
@@ -658,7 +728,7 @@ impl HostDisk {
             }
         }
         let file = Arc::new(file);
-        self.state()?.files.insert(path.to_owned(), DiskEntry::File(file.clone()));
+        self.state()?.insert(path, DiskEntry::File(file.clone()))?;
         self.machine.complete_op(DiskOp::Create)?;
         Ok(self.opened(path, file))
     }
@@ -671,6 +741,7 @@ impl Disk for HostDisk {
             Some(DiskEntry::File(file)) => file.clone(),
             Some(DiskEntry::Small(content)) => {
                 let file = durable_file(path, content.len(), content)?;
+                file.blocks.lock().extend(blocks_of(0, content.len() as u64));
                 state.files.insert(path.to_owned(), DiskEntry::File(file.clone()));
                 file
             }
@@ -729,7 +800,7 @@ impl Disk for HostDisk {
         drop(self.state()?);
         self.machine.simulate_sync()?;
         let mut state = self.state()?;
-        let file = state.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        let file = state.files_mut().remove(from).ok_or(io::ErrorKind::NotFound)?;
         state.files.insert(to.to_owned(), file);
         state.renames += 1;
         drop(state);
@@ -739,7 +810,7 @@ impl Disk for HostDisk {
     fn remove(&self, path: &Path) -> io::Result<()> {
         drop(self.state()?);
         self.machine.simulate_sync()?;
-        if self.state()?.files.remove(path).is_none() {
+        if self.state()?.files_mut().remove(path).is_none() {
             return Err(io::ErrorKind::NotFound.into());
         }
         self.machine.complete_op(DiskOp::Remove)
@@ -748,12 +819,18 @@ impl Disk for HostDisk {
     fn remove_all(&self, dir: &Path) -> io::Result<()> {
         drop(self.state()?);
         self.machine.simulate_sync()?;
-        self.state()?.files.retain(|path, _| !path.starts_with(dir));
+        self.state()?.files_mut().retain(|path, _| !path.starts_with(dir));
         self.machine.complete_op(DiskOp::Remove)
     }
 
     fn usage(&self, _dir: &Path) -> io::Result<DiskUsage> {
         Ok(self.state()?.usage())
+    }
+
+    fn inodes(&self, _dir: &Path) -> Option<InodeUsage> {
+        let mut state = self.state().ok()?;
+        let all = state.capacity?.inodes;
+        Some(InodeUsage { free: all.saturating_sub(state.used().inodes), all })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send>>> {
@@ -777,7 +854,7 @@ impl Disk for HostDisk {
         // Replacing a file takes two syncs: one of its content and one of its directory.
         self.machine.simulate_sync()?;
         self.machine.simulate_sync()?;
-        self.state()?.files.insert(path.to_owned(), DiskEntry::Small(content.to_vec()));
+        self.state()?.insert(path, DiskEntry::Small(content.to_vec()))?;
         self.machine.complete_op(DiskOp::Replace)
     }
 }
@@ -810,7 +887,22 @@ impl HostFile {
 
     /// Returns an error if the process has ended, or if the range needs space that the disk does not have.
     fn may_write(&self, position: u64, len: usize) -> io::Result<()> {
-        if self.file.has_space(position, len) { self.disk.state().map(drop) } else { self.disk.has_space() }
+        if !self.file.has_space(position, len) {
+            self.disk.has_space()?;
+        }
+        self.take_blocks(position, len as u64)
+    }
+
+    fn take_blocks(&self, position: u64, len: u64) -> io::Result<()> {
+        let mut state = self.disk.state()?;
+        let blocks = blocks_of(position, len);
+        let missing =
+            blocks.end - blocks.start - self.file.blocks.lock().range(blocks.clone()).count() as u64;
+        if missing > 0 && state.capacity.is_some() {
+            state.take_space(Space { bytes: missing * BLOCK_BYTES, inodes: 0 })?;
+            self.file.blocks.lock().extend(blocks);
+        }
+        Ok(())
     }
 }
 
@@ -863,6 +955,7 @@ impl DiskFile for HostFile {
     fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
         if !self.file.has_space(position, len as usize) {
             self.disk.has_space()?;
+            self.take_blocks(position, len)?;
             let mut allocated = self.file.allocated.lock();
             let end = position + len;
             match allocated.last_mut() {
@@ -909,6 +1002,25 @@ impl DiskFile for HostFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn file_system_runs_out_of_blocks_and_inodes() {
+        let machine = Machine::new(Random::seeded(1));
+        machine.set_capacity(Space { bytes: 4 * BLOCK_BYTES, inodes: 4 });
+        let disk = machine.disk();
+        crate::background::run_as_background(|| {
+            let file = disk.create(Path::new("/d/sparse"), 1 << 20).unwrap();
+            file.write_at(BLOCK_BYTES - 1, &[1, 1]).unwrap();
+            file.write_at(0, &[1]).unwrap();
+            assert_eq!(file.write_at(2 * BLOCK_BYTES, &[1]).unwrap_err().kind(), io::ErrorKind::StorageFull);
+            disk.create(Path::new("/d/empty"), 1).unwrap();
+            disk.create(Path::new("/d/third"), 1).unwrap_err();
+            machine.end_process(ProcessEnd::PowerLost);
+            assert_eq!(machine.usage().free, 0);
+            machine.disk().remove(Path::new("/d/sparse")).unwrap();
+            assert_eq!(machine.used_space(), Space { bytes: 2 * BLOCK_BYTES, inodes: 3 });
+        });
+    }
 
     #[test]
     fn power_loss_keeps_synced_data() {

@@ -97,10 +97,20 @@ pub enum FaultKind {
     PartialPartition,
     /// A clock jumps by hours, and is corrected later or never.
     HoursOff,
+    /// Messages fill the disks, while some of them are delayed, undecided or in flight.
+    ManyMessages,
+    /// The files of new queues fill the disks.
+    ManyQueues,
+    /// The files of new queues take all inodes.
+    FewInodes,
+    /// A clock is off by seconds or by years, also while another member is down.
+    FarClock,
+    /// Timers wait for many times the retention time.
+    LongDelays,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 47] = [
         Self::Kill,
         Self::PowerLoss,
         Self::PowerLossBehind,
@@ -143,7 +153,20 @@ impl FaultKind {
         Self::RemovedLeader,
         Self::PartialPartition,
         Self::HoursOff,
+        Self::ManyMessages,
+        Self::ManyQueues,
+        Self::FewInodes,
+        Self::FarClock,
+        Self::LongDelays,
     ];
+
+    /// Returns true if this kind has a run of its own, in which one program makes all requests and faults.
+    pub(crate) fn has_script(self) -> bool {
+        matches!(
+            self,
+            Self::ManyMessages | Self::ManyQueues | Self::FewInodes | Self::FarClock | Self::LongDelays
+        )
+    }
 
     /// Returns the kinds that are injected only in separate runs, in which the group's members change.
     pub fn membership_kinds() -> impl Iterator<Item = Self> {

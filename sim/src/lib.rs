@@ -6,6 +6,7 @@
 //! | `time` | simulated time, and the clocks of machines and processes |
 //! | `network` | connections between hosts, with delays, partitions and resets |
 //! | `disk` | machines with a disk that knows which data is durable, and that can fail |
+//! | `space` | the blocks and inodes that files take |
 //! | `background` | tells whether code belongs to a background thread |
 //! | `threads` | simulated background threads |
 //! | `process` | a simulated process: a tokio runtime whose clock the simulation advances |
@@ -54,6 +55,7 @@ mod retention;
 mod revocation;
 mod scenario;
 mod security;
+mod space;
 mod threads;
 mod time;
 mod users;

@@ -10,11 +10,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use raftmq_sim::{Breach, Promise, ScenarioOptions, entropy, run, start_log};
+use raftmq_sim::{Breach, Promise, Report, ScenarioOptions, entropy, run, start_log};
 
 #[cfg(feature = "mutations")]
 use crate::args::MutationArgs;
-use crate::args::{ManyArgs, OneArgs};
+use crate::args::{DEFAULT_TIME_LIMIT_S, ManyArgs, OneArgs};
 
 /// Simulate clusters with faults, and check that they keep every promise
 #[derive(Parser, Debug)]
@@ -56,6 +56,7 @@ fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
     // The seed has to be set first, because it does not change random numbers that were drawn before.
     entropy::seed(args.seed);
     start_log();
+    limit_real_time(args);
     // In production a panic ends the process, so a panic in any task is recorded here and fails the run.
     static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
     std::panic::set_hook(Box::new(|panic| {
@@ -67,6 +68,7 @@ fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
         is_secure: args.faults.secure,
         kinds: args.faults.kinds(),
         faults: args.faults.seconds.map(Duration::from_secs),
+        days: args.faults.days.unwrap_or(ScenarioOptions::DEFAULT_DAYS),
         skip: args.skip.clone(),
         ignored: args.faults.leave.clone(),
     };
@@ -83,10 +85,27 @@ fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
         println!("{}", report.trace.join("\n"));
     }
     report.trace.clear();
-    if args.json {
-        println!("{}", serde_json::to_string(&report)?);
+    print_report(&report, args.json);
+    Ok(report.breaches.is_empty())
+}
+
+fn print_report(report: &Report, as_json: bool) {
+    if as_json {
+        println!("{}", serde_json::json!(report));
     } else {
         println!("{report}");
     }
-    Ok(report.breaches.is_empty())
+}
+
+/// Ends this process with a breach after the time limit, as simulated time stands still while code loops.
+fn limit_real_time(args: &OneArgs) {
+    let &OneArgs { seed, json, .. } = args;
+    let seconds = args.faults.time_limit.unwrap_or(DEFAULT_TIME_LIMIT_S);
+    std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_secs(seconds));
+        let what =
+            format!("the run takes over {seconds} s; see where with RAFTMQ_LOG=info, or raise --time-limit");
+        print_report(&Report { seed, breaches: vec![Promise::Ends.broken(what)], ..Report::default() }, json);
+        std::process::exit(1);
+    });
 }

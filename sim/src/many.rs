@@ -200,7 +200,8 @@ pub(crate) fn test_mutations(args: &MutationArgs) -> anyhow::Result<bool> {
         // not include all client programs.
         let without = if kinds.is_empty() { FaultKind::membership_kinds().collect() } else { Vec::new() };
         let secure = mutation == raftmq_world::Mutation::AcceptAnySignature;
-        let faults = FaultArgs { seconds: None, kinds, without, leave: vec![Promise::SlowDisks], secure };
+        let faults =
+            FaultArgs { kinds, without, leave: vec![Promise::SlowDisks], secure, ..FaultArgs::default() };
         let name = format!("{mutation:?}");
         if args.only.as_ref().is_some_and(|only| !only.eq_ignore_ascii_case(&name)) {
             continue;

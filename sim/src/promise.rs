@@ -52,12 +52,20 @@ pub enum Promise {
     Retried,
     /// No message is stored without the right to send it, and no secret is on a disk in plain text.
     Authorized,
+    /// Once producers pause and consumers are healthy, a group with full disks serves again without help.
+    FreesItself,
+    /// The log stops growing when no client changes anything.
+    IdleLog,
+    /// A member's files take little more space than the messages that are retained or pending.
+    DiskUse,
+    /// A run ends within its limit of real time, so no code loops or blocks for ever.
+    Ends,
     /// No code panics.
     NoPanic,
 }
 
 impl Promise {
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 27] = [
         Self::Stored,
         Self::Retained,
         Self::Delayed,
@@ -80,8 +88,16 @@ impl Promise {
         Self::Routes,
         Self::Retried,
         Self::Authorized,
+        Self::FreesItself,
+        Self::IdleLog,
+        Self::DiskUse,
+        Self::Ends,
         Self::NoPanic,
     ];
+
+    pub fn broken(self, what: impl Into<String>) -> Breach {
+        Breach { promise: self, what: what.into() }
+    }
 }
 
 /// A broken promise: a guarantee that the group did not keep in a run.

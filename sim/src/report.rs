@@ -16,6 +16,8 @@ pub struct ScenarioOptions {
     pub kinds: Vec<FaultKind>,
     /// The length of the period in which faults are injected. `None` selects the scenario's default.
     pub faults: Option<Duration>,
+    /// The length of a run with [`FaultKind::LongDelays`], and its longest delay.
+    pub days: u32,
     /// The faults that are not injected, identified by their 1-based positions in [`Report::drawn`].
     pub skip: Vec<u64>,
     /// The guarantees that are not checked.
@@ -24,11 +26,16 @@ pub struct ScenarioOptions {
     pub is_secure: bool,
 }
 
+impl ScenarioOptions {
+    pub const DEFAULT_DAYS: u32 = 12;
+}
+
 impl Default for ScenarioOptions {
     fn default() -> Self {
         Self {
             kinds: FaultKind::ALL.to_vec(),
             faults: None,
+            days: Self::DEFAULT_DAYS,
             skip: Vec::new(),
             ignored: Vec::new(),
             is_secure: false,

@@ -22,7 +22,7 @@ use crate::fault::FaultKind;
 use crate::log_copy::LogCopy;
 use crate::membership;
 use crate::nemesis::Nemesis;
-use crate::owed::OperatedPrograms;
+use crate::owed::{OperatedPrograms, run_script};
 use crate::pop_programs::PopPrograms;
 use crate::programs::{
     ConsumeMode, DELAYED_TOPICS, PLAIN_PRODUCERS, PLAIN_TAG, ProducerHistories, ProgramState,
@@ -76,7 +76,12 @@ const CLOCK_ERROR_MAX: Duration = Duration::from_secs(90);
 /// Simulates the normal run of a seed: programs use a cluster while faults are injected, and then all promises are checked.
 pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     let random = Random::seeded(seed ^ 0x7363_656e_6172_696f);
-    let mut nemesis = Nemesis::new(seed, &options.kinds, &options.skip);
+    let drawn = Random::seeded(seed).below(options.kinds.len().max(1) as u64);
+    if let Some(kind) = options.kinds.get(drawn as usize).filter(|kind| kind.has_script()) {
+        return run_script(seed, options, *kind);
+    }
+    let kinds: Vec<_> = options.kinds.iter().copied().filter(|kind| !kind.has_script()).collect();
+    let mut nemesis = Nemesis::new(seed, &kinds, &options.skip);
     if nemesis.kinds().iter().any(|kind| kind.needs_membership_run()) {
         return membership::run(seed, options, nemesis.kinds().to_vec());
     }
@@ -286,12 +291,6 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     let mut breaches: Vec<_> = breaches.into_vec().into_iter().chain(read).collect();
     breaches.retain(|breach| !options.ignored.contains(&breach.promise));
     let (simulated, starts, elections) = (cluster.now(), cluster.start_count(), cluster.election_count());
-    let disks = (0..MEMBER_COUNT).fold(0, |sum, member| {
-        cluster.machine(member).copy_files().files().fold(sum, |sum, (path, content)| {
-            let sum = crc32c::crc32c_append(sum, path.as_os_str().as_encoded_bytes());
-            crc32c::crc32c_append(sum, &content.bytes)
-        })
-    });
     Report {
         seed,
         simulated,
@@ -304,7 +303,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
         expired,
         recycled: (0..MEMBER_COUNT).map(|member| cluster.machine(member).rename_count()).sum(),
         snapshot_restores: cluster.snapshot_restores(),
-        disks,
+        disks: cluster.disk_checksum(),
         breaches,
         trace: cluster.end().lines(),
     }

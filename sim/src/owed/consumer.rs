@@ -46,6 +46,31 @@ pub(super) struct Consumer {
     held: VecDeque<HeldMessage>,
 }
 
+pub(super) fn pull_request(
+    group: &str,
+    (topic, queue): (&str, u32),
+    offset: i64,
+    count: usize,
+    filter: Filter,
+) -> Command {
+    command(
+        request::PULL_MESSAGE,
+        &[
+            ("consumerGroup", &group),
+            ("topic", &topic),
+            ("queueId", &queue),
+            ("queueOffset", &offset),
+            ("maxMsgNums", &count),
+            ("sysFlag", &pull_flag::SUBSCRIPTION),
+            ("commitOffset", &0),
+            ("suspendTimeoutMillis", &0),
+            ("subVersion", &0),
+            ("subscription", &filter.expression()),
+            ("expressionType", &filter.language()),
+        ],
+    )
+}
+
 impl Consumer {
     pub(super) fn new(group: usize, index: usize) -> Self {
         Self { group, index, ..Self::default() }
@@ -168,22 +193,7 @@ impl Consumer {
         let mut offset = committed_offset(session, &group, topic, queue).await?.unwrap_or(0);
         let mut redirections = 0..3;
         let answer = loop {
-            let request = command(
-                request::PULL_MESSAGE,
-                &[
-                    ("consumerGroup", &group),
-                    ("topic", &topic),
-                    ("queueId", &queue),
-                    ("queueOffset", &offset),
-                    ("maxMsgNums", &verdicts.len()),
-                    ("sysFlag", &pull_flag::SUBSCRIPTION),
-                    ("commitOffset", &0),
-                    ("suspendTimeoutMillis", &0),
-                    ("subVersion", &0),
-                    ("subscription", &batch.filter.expression()),
-                    ("expressionType", &batch.filter.language()),
-                ],
-            );
+            let request = pull_request(&group, (topic, queue), offset, verdicts.len(), batch.filter);
             let answer = session.call(&self.id(), request).await?;
             let is_final = match answer.code {
                 response::SUCCESS | response::PULL_NOT_FOUND => true,

@@ -7,12 +7,14 @@
 //! | `actors`, `producer`, `consumer`, `operator`, `session` | execute steps, and record `event`s |
 //! | `model`, `debt`, `lifetimes` | the state of each message for each group, which events change |
 //! | `reports`, `comparison`, `violation` | the broker's reports, and their comparison with the model |
-//! | `run` | one sequence with a broker of its own |
+//! | `run`, `controller` | one sequence with a broker of its own, whose simulation it controls |
+//! | `scripts` | the same clients with full disks, wrong clocks and long delays |
 //! | `under_faults` | the same steps in a run of the cluster simulator |
 
 mod actors;
 mod comparison;
 mod consumer;
+mod controller;
 mod debt;
 mod event;
 mod generators;
@@ -22,12 +24,14 @@ mod operator;
 mod producer;
 mod reports;
 mod run;
+mod scripts;
 mod session;
 mod step;
 mod under_faults;
 mod violation;
 
 pub use run::{Outcome, run};
+pub(crate) use scripts::run_script;
 pub use step::Sequence;
 pub(crate) use under_faults::OperatedPrograms;
 pub use violation::{Rule, Violation};

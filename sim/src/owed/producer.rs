@@ -76,6 +76,12 @@ impl Draft {
         Self { message, topic: session.names.topic(topic), queue, kind, due_ms }
     }
 
+    fn body(&self, session: &Session) -> String {
+        let number = self.message.to_string();
+        let padding = " ".repeat(session.body_bytes.saturating_sub(number.len()));
+        number + &padding
+    }
+
     fn tag(&self) -> String {
         ["even", "odd"][self.message % 2].to_owned()
     }
@@ -95,7 +101,7 @@ impl Draft {
         let flag = if self.kind == SendKind::Transaction { PREPARED } else { 0 };
         let properties = self.properties(session);
         let request = send_request(request::SEND_MESSAGE_V2, &self.topic, self.queue, flag, &properties);
-        let Some(answer) = session.ask(TOOL, request.with_body(self.message.to_string())).await? else {
+        let Some(answer) = session.ask(TOOL, request.with_body(self.body(session))).await? else {
             return Ok(None);
         };
         let offset_id = answer.ext.get("msgId").context("a send's answer has no id")?;
@@ -125,7 +131,7 @@ impl Draft {
         let message = pb::Message {
             topic: resource(&self.topic),
             system_properties: Some(system),
-            body: self.message.to_string().into(),
+            body: self.body(session).into(),
             ..Default::default()
         };
         let request = pb::SendMessageRequest { messages: vec![message] };
@@ -143,7 +149,7 @@ impl Draft {
     async fn send_by_api(&self, session: &mut Session) -> Result<Option<Receipt>> {
         let send = SendMessage {
             topic: self.topic.clone(),
-            body: self.message.to_string(),
+            body: self.body(session),
             tag: Some(self.tag()),
             ..Default::default()
         };
@@ -252,7 +258,7 @@ pub(super) async fn send_batch(session: &mut Session, topic: usize, queue: u32, 
     let drafts: Vec<_> = (0..count).map(|_| Draft::new(session, topic, queue, SendKind::Plain)).collect();
     let mut batch = Vec::new();
     for draft in &drafts {
-        let body = draft.message.to_string();
+        let body = draft.body(session);
         let properties = draft.properties(session);
         BatchMessage { flag: 0, body: body.as_bytes(), properties: &properties }.encode_into(&mut batch)?;
     }
@@ -265,10 +271,19 @@ pub(super) async fn send_batch(session: &mut Session, topic: usize, queue: u32, 
     Ok(())
 }
 
+/// Sends a message that no consumer gets. Returns true if it is acknowledged.
+pub(super) async fn send_filler(
+    session: &mut Session,
+    (topic, queue): (&str, u32),
+    bytes: usize,
+) -> Result<bool> {
+    let request = send_request(request::SEND_MESSAGE_V2, topic, queue, 0, "");
+    session.tell(TOOL, request.with_body(vec![0; bytes])).await
+}
+
 pub(super) async fn fill_segment(session: &mut Session) -> Result<()> {
     for _ in 0..4 {
-        let request = send_request(request::SEND_MESSAGE_V2, FILLER_TOPIC, 0, 0, "");
-        session.tell(TOOL, request.with_body(vec![0; SEGMENT_BYTES as usize / 4])).await?;
+        send_filler(session, (FILLER_TOPIC, 0), SEGMENT_BYTES as usize / 4).await?;
     }
     Ok(())
 }

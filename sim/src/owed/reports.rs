@@ -7,6 +7,7 @@ use raftmq_api::{GetGroup, GetTopic, Group, ListMessages, ListRetries, PAGE_ITEM
 use raftmq_remoting::body::ConsumeStats;
 use raftmq_remoting::codes::request;
 use raftmq_remoting::fastjson;
+use serde::Deserialize;
 
 use super::model::{Model, Place};
 use super::operator::{dead_letters, in_flight};
@@ -45,6 +46,20 @@ pub(super) struct GroupMetrics {
     pub(super) lag: u64,
     pub(super) in_flight: u64,
     pub(super) expired: u64,
+}
+
+/// The physical offsets that a member's log covers.
+#[derive(Debug, Deserialize)]
+pub(super) struct LogExtent {
+    pub(super) begins_at: u64,
+    pub(super) expired_below: u64,
+    pub(super) ends_at: u64,
+    #[expect(dead_code, reason = "it explains a failure")]
+    held: Option<serde_json::Value>,
+}
+
+pub(super) async fn read_log_extent(session: &Session) -> Result<LogExtent> {
+    Ok(serde_json::from_str(&session.http("GET /retention", "").await?.context("the log is not shown")?)?)
 }
 
 pub(super) async fn read_topic(session: &mut Session, model: &Model, topic: usize) -> Result<TopicReport> {

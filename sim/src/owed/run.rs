@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use raftmq_api::{StepDown, TransferLeadership};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
 
 use super::actors::{Actors, READ_WRITE};
 use super::consumer::Consumer;
+use super::controller::{Controller, LEADER_TIMEOUT_S, one_group};
 use super::generators::RESTRICTING_SETTINGS;
 use super::lifetimes::HOUR_MS;
 use super::model::Model;
@@ -19,16 +19,15 @@ use super::reports::{read_group, read_metrics, read_topic};
 use super::session::{BROKER, Session};
 use super::step::*;
 use super::violation::{Rule, Violation};
-use crate::cluster::{Cluster, ClusterOptions, MEMBER_COUNT};
+use crate::cluster::{Cluster, MEMBER_COUNT};
 use crate::disk::{DiskCopy, ProcessEnd};
-use crate::network::{HostId, host_ip};
+use crate::network::HostId;
 
 const HEARTBEAT_INTERVAL_S: u32 = 20;
 /// The reports are not read at one instant, so a difference counts only if it outlasts these pauses.
 const COMPARISON_PAUSES_MS: [u64; 3] = [100, 700, 1700];
 /// The pauses of healthy consumers at the end. Their sum exceeds all of the broker's timeouts.
 const DRAIN_PAUSES_S: [u32; 8] = [6, 10, 20, 20, 20, 40, 40, 40];
-const LEADER_TIMEOUT_S: u32 = 90;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
@@ -39,14 +38,12 @@ pub struct Outcome {
     pub used: BTreeSet<String>,
 }
 
-type ClusterAction = Box<dyn FnOnce(&mut Cluster) + Send>;
-
 struct Run {
     actors: Actors,
     model: Model,
     ignored: Vec<Rule>,
     members: usize,
-    cluster: mpsc::UnboundedSender<ClusterAction>,
+    controller: Controller,
     steps: usize,
     last_heartbeat_ms: i64,
     /// Each node's counter of expired messages, by group.
@@ -59,27 +56,14 @@ struct Run {
 pub fn run(sequence: Sequence, ignored: Vec<Rule>) -> Outcome {
     let changes_leader = sequence.steps.iter().any(|step| matches!(step, Step::ChangeLeader { .. }));
     let members = if changes_leader { MEMBER_COUNT } else { 1 };
-    let name_servers: Vec<_> = (0..members).map(|member| format!("{}:9876", host_ip(member))).collect();
-    let options = ClusterOptions {
-        segment_bytes: SEGMENT_BYTES,
-        // Rare heartbeats make idle time cheap.
-        flags: ["--heartbeat-ms=400", "--election-ms=1600-2000"].map(str::to_owned).to_vec(),
-        founders: members,
-        spares: 0,
-        groups: 1,
-        name_servers: name_servers.join(";"),
-        is_secure: false,
-    };
-    let mut cluster = Cluster::new(sequence.seed, options);
-    let (sender, mut actions) = mpsc::unbounded_channel();
-    let (finish, mut finished) = oneshot::channel();
-    let program = cluster.start_program(move |world| async move {
+    let mut cluster = Cluster::new(sequence.seed, one_group(members, SEGMENT_BYTES));
+    let mut outcome = Controller::run(&mut cluster, |world, controller| async move {
         let mut run = Run {
             actors: Actors::new(Session::new(world, sequence.names, members)),
             model: Model::default(),
             ignored,
             members,
-            cluster: sender,
+            controller,
             steps: 0,
             last_heartbeat_ms: 0,
             expired: Default::default(),
@@ -88,16 +72,8 @@ pub fn run(sequence: Sequence, ignored: Vec<Rule>) -> Outcome {
         let failure = Box::pin(run.execute_all(sequence.steps)).await.err();
         let failure = failure.map(|error| Rule::Service.broken(format!("{error:#}")));
         let violation = run.model.violations.into_iter().next().or(failure);
-        // The receiver outlives this program.
-        let _ = finish.send(Outcome { violation, steps: run.steps, used: run.actors.session.used });
+        Outcome { violation, steps: run.steps, used: run.actors.session.used }
     });
-    while !cluster.has_program_ended(program) {
-        match actions.try_recv() {
-            Ok(action) => action(&mut cluster),
-            Err(_) => cluster.run_in_strides(Duration::from_millis(2), 1),
-        }
-    }
-    let mut outcome = finished.try_recv().expect("the program has not panicked");
     outcome.violation =
         cluster.member_failures().first().map(|own| Rule::Service.broken(own)).or(outcome.violation);
     cluster.end();
@@ -119,29 +95,13 @@ impl Run {
         self.actors.session.now_ms()
     }
 
-    async fn control<T: Send + 'static>(
-        &self,
-        action: impl FnOnce(&mut Cluster) -> T + Send + 'static,
-    ) -> Result<T> {
-        let (reply, result) = oneshot::channel();
-        let is_sent = self.cluster.send(Box::new(move |cluster| drop(reply.send(action(cluster))))).is_ok();
-        ensure!(is_sent, "the simulation has ended");
-        Ok(result.await?)
-    }
-
-    async fn pause(&self, ms: u64) -> Result<()> {
-        const STRIDE_MS: u64 = 50;
-        self.control(move |cluster| cluster.run_in_strides(Duration::from_millis(STRIDE_MS), ms / STRIDE_MS))
-            .await
-    }
-
     async fn wait(&mut self, seconds: u32) -> Result<()> {
         for _ in 0..seconds {
             if self.now_ms() >= self.last_heartbeat_ms + i64::from(HEARTBEAT_INTERVAL_S) * 1000 {
                 self.last_heartbeat_ms = self.now_ms();
                 self.actors.send_heartbeats().await?;
             }
-            self.pause(1000).await?;
+            self.controller.pause(1000).await?;
         }
         Ok(())
     }
@@ -201,23 +161,13 @@ impl Run {
 
     /// Waits until all members run and one of them leads, and sends further HTTP requests to that one.
     async fn find_leader(&mut self) -> Result<()> {
-        let members = self.members;
-        for _ in 0..2 * LEADER_TIMEOUT_S {
-            self.pause(500).await?;
-            let look = move |cluster: &mut Cluster| {
-                (0..members).all(|member| cluster.is_steady(member)).then(|| cluster.serving_leaders())
-            };
-            if let Some(&[leader]) = self.control(look).await?.as_deref() {
-                self.actors.session.api_node = leader;
-                return self.pause(500).await;
-            }
-        }
-        bail!("no member leads after {LEADER_TIMEOUT_S} s")
+        self.actors.session.api_node = self.controller.find_leader(self.members, None).await?;
+        Ok(())
     }
 
     async fn kill(&mut self, nodes: std::ops::Range<HostId>, end: ProcessEnd) -> Result<()> {
         self.expired[nodes.clone()].fill([0; GROUPS]);
-        self.control(move |cluster| nodes.for_each(|node| cluster.kill(node, end, true))).await?;
+        self.controller.control(move |cluster| nodes.for_each(|node| cluster.kill(node, end, true))).await?;
         self.actors.disconnect_all();
         self.find_leader().await?;
         self.actors.send_heartbeats().await
@@ -226,17 +176,9 @@ impl Run {
     async fn sleep(&mut self, hours: u32) -> Result<()> {
         self.actors.for_each_consumer(Consumer::crash);
         self.actors.disconnect_all();
-        self.pause(200).await?;
-        let members = self.members;
-        let time = Duration::from_hours(hours.into());
-        self.control(move |cluster| {
-            (0..members).for_each(|member| cluster.hang(member, time));
-            cluster.run_in_strides(time, 1);
-        })
-        .await?;
-        self.pause(5000).await?;
+        self.controller.leap(self.members, Duration::from_hours(hours.into())).await?;
         self.model.last_outage_ms = self.now_ms();
-        if members > 1 {
+        if self.members > 1 {
             self.model.note_outage(self.now_ms());
         }
         self.find_leader().await
@@ -256,11 +198,12 @@ impl Run {
                 self.actors.for_each_consumer(Consumer::crash);
                 self.actors.disconnect_all();
                 self.expired[next] = [0; GROUPS];
-                self.control(move |cluster| {
-                    cluster.kill(next, ProcessEnd::Killed, true);
-                    cluster.machine(next).replace_files(&DiskCopy::default());
-                })
-                .await?;
+                self.controller
+                    .control(move |cluster| {
+                        cluster.kill(next, ProcessEnd::Killed, true);
+                        cluster.machine(next).replace_files(&DiskCopy::default());
+                    })
+                    .await?;
                 self.wait(10).await?;
                 self.transfer_to(next).await?;
             }
@@ -290,7 +233,7 @@ impl Run {
         let mut compared = Box::pin(self.compare_copy()).await?;
         for pause_ms in COMPARISON_PAUSES_MS {
             if compared.violations.iter().any(|own| !self.ignored.contains(&own.rule)) {
-                self.pause(pause_ms).await?;
+                self.controller.pause(pause_ms).await?;
                 compared = Box::pin(self.compare_copy()).await?;
             }
         }

@@ -32,6 +32,10 @@ pub(super) struct Session {
     members: usize,
     /// The node that gets HTTP requests.
     pub(super) api_node: HostId,
+    /// A member that is down, and gets no requests.
+    pub(super) absent: Option<HostId>,
+    /// Bodies are padded to this length.
+    pub(super) body_bytes: usize,
     /// The connections by client id.
     remoting: BTreeMap<String, Connection>,
     grpc: BTreeMap<String, raftmq_grpc::Connection>,
@@ -57,7 +61,7 @@ pub(super) fn resource(name: &str) -> Option<pb::Resource> {
 
 /// Returns the number of the message with this body.
 pub(super) fn number_in(body: &[u8]) -> Result<usize> {
-    std::str::from_utf8(body)?.parse().context("a body is not a number")
+    std::str::from_utf8(body)?.trim_ascii_end().parse().context("a body is not a number")
 }
 
 impl Session {
@@ -67,6 +71,8 @@ impl Session {
             names,
             members,
             api_node: 0,
+            absent: None,
+            body_bytes: 0,
             remoting: BTreeMap::new(),
             grpc: BTreeMap::new(),
             ids: Vec::new(),
@@ -94,7 +100,8 @@ impl Session {
     }
 
     pub(super) fn any_member(&self) -> HostId {
-        self.world.random.below(self.members as u64) as HostId
+        let member = self.world.random.below(self.members as u64) as HostId;
+        if self.absent == Some(member) { (member + 1) % self.members } else { member }
     }
 
     fn any_address(&self) -> String {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::process::Command;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_sim::owed::{self, Outcome, Rule, Sequence, Violation};
@@ -9,6 +10,8 @@ use raftmq_sim::{entropy, start_log};
 
 const SEQUENCE_VARIABLE: &str = "RAFTMQ_MODEL_SEQUENCE";
 const OUTCOME_PREFIX: &str = "outcome: ";
+const TIME_LIMIT: Duration = Duration::from_secs(300);
+const TIME_LIMIT_TEXT: &str = "the sequence does not end";
 
 #[test]
 #[ignore = "runs the seed or the sequence in RAFTMQ_MODEL_SEQUENCE"]
@@ -24,6 +27,10 @@ fn one_sequence() {
         eprintln!("{panic}");
         std::process::exit(1);
     }));
+    std::thread::spawn(|| {
+        std::thread::sleep(TIME_LIMIT);
+        panic!("{TIME_LIMIT_TEXT}");
+    });
     entropy::seed(sequence.seed);
     start_log();
     // A new thread draws the keys of its hash maps from the seed.
@@ -53,7 +60,7 @@ fn run_in_process(sequence: &Sequence) -> Outcome {
 fn shrink(mut sequence: Sequence, mut violation: Violation) -> (Sequence, Violation) {
     for length in [8, 4, 2, 1, 1] {
         let mut end = sequence.steps.len();
-        while end > 0 {
+        while end > 0 && !violation.what.contains(TIME_LIMIT_TEXT) {
             let start = end.saturating_sub(length);
             let mut shorter = sequence.clone();
             shorter.steps.drain(start..end);
