@@ -351,15 +351,7 @@ impl Machine {
         if process_end == ProcessEnd::PowerLost {
             // The part of the unsynced data that survives varies at random, from zero to four quarters.
             let copy = self.after_power_loss(&state.files, self.random.below(5));
-            let before = std::mem::replace(state.files_mut(), entries_from_copy(&copy));
-            for (path, entry) in state.files.iter().filter(|_| state.capacity.is_some()) {
-                if let (DiskEntry::File(file), DiskEntry::File(old)) = (entry, &before[path])
-                    && file.live.len() == old.live.len()
-                {
-                    file.blocks.lock().clone_from(&old.blocks.lock());
-                    file.allocated.lock().clone_from(&old.allocated.lock());
-                }
-            }
+            state.replace_files(&copy);
         }
     }
 
@@ -450,7 +442,7 @@ impl Machine {
 
     /// Replaces all files on the disk. Only use this while the machine has no process.
     pub fn replace_files(&self, copy: &DiskCopy) {
-        *self.state.lock().files_mut() = entries_from_copy(copy);
+        self.state.lock().replace_files(copy);
     }
 
     /// Returns a random duration for a sync. The same durations simulate the time that background threads spend working.
@@ -624,6 +616,19 @@ impl MachineState {
     fn files_mut(&mut self) -> &mut BTreeMap<PathBuf, DiskEntry> {
         self.used = None;
         &mut self.files
+    }
+
+    /// Replaces all files. Those that keep their path and length keep their blocks, which a copy does not know.
+    fn replace_files(&mut self, copy: &DiskCopy) {
+        let before = std::mem::replace(self.files_mut(), entries_from_copy(copy));
+        for (path, entry) in self.files.iter().filter(|_| self.capacity.is_some()) {
+            if let (DiskEntry::File(file), Some(DiskEntry::File(old))) = (entry, before.get(path))
+                && file.live.len() == old.live.len()
+            {
+                file.blocks.lock().clone_from(&old.blocks.lock());
+                file.allocated.lock().clone_from(&old.allocated.lock());
+            }
+        }
     }
 
     fn used(&mut self) -> Space {

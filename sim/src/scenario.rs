@@ -22,7 +22,7 @@ use crate::fault::FaultKind;
 use crate::log_copy::LogCopy;
 use crate::membership;
 use crate::nemesis::Nemesis;
-use crate::owed::{OperatedPrograms, run_script};
+use crate::owed::{OperatedPrograms, OutlivingTimers, run_script};
 use crate::pop_programs::PopPrograms;
 use crate::programs::{
     ConsumeMode, DELAYED_TOPICS, PLAIN_PRODUCERS, PLAIN_TAG, ProducerHistories, ProgramState,
@@ -119,6 +119,8 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
         }
     }
     let operated = is_checked(Promise::Owed).then(|| OperatedPrograms::start(&mut cluster, seed, may_expire));
+    let may_be_early = nemesis.is_enabled(FaultKind::ClockJump) || nemesis.is_enabled(FaultKind::ClockDrift);
+    let timers = may_expire.then(|| OutlivingTimers::start(&mut cluster, shared.stop.clone(), may_be_early));
     let begun = BegunTransactions::default();
     for _ in (0..TRANSACTION_PRODUCERS).filter(|_| is_checked(Promise::Transactions)) {
         let (shared, random, begun) = (shared.clone(), random.clone(), begun.clone());
@@ -166,11 +168,6 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     nemesis.inject_faults(&mut cluster, options.faults.unwrap_or(FAULT_TIME));
     nemesis.finish(&mut cluster);
 
-    if nemesis.done.contains_key(&FaultKind::WrongClock) {
-        // The disks get unlimited space. Delayed messages that were stored while a clock was hours ahead are not due for hours.
-        // They keep their segments from being deleted, so a full disk would stay full.
-        (0..MEMBER_COUNT).for_each(|member| cluster.machine(member).set_size(None));
-    }
     let before = shared.acknowledged_count();
     if !cluster.run_until(RECOVERY_TIMEOUT, |_| {
         shared.acknowledged_count() >= before + 2 * u64::from(PLAIN_PRODUCERS)
@@ -255,6 +252,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     operations +=
         popping.map_or(0, |popping| popping.check(&mut cluster, client_config, may_expire, &mut breaches));
     operated.iter().for_each(|operated| operated.check(&mut cluster, &mut breaches));
+    timers.into_iter().for_each(|timers| timers.check(&mut cluster, &mut breaches));
     let disks_were_whole = !nemesis.has_lost_durable_data();
     if is_checked(Promise::SlowDisks) {
         check_slow_disks(&mut cluster, &mut breaches);

@@ -143,3 +143,32 @@ fn partitioned_members_serve_all_clients() {
 fn a_wrong_clock_delivers_nothing_early() {
     check_membership_run("hoursoff", 1, 10);
 }
+
+#[test]
+fn group_frees_disks_that_messages_have_filled() {
+    run_seeds_with_faults("manymessages", 2, 4);
+}
+
+#[test]
+fn group_frees_blocks_and_inodes_of_deleted_queues() {
+    run_seeds_with_faults("manyqueues", 2, 1);
+    run_seeds_with_faults("fewinodes", 3, 1);
+}
+
+#[test]
+fn far_clock_ends_nothing_early() {
+    run_seeds_with_faults("farclock", 5, 2);
+}
+
+#[test]
+fn long_delays_are_kept_without_their_segments() {
+    run_seeds_with_faults("longdelays", 1, 1);
+}
+
+#[test]
+fn seed_fails_at_its_time_limit() {
+    let args = ["many", "--count=1", "--kinds=kill", "--seconds=100000", "--time-limit=0"];
+    let run = Command::new(env!("CARGO_BIN_EXE_raftmq-sim")).args(args).output().expect("it runs");
+    assert!(!run.status.success());
+    assert!(String::from_utf8_lossy(&run.stdout).contains("Ends was broken"));
+}

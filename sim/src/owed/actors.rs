@@ -156,7 +156,11 @@ impl Actors {
             Step::Clean { code } => {
                 ensure!(session.tell(TOOL, command(code, &[])).await?, "{code} is refused")
             }
-            Step::Wait { .. } | Step::Sleep { .. } | Step::Restart { .. } | Step::ChangeLeader { .. } => {
+            Step::Wait { .. }
+            | Step::ExpireLog
+            | Step::Sleep { .. }
+            | Step::Restart { .. }
+            | Step::ChangeLeader { .. } => {
                 bail!("{step:?} needs control of the simulation");
             }
         }

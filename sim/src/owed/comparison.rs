@@ -13,7 +13,10 @@ const OUTAGE_GRACE_MS: i64 = 45_000;
 impl Model {
     pub(super) fn compare_topic(&mut self, now_ms: i64, topic: usize, report: &TopicReport) {
         self.read_queues[topic] = report.read_queues;
-        self.has_expired[topic] = report.min_offsets.values().any(|offset| *offset > 0);
+        let expired = report.min_offsets.values().sum();
+        if self.expiries[topic].0 != expired {
+            self.expiries[topic] = (expired, now_ms);
+        }
         for &(number, place) in &report.new_messages {
             let message = self.message(number);
             let is_due = message.due_ms.take().is_some_and(|due_ms| due_ms - EARLY_MS <= place.stored_ms);
@@ -25,7 +28,8 @@ impl Model {
         }
         for (number, message) in self.messages.clone().into_iter().filter(|(_, own)| own.topic == topic) {
             if let Some(late_ms) = message.due_ms.map(|due_ms| now_ms - due_ms).filter(|ms| *ms > LATE_MS) {
-                let may_be_gone = self.has_expired[topic] && self.lifetimes.may_expire(topic, late_ms);
+                let has_expired_since = now_ms - late_ms <= self.expiries[topic].1;
+                let may_be_gone = has_expired_since && self.lifetimes.may_expire(topic, late_ms);
                 if !may_be_gone && !message.is_orphan && !self.is_restricted {
                     self.report(Rule::Stored, 0, number, "is not in its queue");
                 }

@@ -20,6 +20,10 @@ pub(super) enum Event {
     Withdrawn {
         message: usize,
     },
+    /// A recall or the decision of a transaction was refused, or the transaction is not listed.
+    Missed {
+        message: usize,
+    },
     Received(Batch),
     /// A consumer has answered for a popped message. `is_accepted` is false if the broker has refused that.
     Answered {

@@ -39,6 +39,8 @@ const TOPIC_ATTRIBUTES: &[(&str, &[&str])] = &[
 /// The seeds below this number give short sequences, so that every test run can afford many.
 const SHORT_SEEDS: u64 = 1000;
 
+const DAY_S: u32 = 24 * 3600;
+
 type Generator = fn(&Dice) -> Vec<Step>;
 
 /// These generators touch only the sequence's own topics and groups.
@@ -92,6 +94,7 @@ const GLOBAL_GENERATORS: &[Generator] = &[
         let code = dice.pick(&[DELETE_EXPIRED_COMMITLOG, CLEAN_EXPIRED_CONSUMEQUEUE, CLEAN_UNUSED_TOPIC]);
         vec![Step::FillSegment, Step::Clean { code }]
     },
+    Dice::outlive_segments,
     |dice| vec![Step::Sleep { hours: dice.pick(&[1, 4, 80]) }],
     |dice| vec![dice.consume(), Step::Restart { loses_power: dice.one_in(2) }, dice.consume()],
     |dice| {
@@ -198,6 +201,29 @@ impl Dice {
     fn send(&self, kind: SendKind) -> Step {
         let count = if kind == SendKind::Plain && self.one_in(30) { 66 } else { self.pick(&[1, 2, 4]) };
         Step::Send { topic: self.topic(), queue: self.queue(), count, kind, via: self.via() }
+    }
+
+    /// Lets segments expire under timers, transactions and leases, and then uses their handles.
+    fn outlive_segments(&self) -> Vec<Step> {
+        let group = self.group();
+        let timer = SendKind::Timer { seconds: self.pick(&[45, 3600, 300 * DAY_S]) };
+        let invisible_s = self.pick(&[45, 3 * DAY_S]);
+        let verdicts = vec![Verdict::Hang, self.verdict(), Verdict::Hang];
+        let lease = Step::Consume { group, consumer: 0, topic: 0, invisible_s, verdicts };
+        let mut steps =
+            vec![self.send(timer), self.send(SendKind::Transaction), self.send(SendKind::Plain), lease];
+        steps.extend(self.one_in(3).then_some(Step::Recall { via: self.via() }));
+        steps.push(Step::ExpireLog);
+        steps.push(match self.random.below(8) {
+            0 => Step::ChangeLeader { how: LeaderChange::ToRebuiltMember },
+            1..3 => Step::Restart { loses_power: self.one_in(2) },
+            3 => Step::ExpireLog,
+            _ => self.traffic(),
+        });
+        let finish = Step::Finish { group, consumer: 0, verdict: self.verdict() };
+        let endings = [Step::Recall { via: self.via() }, self.end_transaction(), finish];
+        steps.extend(endings.into_iter().filter(|_| !self.one_in(3)));
+        steps
     }
 
     fn end_transaction(&self) -> Step {

@@ -10,8 +10,11 @@
 //! | `run`, `controller` | one sequence with a broker of its own, whose simulation it controls |
 //! | `scripts` | the same clients with full disks, wrong clocks and long delays |
 //! | `under_faults` | the same steps in a run of the cluster simulator |
+//! | `outliving_timers` | timers whose segments expire in such a run |
+//! | `arrivals` | checks without the model that delayed messages arrive once, and not early |
 
 mod actors;
+mod arrivals;
 mod comparison;
 mod consumer;
 mod controller;
@@ -21,6 +24,7 @@ mod generators;
 mod lifetimes;
 mod model;
 mod operator;
+mod outliving_timers;
 mod producer;
 mod reports;
 mod run;
@@ -30,6 +34,7 @@ mod step;
 mod under_faults;
 mod violation;
 
+pub(crate) use outliving_timers::OutlivingTimers;
 pub use run::{Outcome, run};
 pub(crate) use scripts::run_script;
 pub use step::Sequence;

@@ -56,7 +56,8 @@ pub(super) struct Model {
     pub(super) messages: BTreeMap<usize, Message>,
     pub(super) groups: [Group; GROUPS],
     pub(super) read_queues: [u32; TOPICS],
-    pub(super) has_expired: [bool; TOPICS],
+    /// The number of each topic's expired messages, and the time at which it was last seen to change.
+    pub(super) expiries: [(u64, i64); TOPICS],
     pub(super) lifetimes: Lifetimes,
     /// True once a limit or a permission may have made the broker refuse or postpone something.
     pub(super) is_restricted: bool,
@@ -104,6 +105,14 @@ impl Model {
                     self.report(Rule::Stored, 0, message, "was withdrawn after its delivery");
                 }
                 self.message(message).due_ms = None;
+            }
+            Event::Missed { message } => {
+                let Message { due_ms, is_orphan, debts, .. } = self.message(message);
+                let is_pending =
+                    debts[0].state == State::NotDue && due_ms.is_none_or(|ms| now_ms + LATE_MS < ms);
+                if is_pending && !*is_orphan && !self.is_restricted {
+                    self.report(Rule::Receipt, 0, message, "is pending, but cannot be recalled or decided");
+                }
             }
             Event::Received(batch) => self.receive(now_ms, &batch),
             Event::Answered { group, message, batch, verdict, is_accepted } => {

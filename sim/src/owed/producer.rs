@@ -198,7 +198,11 @@ impl Producer {
         let message_id = session.ids[message].clone();
         let open = session.api(ListTransactions::default()).await?.context("transactions are not listed")?;
         // The broker gives a transaction up after its last check.
+        let is_surely_open = !session.used.contains("transaction_check_max");
         let Some(offset) = open.items.iter().find(|own| own.id == message_id).map(|own| own.offset) else {
+            if is_surely_open {
+                session.record(Event::Missed { message });
+            }
             return Ok(());
         };
         let is_decided = match (via, receipt.physical_offset) {
@@ -232,6 +236,8 @@ impl Producer {
         };
         if is_decided {
             session.record(if commits { Event::Committed { message } } else { Event::Withdrawn { message } });
+        } else if is_surely_open {
+            session.record(Event::Missed { message });
         }
         Ok(())
     }
@@ -247,9 +253,7 @@ impl Producer {
             let header = RecallHeader { topic, handle: recall_handle };
             session.tell(TOOL, Command::request(request::RECALL_MESSAGE, header.to_ext())).await?
         };
-        if is_recalled {
-            session.record(Event::Withdrawn { message });
-        }
+        session.record(if is_recalled { Event::Withdrawn { message } } else { Event::Missed { message } });
         Ok(())
     }
 }

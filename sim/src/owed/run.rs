@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use raftmq_api::{StepDown, TransferLeadership};
+use raftmq_remoting::codes::request;
 use serde::{Deserialize, Serialize};
 
 use super::actors::{Actors, READ_WRITE};
@@ -13,9 +14,9 @@ use super::controller::{Controller, LEADER_TIMEOUT_S, one_group};
 use super::generators::RESTRICTING_SETTINGS;
 use super::lifetimes::HOUR_MS;
 use super::model::Model;
-use super::operator::put_topic;
+use super::operator::{self, put_topic};
 use super::producer::{FILLER_TOPIC, SEGMENT_BYTES};
-use super::reports::{read_group, read_metrics, read_topic};
+use super::reports::{read_group, read_log_extent, read_metrics, read_topic};
 use super::session::{BROKER, Session};
 use super::step::*;
 use super::violation::{Rule, Violation};
@@ -28,6 +29,7 @@ const HEARTBEAT_INTERVAL_S: u32 = 20;
 const COMPARISON_PAUSES_MS: [u64; 3] = [100, 700, 1700];
 /// The pauses of healthy consumers at the end. Their sum exceeds all of the broker's timeouts.
 const DRAIN_PAUSES_S: [u32; 8] = [6, 10, 20, 20, 20, 40, 40, 40];
+const EXPIRY_TIMEOUT_S: u32 = 60;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
@@ -148,6 +150,7 @@ impl Run {
         match step {
             Step::Wait { seconds } => self.wait(seconds).await,
             Step::Sleep { hours } => self.sleep(hours).await,
+            Step::ExpireLog => self.expire_log().await,
             Step::Restart { loses_power } => {
                 let end = if loses_power { ProcessEnd::PowerLost } else { ProcessEnd::Killed };
                 self.kill(0..self.members, end).await?;
@@ -182,6 +185,36 @@ impl Run {
             self.model.note_outage(self.now_ms());
         }
         self.find_leader().await
+    }
+
+    async fn set(&mut self, key: &str, value: &str) -> Result<()> {
+        operator::set(&mut self.actors.session, key.to_owned(), value.to_owned(), Via::Api).await
+    }
+
+    async fn expire_log(&mut self) -> Result<()> {
+        let end = read_log_extent(&self.actors.session).await?.ends_at;
+        self.set("retain_unconsumed_hours", "0").await?;
+        self.set("retention_ms", "4000").await?;
+        for _ in 0..EXPIRY_TIMEOUT_S / 2 {
+            let log = read_log_extent(&self.actors.session).await?;
+            if log.begins_at >= end {
+                return self.set("retention_hours", "72").await;
+            }
+            self.await_near_deliveries().await?;
+            if log.ends_at < end + 2 * SEGMENT_BYTES {
+                self.actors.execute(Step::FillSegment).await?;
+                // A setting may refuse the messages.
+                if read_log_extent(&self.actors.session).await?.ends_at < log.ends_at + SEGMENT_BYTES {
+                    return Ok(());
+                }
+            }
+            self.actors.execute(Step::Clean { code: request::DELETE_EXPIRED_COMMITLOG }).await?;
+            self.wait(2).await?;
+            self.compare().await?;
+        }
+        let log = read_log_extent(&self.actors.session).await?;
+        self.model.violations.push(Rule::Held.broken(format!("the log below {end} stays: {log:?}")));
+        Ok(())
     }
 
     async fn change_leader(&mut self, how: LeaderChange) -> Result<()> {
@@ -277,9 +310,7 @@ impl Run {
         // The steps alone have to cover the tables.
         let used = self.actors.session.used.clone();
         for (key, value) in lifted.into_iter().chain([("retention_hours", "10000")]) {
-            self.actors
-                .execute(Step::Set { key: key.to_owned(), value: value.to_owned(), via: Via::Api })
-                .await?;
+            self.set(key, value).await?;
         }
         self.actors.open_all(QUEUES_MAX).await?;
         self.actors.session.used = used;

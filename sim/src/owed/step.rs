@@ -25,6 +25,8 @@ pub enum Names {
     /// The pop retries of two pairs of group and topic have the same name.
     EqualPairs,
     Longest,
+    /// No drawn sequence has these names.
+    Apart,
 }
 
 impl Names {
@@ -33,6 +35,7 @@ impl Names {
             Self::Plain => ["billing", "shipping"][index].to_owned(),
             Self::GroupLikePair | Self::EqualPairs => ["shop", "shop_orders"][index].to_owned(),
             Self::Longest => format!("{index:g>120}"),
+            Self::Apart => format!("reader-{index}"),
         }
     }
 
@@ -41,6 +44,7 @@ impl Names {
             Self::Plain | Self::GroupLikePair => ["orders", "eu"][index].to_owned(),
             Self::EqualPairs => ["orders_eu", "eu"][index].to_owned(),
             Self::Longest => format!("{index:t>127}"),
+            Self::Apart => format!("reminders-{index}"),
         }
     }
 }
@@ -175,6 +179,8 @@ pub enum Step {
     Sleep {
         hours: u32,
     },
+    /// Lets all segments so far expire, whatever is pending in them. Then messages are kept for days again.
+    ExpireLog,
     Restart {
         loses_power: bool,
     },

@@ -16,7 +16,7 @@ pub enum Rule {
     Lost,
     /// Nothing is left in the broker's reports after that.
     Leftover,
-    /// A receipt is valid exactly while its lease lasts.
+    /// A receipt is valid exactly while its lease lasts, and a handle while its message is pending.
     Receipt,
     /// A committed offset falls only by a reset.
     Committed,
@@ -27,6 +27,8 @@ pub enum Rule {
     DeadLetters,
     /// A message expires only when the settings allow it, and is reported if it was owed.
     Expiry,
+    /// Pending messages do not keep segments from expiring.
+    Held,
     /// The broker answers, and nothing panics.
     Service,
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::arrivals::CLOCK_PRECISION_MS;
 use super::script::{DAY_S, HOUR_S, PATIENCE_S, Script};
 use crate::cluster::MEMBER_COUNT;
 use crate::disk::ProcessEnd;
 use crate::fault::FaultKind;
 use crate::network::HostId;
+use crate::owed::arrivals::CLOCK_PRECISION_MS;
 use crate::owed::reports::read_log_extent;
 use crate::owed::step::{Protocol, SendKind, Step, Verdict};
 use crate::promise::Promise;

@@ -4,12 +4,10 @@
 //! | module | content |
 //! |---|---|
 //! | `script` | the steps that all these runs share |
-//! | `arrivals` | checks that delayed and committed messages arrive once, and not early |
 //! | `full_disks` | the group's own traffic takes all blocks or inodes |
 //! | `far_clock` | one clock is off by any amount, while members are down or not |
 //! | `long_delays` | timers wait for up to a year, beside steady traffic |
 
-mod arrivals;
 mod far_clock;
 mod full_disks;
 mod long_delays;

@@ -6,12 +6,12 @@ use anyhow::{Result, bail, ensure};
 use raftmq_api::{ChangeSetting, StepDown};
 use raftmq_world::{Random, World};
 
-use super::arrivals::{ARRIVAL_TOPIC, Arrivals};
 use crate::cluster::MEMBER_COUNT;
 use crate::disk::ProcessEnd;
 use crate::fault::FaultKind;
 use crate::network::HostId;
 use crate::owed::actors::{Actors, READ_WRITE};
+use crate::owed::arrivals::{ARRIVAL_TOPIC, Arrivals};
 use crate::owed::controller::Controller;
 use crate::owed::event::Event;
 use crate::owed::operator::put_topic;

@@ -7,10 +7,10 @@ use raftmq_message::RecordIter;
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::PullResponse;
 
-use crate::owed::consumer::pull_request;
-use crate::owed::event::Event;
-use crate::owed::session::{Session, TOOL, number_in};
-use crate::owed::step::Filter;
+use super::consumer::pull_request;
+use super::event::Event;
+use super::session::{Session, TOOL, number_in};
+use super::step::Filter;
 use crate::promise::Promise;
 
 /// The messages go to the first queue of this topic.
@@ -23,6 +23,7 @@ pub(super) struct Arrivals {
     /// The due time of each message that has yet to arrive.
     pub(super) awaited: BTreeMap<usize, i64>,
     pub(super) arrived: BTreeSet<usize>,
+    pub(super) may_be_early: bool,
     withdrawn: BTreeSet<usize>,
     next_offset: i64,
     /// The number of messages that expired before they were read.
@@ -50,7 +51,10 @@ impl Arrivals {
         let topic = session.names.topic(ARRIVAL_TOPIC);
         loop {
             let request = pull_request(&group, (&topic, 0), self.next_offset, 32, Filter::All);
-            let Ok(answer) = session.call(TOOL, request).await else { return Ok(()) };
+            let Ok(answer) = session.call(TOOL, request).await else {
+                session.disconnect(TOOL);
+                return Ok(());
+            };
             if !matches!(answer.code, response::SUCCESS | response::PULL_OFFSET_MOVED) {
                 return Ok(());
             }
@@ -68,7 +72,7 @@ impl Arrivals {
     fn check_arrival(&mut self, message: usize, now_ms: i64) -> Result<()> {
         let breach = |what: &str| Promise::Delayed.broken(format!("message {message} arrives {what}"));
         let early_ms = self.awaited.remove(&message).map_or(0, |due_ms| due_ms - now_ms);
-        ensure!(early_ms <= CLOCK_PRECISION_MS, breach(&format!("{early_ms} ms early")));
+        ensure!(self.may_be_early || early_ms <= CLOCK_PRECISION_MS, breach(&format!("{early_ms} ms early")));
         ensure!(self.arrived.insert(message), breach("twice"));
         ensure!(!self.withdrawn.contains(&message), breach("after its recall or rollback"));
         Ok(())
