@@ -29,6 +29,7 @@ const OTHER_SETTINGS: &[(&str, &[&str])] = &[
     ("check_message_types", &["true", "false"]),
     ("request_mode", &["POP", "PULL"]),
     ("unused_group_hours", &["1"]),
+    ("timer_max_delay_seconds", &["10", "259200"]),
 ];
 const TOPIC_ATTRIBUTES: &[(&str, &[&str])] = &[
     ("message.type", &["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"]),

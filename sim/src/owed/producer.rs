@@ -34,6 +34,7 @@ struct Draft {
     topic: String,
     queue: u32,
     kind: SendKind,
+    born_ms: i64,
     due_ms: Option<i64>,
 }
 
@@ -43,7 +44,13 @@ pub(super) struct Producer {
     timers: Vec<(Draft, Receipt)>,
 }
 
-fn send_request(code: i32, topic: &str, queue: u32, flag: i32, properties: &str) -> Command {
+fn send_request(
+    session: &Session,
+    code: i32,
+    (topic, queue): (&str, u32),
+    flag: i32,
+    properties: &str,
+) -> Command {
     let is_batch = code == request::SEND_BATCH_MESSAGE;
     command(
         code,
@@ -54,7 +61,7 @@ fn send_request(code: i32, topic: &str, queue: u32, flag: i32, properties: &str)
             ("d", &2),
             ("e", &queue),
             ("f", &flag),
-            ("g", &0),
+            ("g", &session.now_ms()),
             ("h", &0),
             ("i", &properties),
             ("m", &is_batch),
@@ -73,7 +80,7 @@ impl Draft {
             _ => Some(0),
         };
         let due_ms = delay_ms.map(|delay_ms| session.now_ms() + delay_ms);
-        Self { message, topic: session.names.topic(topic), queue, kind, due_ms }
+        Self { message, topic: session.names.topic(topic), queue, kind, born_ms: session.now_ms(), due_ms }
     }
 
     fn body(&self, session: &Session) -> String {
@@ -100,7 +107,8 @@ impl Draft {
     async fn send_by_remoting(&self, session: &mut Session) -> Result<Option<Receipt>> {
         let flag = if self.kind == SendKind::Transaction { PREPARED } else { 0 };
         let properties = self.properties(session);
-        let request = send_request(request::SEND_MESSAGE_V2, &self.topic, self.queue, flag, &properties);
+        let request =
+            send_request(session, request::SEND_MESSAGE_V2, (&self.topic, self.queue), flag, &properties);
         let Some(answer) = session.ask(TOOL, request.with_body(self.body(session))).await? else {
             return Ok(None);
         };
@@ -123,6 +131,7 @@ impl Draft {
             message_id: session.ids[self.message].clone(),
             tag: Some(self.tag()),
             queue_id: self.queue.cast_signed(),
+            born_timestamp: Some(timestamp_of(self.born_ms)),
             message_type: kind.into(),
             message_group: (kind == pb::MessageType::Fifo).then(|| "key".to_owned()),
             delivery_timestamp: self.due_ms.filter(|_| kind == pb::MessageType::Delay).map(timestamp_of),
@@ -266,7 +275,8 @@ pub(super) async fn send_batch(session: &mut Session, topic: usize, queue: u32, 
         let properties = draft.properties(session);
         BatchMessage { flag: 0, body: body.as_bytes(), properties: &properties }.encode_into(&mut batch)?;
     }
-    let request = send_request(request::SEND_BATCH_MESSAGE, &session.names.topic(topic), queue, 0, "");
+    let request =
+        send_request(session, request::SEND_BATCH_MESSAGE, (&session.names.topic(topic), queue), 0, "");
     if session.tell(TOOL, request.with_body(batch)).await? {
         for Draft { message, due_ms, .. } in drafts {
             session.record(Event::Sent { message, topic, due_ms });
@@ -281,7 +291,7 @@ pub(super) async fn send_filler(
     (topic, queue): (&str, u32),
     bytes: usize,
 ) -> Result<bool> {
-    let request = send_request(request::SEND_MESSAGE_V2, topic, queue, 0, "");
+    let request = send_request(session, request::SEND_MESSAGE_V2, (topic, queue), 0, "");
     session.tell(TOOL, request.with_body(vec![0; bytes])).await
 }
 

@@ -21,7 +21,7 @@ use crate::space::{BLOCK_BYTES, Space};
 pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
 const BODY_BYTES: usize = 8000;
 /// This many messages would fill each disk about twice.
-const ROUNDS_MAX: u32 = 1500;
+const ROUNDS_MAX: u32 = 1600;
 /// The disks count as full once sends have been refused for this long.
 const REFUSED_S: u32 = 4;
 const QUEUES_PER_TOPIC: u32 = 64;
@@ -71,7 +71,7 @@ struct Run<'a> {
 pub(super) fn draw_capacities(random: &Random, kind: FaultKind) -> [Space; MEMBER_COUNT] {
     let draw = |_| match kind {
         FaultKind::FewInodes => Space { bytes: 32 << 20, inodes: 600 + random.below(100) },
-        _ => Space { bytes: 36 * SEGMENT_BYTES + random.below(256) * BLOCK_BYTES, inodes: 1 << 20 },
+        _ => Space { bytes: 36 * SEGMENT_BYTES + random.below(512) * BLOCK_BYTES, inodes: 1 << 20 },
     };
     let capacities: [_; MEMBER_COUNT] = std::array::from_fn(draw);
     if random.below(2) == 0 { [capacities[0]; MEMBER_COUNT] } else { capacities }
@@ -82,13 +82,14 @@ impl Plan {
         use Hold::*;
         use Protocol::*;
         let all = [Timer, FarTimer, RecalledTimer, DelayLevel, Transaction, Lease, Failure];
-        let holds = match script.random.below(3) {
+        let holds = match script.random.below(4) {
             0 => all.to_vec(),
             1 => vec![script.pick(&[Timer, Lease])],
+            2 => vec![script.pick(&[Timer, FarTimer]), Timer, Transaction, Lease],
             _ => vec![script.pick(&all), script.pick(&all)],
         };
         let has_queues = kind != FaultKind::ManyMessages;
-        let held_one_in = script.pick(if has_queues { &[10, 50] } else { &[1, 2, 3, 3, 10, 100] });
+        let held_one_in = script.pick(if has_queues { &[10, 50] } else { &[1, 1, 2, 3, 10, 100] });
         // Messages whose retries a limit refuses stay in flight, so they must not fill the disks by themselves.
         let has_limit = !has_queues && held_one_in > 2 && script.one_in(2);
         Self {
@@ -121,7 +122,8 @@ pub(super) async fn run(script: &mut Script, kind: FaultKind) -> Result<()> {
     run.await_service().await?;
     run.decide_transactions().await?;
     run.script.require_idle_log().await?;
-    run.collect_the_rest().await
+    run.collect_the_rest().await?;
+    run.await_all_members().await
 }
 
 impl Run<'_> {
@@ -269,7 +271,7 @@ impl Run<'_> {
         }
     }
 
-    /// Waits until all due messages have arrived, and all members take a segment of new ones.
+    /// Waits until all due messages have arrived, and the group takes a segment of new ones.
     async fn await_service(&mut self) -> Result<()> {
         const PAUSE_S: u32 = 5;
         let mut obstacle = String::new();
@@ -297,11 +299,6 @@ impl Run<'_> {
         if self.plan.keeps_retries() && self.plan.tiny_limit.is_none() {
             ensure!(self.abandoned.is_empty(), "{} popped messages do not come again", self.abandoned.len());
         }
-        for node in 0..MEMBER_COUNT {
-            script.actors.session.api_node = node;
-            let health = script.actors.session.http("GET /health/ready", "").await?;
-            ensure!(health.is_some(), "member {node} is not ready");
-        }
         for _ in 0..SEGMENT_BYTES as usize / BODY_BYTES {
             ensure!(script.send_filler((FILLER_TOPIC, 0), BODY_BYTES).await, "sends are refused");
         }
@@ -326,6 +323,22 @@ impl Run<'_> {
             }
         }
         bail!(Promise::Transactions.broken("an open transaction cannot be committed"))
+    }
+
+    /// A full follower may lack the entry that has freed the others. It then needs their log to expire beyond
+    /// its own end, so this takes one more retention period.
+    async fn await_all_members(&mut self) -> Result<()> {
+        self.script.leap(self.plan.retention_s).await?;
+        for node in 0..MEMBER_COUNT {
+            self.script.actors.session.api_node = node;
+            let mut seconds = 0..PATIENCE_S;
+            while !matches!(self.script.actors.session.http("GET /health/ready", "").await, Ok(Some(_))) {
+                let what = format!("member {node} is not ready; {:?}", self.plan);
+                ensure!(seconds.next().is_some(), Promise::FreesItself.broken(what));
+                self.script.wait(1).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Lifts the limit and lets the far timers become due. Then nothing may hold the log any longer.
