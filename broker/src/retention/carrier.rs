@@ -164,7 +164,7 @@ impl Carrier {
         };
         Ok(Parcel {
             replaces: run.parcel.as_ref().map(|old| old.number),
-            as_of: queue.as_of,
+            as_of: queue.parcel_expiry(&self.replica).map_err(unreadable)?,
             count: messages.len() as u32,
             bytes: body.len() as u32,
             first_due_ms: run.places.iter().map(|place| place.time_ms).min().unwrap_or_default(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
+use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, TRANS_OP_HALF_TOPIC};
 use raftmq_store::StoreError;
 
 use super::needed_messages::physical_offset_of;
@@ -30,7 +30,7 @@ pub(super) struct PendingQueue {
     /// Describes the messages, for operators.
     pub(super) by: String,
     /// The rule knows the log below this physical offset.
-    pub(super) as_of: u64,
+    as_of: u64,
     /// The recalled timer messages that were passed.
     pub(super) recalled: Vec<Recall>,
     rule: Rule,
@@ -107,6 +107,21 @@ impl PendingQueue {
 
     pub(super) fn whole<'a>(&'a self, replica: &'a Replica) -> WholeQueue<'a> {
         WholeQueue::new(replica, &self.name.0, self.name.1)
+    }
+
+    /// Returns the latest physical offset with which a new parcel may expire. With an earlier one, the
+    /// parcels of several segments would expire together, and need the space for all their copies at once.
+    pub(super) fn parcel_expiry(&self, replica: &Replica) -> Result<u64, StoreError> {
+        let store = replica.store();
+        let dispatched = store.dispatched_physical_offset();
+        // A replay needs the op messages that the rule does not know.
+        let Some(ops) = store.queue(TRANS_OP_HALF_TOPIC, 0).filter(|_| self.name.0 == TRANS_HALF_TOPIC)
+        else {
+            return Ok(dispatched);
+        };
+        let unknown =
+            physical_offset_of(store, &ops, (TRANS_OP_HALF_TOPIC, 0), ops.offset_from(self.as_of)?)?;
+        Ok(unknown.unwrap_or(dispatched).min(dispatched).max(self.as_of))
     }
 
     fn confirm(&mut self, replica: &Replica, place: Place) -> Option<Place> {
