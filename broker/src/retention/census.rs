@@ -14,6 +14,8 @@ use crate::whole_queue::WholeQueue;
 const SAMPLES_MAX: usize = 1024;
 /// Below this use, a follower's report in whole percent says too little about the size of its disk.
 const TELLING_PERCENT_MIN: u8 = 10;
+/// The newest segment, the entries in flight, the copies of a segment and their gain need this many segments.
+const WORKING_SEGMENTS: u64 = 4;
 
 /// Sizes in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -77,7 +79,9 @@ impl Census {
         let fullest = reports.map(|report| report.used).filter(|used| *used >= TELLING_PERCENT_MIN).max();
         let smallest = fullest
             .map_or(own, |used| own.min((disk.log_bytes + store.kept_bytes()) / u64::from(used) * 100));
-        room.delayed.set_use(self.delayed, smallest);
-        room.halves.set_use(self.halves, smallest);
+        let working = disk.reserve_bytes.saturating_add(WORKING_SEGMENTS * store.log().segment_bytes());
+        let usable = smallest.saturating_sub(working).max(smallest / 4);
+        room.delayed.set_use(self.delayed, usable);
+        room.halves.set_use(self.halves, usable);
     }
 }
