@@ -358,6 +358,24 @@ fn supervisor_restarts_broker_from_changed_link() {
 }
 
 #[test]
+fn supervisor_of_the_last_release_is_upgraded_by_its_own_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(released) = raftmq_cluster_tests::released::released_binary(dir.path()).unwrap() else { return };
+    let link = dir.path().join("current");
+    symlink(released, &link).unwrap();
+    let mut node = SupervisedNode::start_supervised_by(&link, "1", spawn);
+    assert_served(&mut node.connect_first_client());
+    std::fs::remove_file(&link).unwrap();
+    symlink(raftmq_binary().unwrap(), &link).unwrap();
+    kill_process(Pid::from_child(&node.process), Signal::TERM).unwrap();
+    assert!(node.process.wait().unwrap().success());
+    node.process = spawn(&mut create_command(&node.command_line, &node.process_group_guard));
+    assert_served(&mut node.connect_first_client());
+    let program = std::fs::read_link(format!("/proc/{}/exe", node.broker_pid().as_raw_nonzero())).unwrap();
+    assert_eq!(program, link.canonicalize().unwrap());
+}
+
+#[test]
 fn broker_that_refuses_to_start_is_not_restarted() {
     let mut node = SupervisedNode::start_supervised("2");
     assert_eq!(node.process.wait().unwrap().code(), Some(1));
