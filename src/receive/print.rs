@@ -72,8 +72,9 @@ fn description(message: &MessageExt) -> String {
 
 /// Has only the application's properties, so that the line can be sent again as a new, ordinary message.
 fn json_line(message: &MessageExt) -> String {
-    let own: BTreeMap<_, _> =
-        properties::iter(&message.properties).filter(|(name, _)| !names::is_reserved(name)).collect();
+    let own: BTreeMap<_, _> = properties::iter(&message.properties)
+        .filter(|(name, _)| !names::is_reserved(name) || *name == names::SHARDING_KEY)
+        .collect();
     let Body { body, is_base64, .. } = Body::new(&message.body, usize::MAX);
     let line = json!({
         "topic": message.topic, "broker": *message.broker_name, "queue": message.queue_id, "offset": message.queue_offset,

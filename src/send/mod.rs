@@ -13,10 +13,14 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use raftmq_api::text::{counted, one_line, quoted, safe_json};
 use raftmq_api::time::parse_duration;
-use raftmq_client::{BODY_BYTES_MAX, Message, MessageQueue, Producer, SendError, SendOutcome, SendResult};
+use raftmq_client::{
+    BODY_BYTES_MAX, Message, MessageQueue, Producer, Routed, SendError, SendOutcome, SendResult,
+};
+use raftmq_message::hash::java_hash;
 use raftmq_message::properties::names;
 use raftmq_world::World;
 use serde_json::json;
+use tokio::sync::OnceCell;
 
 use crate::client_command::NameServerArgs;
 use crate::commands::terminal::{note, with_progress};
@@ -63,6 +67,9 @@ pub(crate) struct SendArgs {
     json: bool,
     #[command(flatten)]
     name_servers: NameServerArgs,
+    /// The route stays the same for all messages, so that a sharding key keeps its queue.
+    #[arg(skip)]
+    sharding_route: OnceCell<Routed>,
 }
 
 fn parse_queue(text: &str) -> Result<(String, u16), &'static str> {
@@ -79,8 +86,24 @@ struct Stored {
 }
 
 impl SendArgs {
+    /// Returns the queue that `--queue` names, or else the one for the message's sharding key.
+    async fn queue_of(
+        &self,
+        producer: &Producer,
+        message: &Message,
+    ) -> anyhow::Result<Option<(String, u16)>> {
+        let (None, Some(key)) = (&self.queue, message.property(names::SHARDING_KEY)) else {
+            return Ok(self.queue.clone());
+        };
+        let route =
+            self.sharding_route.get_or_try_init(|| producer.client().routes().get_for_sending(&self.topic));
+        let queue = route.await?.route.nth_writable(java_hash(key).unsigned_abs() as usize);
+        let (broker, id) = queue.with_context(|| format!("no queue of {} accepts messages", self.topic))?;
+        Ok(Some((broker.to_owned(), id.try_into()?)))
+    }
+
     async fn send(&self, producer: &Producer, message: Message) -> anyhow::Result<Stored> {
-        let sent = match self.queue.clone() {
+        let sent = match self.queue_of(producer, &message).await? {
             Some((broker_name, id)) => {
                 producer
                     .send_to(
@@ -186,13 +209,17 @@ async fn send_lines(
     stored: &AtomicU64,
 ) -> anyhow::Result<()> {
     let (mut in_flight, mut failures, mut is_reading) = (FuturesOrdered::new(), Vec::new(), true);
-    let (in_flight_max, mut last_read) = (if args.queue.is_some() { 1 } else { IN_FLIGHT_MAX }, None);
+    let mut in_flight_max = if args.queue.is_some() { 1 } else { IN_FLIGHT_MAX };
+    let mut last_read = None;
     loop {
         tokio::select! {
             read = lines.recv(), if is_reading && failures.is_empty() && in_flight.len() < in_flight_max => match read {
                 None => is_reading = false,
                 Some((place, line)) => match line.and_then(|line| args.message(line)) {
                     Ok(message) => {
+                        if message.property(names::SHARDING_KEY).is_some() {
+                            in_flight_max = 1;
+                        }
                         last_read = Some(place.clone());
                         in_flight.push_back(async move { (place, args.send(producer, message).await) });
                     }
