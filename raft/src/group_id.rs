@@ -8,51 +8,78 @@ use serde::{Deserialize, Serialize};
 
 /// The id of a group, chosen at random when the group is bootstrapped.
 ///
-/// A forced recovery ([`crate::ForcedRecovery`]), in which one member continues as a new group after the majority was lost,
-/// increases the last byte and keeps the others. Ids that differ only in that byte are *related*, and the group with the later id
-/// supersedes the others. The byte wraps around, so ids are ordered by their difference, like sequence numbers.
+/// A restore or a forced recovery ([`crate::ForcedRecovery`]) makes a *forced* group. Its id has these parts:
+///
+/// | bits | content |
+/// |--:|---|
+/// | 32 | the first bits of the old id; ids that share them are *related* |
+/// | 20 | [`FORCED_MARK`] |
+/// | 1 | set for a copy |
+/// | 43 | the time at which the group was forced, in ms since the epoch |
+/// | 32 | a random number |
+///
+/// Earlier releases only raise the last byte. It wraps around, so such ids are ordered by their difference.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GroupId([u8; 16]);
 
-/// Up to this many voters of one group can each run a forced recovery and still get distinct group ids.
-const SIBLING_GROUPS_MAX: u8 = 8;
-/// A group recovered from a copied data directory has this subtracted from the id that a normal forced recovery would give it.
-/// The value exceeds the distance between any other related ids.
-const COPIED_GROUP_DISTANCE: u8 = 64;
+const ORIGIN_MASK: u128 = 0xffff_ffff << 96;
+const MARK_MASK: u128 = 0xf_ffff << 76;
+/// These bits distinguish the id of a forced group from a random one.
+const FORCED_MARK: u128 = 0xf_0ced << 76;
+const COPY_BIT: u128 = 1 << 75;
+const TIME_SHIFT: u32 = 32;
+const TIME_MS_MAX: i64 = (1 << 43) - 1;
 
 impl GroupId {
     pub(crate) fn generate(random: &Random) -> Self {
-        Self((u128::from(random.number()) << 64 | u128::from(random.number())).to_be_bytes())
+        let id = Self((u128::from(random.number()) << 64 | u128::from(random.number())).to_be_bytes());
+        if id.forced_ms().is_some() { Self::generate(random) } else { id }
     }
 
-    /// Returns the group id for a forced recovery. `sibling` is the position of the recovering member among the group's
-    /// voters, so that recoveries by different voters get different ids.
-    pub(crate) fn successor(self, sibling: usize) -> Self {
-        self.with_last_byte_raised_by(SIBLING_GROUPS_MAX + (sibling % usize::from(SIBLING_GROUPS_MAX)) as u8)
+    /// Draws the id of a group that continues this one. It is later than this one, whatever the clock says.
+    pub(crate) fn successor(self, now_ms: i64, random: &Random) -> Self {
+        let forced_ms = now_ms.max(self.forced_ms().map_or(0, |ms| ms + 1)).min(TIME_MS_MAX);
+        let attempt = (forced_ms as u128) << TIME_SHIFT | u128::from(random.number() as u32);
+        Self((self.bits() & ORIGIN_MASK | FORCED_MARK | attempt).to_be_bytes())
     }
 
-    /// Returns the id for a group that is recovered from a copy of a data directory. The id orders before the original group's,
-    /// so the copy never supersedes the original, and it stops if it connects to one of the original's members.
-    pub(crate) fn id_for_copy(self, sibling: usize) -> Self {
-        self.successor(sibling).with_last_byte_raised_by(0_u8.wrapping_sub(COPIED_GROUP_DISTANCE))
+    /// Marks a forced group as a copy. A copy orders before all other groups, so it never replaces one.
+    pub(crate) fn for_copy(self) -> Self {
+        Self((self.bits() | COPY_BIT).to_be_bytes())
     }
 
-    fn with_last_byte_raised_by(self, step: u8) -> Self {
-        let mut bytes = self.0;
-        bytes[15] = bytes[15].wrapping_add(step);
-        Self(bytes)
+    /// Returns an id that earlier releases take for a successor of this one.
+    pub(crate) fn successor_for_earlier_releases(mut self) -> Self {
+        self.0[15] = self.0[15].wrapping_add(1);
+        self
+    }
+
+    fn bits(self) -> u128 {
+        u128::from_be_bytes(self.0)
+    }
+
+    /// Returns the time at which this group was forced, if its id has one.
+    pub(crate) fn forced_ms(self) -> Option<i64> {
+        (self.bits() & MARK_MASK == FORCED_MARK).then(|| (self.bits() >> TIME_SHIFT) as i64 & TIME_MS_MAX)
+    }
+
+    pub(crate) fn is_copy(self) -> bool {
+        self.forced_ms().is_some() && self.bits() & COPY_BIT != 0
     }
 
     /// Returns true if the two groups descend from the same group.
     pub(crate) fn is_related(self, other: Self) -> bool {
-        self.0[..15] == other.0[..15]
+        self.bits() & ORIGIN_MASK == other.bits() & ORIGIN_MASK
     }
 
-    /// Returns true if this group replaces a related one: it continues the other's history, or both continue the
-    /// history of one group and this one has precedence.
+    /// Returns true if the groups are related, and this one was made after the other.
     pub(crate) fn is_later_than(self, other: Self) -> bool {
-        let ahead = self.0[15].wrapping_sub(other.0[15]).cast_signed();
-        self.is_related(other) && ahead > 0
+        if self.0[..15] == other.0[..15] {
+            let ahead = self.0[15].wrapping_sub(other.0[15]).cast_signed();
+            return ahead > 0 || ahead == i8::MIN && self > other;
+        }
+        let rank = |id: Self| (!id.is_copy(), id.forced_ms(), id);
+        self.is_related(other) && rank(self) > rank(other)
     }
 
     pub(crate) const fn from_bytes(bytes: [u8; 16]) -> Self {
@@ -96,30 +123,31 @@ mod tests {
 
     #[test]
     fn successor_group_is_always_later_than_its_group() {
+        let random = Random::seeded(1);
         for group in (0..=u8::MAX).map(group_with_last_byte) {
-            // The first case is the id that a forced recovery produced in earlier releases: the last byte plus 1.
-            for next in
-                [group_with_last_byte(group.0[15].wrapping_add(1)), group.successor(0), group.successor(2)]
-            {
+            let copy = group.successor(9000, &random).for_copy();
+            for next in [group.successor_for_earlier_releases(), group.successor(5000, &random)] {
                 assert!(next.is_later_than(group) && !group.is_later_than(next), "{group} {next}");
-                assert!(next.successor(6).is_later_than(group));
+                for now_ms in [-1, 0, 5000, i64::MAX] {
+                    assert!(next.successor(now_ms, &random).is_later_than(next));
+                }
+                assert!(next.successor_for_earlier_releases().is_later_than(next));
+                assert!(next.is_later_than(copy) && !copy.is_later_than(next));
             }
-            assert!(!group.is_later_than(group));
-            assert!(
-                group.is_later_than(group.id_for_copy(6))
-                    && group.successor(0).is_later_than(group.id_for_copy(6))
-            );
+            assert!(!group.is_later_than(group) && group.is_later_than(copy));
         }
         let other = GroupId([8; 16]);
         assert!(!other.is_related(group_with_last_byte(7)) && !other.is_later_than(group_with_last_byte(7)));
     }
 
     #[test]
-    fn one_of_several_successor_groups_replaces_all_others() {
-        let ids: Vec<_> = (0..5).map(|sibling| group_with_last_byte(0xfe).successor(sibling)).collect();
+    fn attempts_get_distinct_ids_in_the_order_of_their_times() {
+        let random = Random::seeded(1);
+        let ids: Vec<_> = (0..500).map(|n| group_with_last_byte(0xfe).successor(n / 100, &random)).collect();
         for (at, one) in ids.iter().enumerate() {
             for other in &ids[at + 1..] {
-                assert!(one != other && one.is_later_than(*other) != other.is_later_than(*one));
+                assert!(one.is_later_than(*other) != other.is_later_than(*one));
+                assert!(one.forced_ms() == other.forced_ms() || other.is_later_than(*one));
             }
         }
     }

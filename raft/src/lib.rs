@@ -65,6 +65,7 @@ pub use membership::forced_recovery::ForcedRecovery;
 pub use raftmq_store::{FlushMode, MessagePosition};
 pub use secret::Secret;
 pub use server::StreamHandler;
+pub use state::state_image::snapshot_tables;
 pub use tables::desired_roles::DesiredRole;
 pub use tables::members::MemberInfo;
 pub use tables::table::{

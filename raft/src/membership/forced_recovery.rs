@@ -22,7 +22,7 @@ use crate::state::state_image::LogMembers;
 use crate::state::state_machine::reset_checkpoint_if_ahead;
 use crate::state::vote_file::{VoteFile, vote_of};
 use crate::tables::members::Members;
-use crate::tables::table::FeatureLevel;
+use crate::tables::table::{Change, FeatureLevel};
 use crate::types::{Membership, encode_voters};
 
 /// The directory of a member whose group may have lost its majority. No other process may have it open.
@@ -32,8 +32,7 @@ pub struct ForcedRecovery {
     group: GroupId,
     membership: Membership,
     last_entry: EntryId,
-    /// Distinguishes the new group's id from those of other groups that continue the same one.
-    sibling: usize,
+    first_change: Option<Change>,
 }
 
 impl ForcedRecovery {
@@ -50,9 +49,7 @@ impl ForcedRecovery {
         let last_entry = store.log().last().ok_or_else(|| unusable("the log is empty"))?;
         let members = LogMembers::find_latest(&store)?.ok_or_else(|| unusable("the log names no members"))?;
         let membership = members.membership;
-        // Each voter takes its position among the voters, which are sorted by node id.
-        let sibling = membership.voter_ids().map(node_of).collect::<BTreeSet<_>>().range(..node).count();
-        Ok(Self { store, member_identity, group, membership, last_entry, sibling })
+        Ok(Self { store, member_identity, group, membership, last_entry, first_change: None })
     }
 
     /// Like [`open`](Self::open), for a log from a backup of `group`. The log itself may end before that group had its id.
@@ -65,8 +62,13 @@ impl ForcedRecovery {
         group: GroupId,
         world: &World,
     ) -> Result<Self, StoreError> {
-        // A backup can be restored several times for the same node.
-        Ok(Self { group, sibling: world.random.number() as usize, ..Self::open(store, node, world)? })
+        Ok(Self { group, ..Self::open(store, node, world)? })
+    }
+
+    /// Makes the new group apply `change` before it serves.
+    #[must_use]
+    pub fn with_first_change(self, change: Change) -> Self {
+        Self { first_change: Some(change), ..self }
     }
 
     /// Makes every start in a directory fail with `reason`, until a new group is forced in it.
@@ -95,6 +97,11 @@ impl ForcedRecovery {
     /// Returns the last entry that this member may have acknowledged and lost, or `None` if its log is intact.
     pub fn possible_loss(&self) -> Option<EntryId> {
         self.store.possible_loss()
+    }
+
+    /// Returns true if no member starts in this directory.
+    pub fn is_retired(&self) -> bool {
+        !matches!(self.member_identity.retirement_reason(), Ok(None))
     }
 
     /// Returns true if the member that owns this directory is a voter of its group.
@@ -155,7 +162,7 @@ impl ForcedRecovery {
     /// # Errors
     /// A write to the disk failed. The call can be repeated.
     pub fn force_new_group(&self, address: &str, world: &World) -> Result<GroupId, StoreError> {
-        self.force_group(self.group.successor(self.sibling), address, world)
+        self.force_group(self.draw_id(world), address, world)
     }
 
     /// Does the same as [`force_new_group`](Self::force_new_group) for a copy of a data directory that is used only to read
@@ -164,7 +171,12 @@ impl ForcedRecovery {
     /// # Errors
     /// A write to the disk failed. The call can be repeated.
     pub fn force_new_group_for_copy(&self, address: &str, world: &World) -> Result<GroupId, StoreError> {
-        self.force_group(self.group.id_for_copy(self.sibling), address, world)
+        self.force_group(self.draw_id(world).for_copy(), address, world)
+    }
+
+    /// No message of the old group is later than the time in the id, so a later one shows that it was used.
+    fn draw_id(&self, world: &World) -> GroupId {
+        self.group.successor(world.clock.now_ms().max(self.store.log().newest_timestamp_ms()), &world.random)
     }
 
     /// Makes this directory the only voter of a new group with the id `group`, and returns that id.
@@ -185,18 +197,22 @@ impl ForcedRecovery {
         ];
         let term = terms.into_iter().max().unwrap_or_default() + 1;
         votes.write(&vote_of(term, own, false))?;
-        let entry = NewEntry {
-            id: EntryId { term, index: self.last_entry.index + 1 },
-            kind: FrameKind::Membership,
-            leader: own,
-            command: &[],
-            pieces: &mut [BytesMut::from(&membership_payload[..])],
-            now_ms: world.clock.now_ms(),
-            is_from_client: true,
-        };
-        self.store.append(entry, &mut Vec::new())?;
+        let change = self.first_change.iter().map(|change| (FrameKind::Command, change.as_bytes()));
+        let entries = change.chain([(FrameKind::Membership, &membership_payload[..])]);
+        for (index, (kind, payload)) in (self.last_entry.index + 1..).zip(entries) {
+            let entry = NewEntry {
+                id: EntryId { term, index },
+                kind,
+                leader: own,
+                command: &[],
+                pieces: &mut [BytesMut::from(payload)],
+                now_ms: world.clock.now_ms(),
+                is_from_client: true,
+            };
+            self.store.append(entry, &mut Vec::new())?;
+        }
         // The directory may have been retired (barred from serving) while it was in the old group. That no longer applies.
-        if !matches!(self.member_identity.retirement_reason(), Ok(None)) {
+        if self.is_retired() {
             self.member_identity.retire(None)?;
         }
         Ok(group)

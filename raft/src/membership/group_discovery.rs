@@ -18,9 +18,10 @@
 //!
 //! Only one group may use a broker name. A directory therefore also asks the name servers which members are registered under that
 //! name, before it bootstraps a group and when it finds no leader of its own group, and queries those members too. If members of
-//! two groups with one name meet, they decide which group keeps the name. A group that continues the other one's history after a
-//! forced recovery ([`crate::ForcedRecovery`]) replaces it. A group that has this node as a member replaces a second group that
-//! was bootstrapped on this node. A directory of the replaced group stops, even if it leads, and does not serve again.
+//! two groups with one name meet, they decide which group keeps the name.
+//! Related groups compare their claims (`name_claim.rs`). A group that has this node as a member replaces a
+//! second group that was bootstrapped on this node. A directory of the replaced group stops, even if it
+//! leads, and does not serve again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -39,6 +40,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::api::{Member, NameLookup, NameLookupResult, Role, RoleState};
 use crate::group_id::GroupId;
 use crate::leadership::lease::Leases;
+use crate::membership::directory_copies::HelloProbe;
 use crate::membership::membership_reconciler::MembershipReconciler;
 use crate::network::foreign_hellos::ForeignHellos;
 use crate::network::hello::{Hello, PeerRegistry};
@@ -66,8 +68,15 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 const LEADER_LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 /// A member that stops permanently waits at most this long for that fact to be written to disk, and then stops anyway.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A starting member waits at most this long for the decision of a later group that starts too.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// A name server lookup yields at most this many members; further ones in the brokers' answers are ignored.
 const DISCOVERED_MEMBERS_MAX: usize = 32;
+
+/// The advice for a directory that has stopped for good.
+const RETIRED_REMEDY: &str = "Keep this directory, as it may have the only copy of some messages. Move it \
+    aside and start the node again, so that it can join that group. docs/recovery.md shows how to read these \
+    messages, and how to go on with this directory instead";
 
 /// The reason why a directory has changed its Raft id.
 #[derive(Debug)]
@@ -149,6 +158,9 @@ impl GroupDiscovery {
                 self.bootstrap(&founders).await?;
             }
         }
+        if let Some(reason) = self.claim_name().await {
+            return Err(self.stop_for_good(reason).await);
+        }
         self.leases.allow_voting();
         loop {
             // Without a leader, a request to join is how the other voters learn that the node's previous directory is gone.
@@ -165,6 +177,7 @@ impl GroupDiscovery {
     async fn stop_for_good(&self, reason: String) -> StoreError {
         // The leases end before the record is written, so that this member acknowledges nothing from here on.
         self.leases.stop_granting_leases();
+        self.peer_registry.set_active_role(None);
         let (member_identity, recorded) = (self.member_identity.clone(), reason.clone());
         let recording = self.write_on_thread(move || member_identity.retire(Some(recorded)));
         let late = |_| Err(StoreError::Stopped("the disk does not answer".into()));
@@ -182,6 +195,9 @@ impl GroupDiscovery {
         let (mut hello_updates, mut warned) = (self.foreign_hellos.subscribe(), BTreeSet::new());
         loop {
             hello_updates.borrow_and_update();
+            if let Some(reason) = self.claim_loss_reason(&self.ask_related_groups().await) {
+                return reason;
+            }
             for theirs in self.foreign_hellos.hellos_of_other_groups(self.member_identity.group()) {
                 if let Some(reason) = self.name_loss_reason(&theirs, &mut warned).await {
                     return reason;
@@ -199,14 +215,6 @@ impl GroupDiscovery {
     async fn name_loss_reason(&self, theirs: &Hello, warned: &mut BTreeSet<GroupId>) -> Option<String> {
         let (own, group) = (self.member_identity.group()?, theirs.group?);
         let name = self.peer_registry.group_name();
-        if self.is_replaced_by(theirs) {
-            return Some(format!(
-                "node {} has gone on as a new group, {group}, without this directory, which belongs to {own} and no longer serves {name}. \
-                 Empty the directory and start the node again, so that it joins the new group. To keep messages that only this \
-                 directory has, follow docs/recovery.md first",
-                theirs.node()
-            ));
-        }
         if own.is_related(group) {
             return None;
         }
@@ -215,8 +223,8 @@ impl GroupDiscovery {
         if has_own_node {
             return Some(format!(
                 "the name {name} belongs to the group {group}, in which node {} leads and node {} is a member. This directory belongs to \
-                 the group {own}, which was founded beside that one, and no longer serves. Empty the directory and start \
-                 the node again, so that it joins. To keep messages that only this directory has, follow docs/recovery.md first",
+                 the group {own}, which was founded beside that one, and no longer serves. \
+                 {RETIRED_REMEDY}",
                 theirs.node(),
                 self.peer_registry.node_id()
             ));
@@ -233,12 +241,73 @@ impl GroupDiscovery {
         None
     }
 
-    /// Returns true if another group has replaced this directory's group by a forced recovery.
-    fn is_replaced_by(&self, theirs: &Hello) -> bool {
-        if Mutation::IgnoreSuccessorGroup.is_on() && self.role.borrow().leader.is_some() {
-            return false;
+    /// Claims the broker name before this member votes. Returns the reason if a related group keeps it.
+    async fn claim_name(&self) -> Option<String> {
+        let deadline = Instant::now() + CLAIM_TIMEOUT;
+        loop {
+            let answers = self.ask_related_groups().await;
+            if let Some(reason) = self.claim_loss_reason(&answers) {
+                return Some(reason);
+            }
+            // Of two groups that start together the later one decides first, so they never both serve.
+            let own = self.member_identity.group()?;
+            let mut claims = answers.iter().filter_map(|theirs| theirs.claim);
+            if Instant::now() >= deadline
+                || !claims.any(|claim| claim.group.is_later_than(own) && !claim.is_active)
+            {
+                self.peer_registry.set_active_role(Some(self.role.clone()));
+                return None;
+            }
+            sleep(QUERY_INTERVAL).await;
         }
-        self.member_identity.group().zip(theirs.group).is_some_and(|(own, group)| group.is_later_than(own))
+    }
+
+    /// Returns the current hellos of all known nodes if a related group was heard of, and none otherwise.
+    async fn ask_related_groups(&self) -> Vec<Hello> {
+        let own = self.member_identity.group();
+        let is_related =
+            |theirs: &Hello| own.zip(theirs.group).is_some_and(|(own, group)| own.is_related(group));
+        if !self.foreign_hellos.hellos_of_other_groups(own).iter().any(is_related) {
+            return Vec::new();
+        }
+        self.greet(self.possible_addresses().into_iter().map(|target| target.address).collect()).await
+    }
+
+    /// Exchanges hellos with the nodes at these addresses. Both sides store the hello of another group.
+    async fn greet(&self, addresses: BTreeSet<String>) -> Vec<Hello> {
+        let answers = addresses.iter().map(|at| timeout(ANSWER_TIMEOUT, self.transport.request_hello(at)));
+        join_all(answers).await.into_iter().flatten().flatten().collect()
+    }
+
+    /// Returns the reason why this member has to stop, if one of the answers has a better claim to the name.
+    fn claim_loss_reason(&self, answers: &[Hello]) -> Option<String> {
+        if answers.is_empty() || Mutation::IgnoreSuccessorGroup.is_on() && self.role.borrow().leader.is_some()
+        {
+            return None;
+        }
+        let own = self.peer_registry.own_claim()?;
+        let name = self.peer_registry.group_name();
+        // Members that run together cannot give up their group one by one.
+        let is_fellow =
+            |theirs: &Hello| theirs.group == Some(own.group) && theirs.id != self.peer_registry.id();
+        let may_yield = own.is_sole_member || !answers.iter().any(is_fellow);
+        answers.iter().find_map(|theirs| {
+            let group = theirs.group?;
+            let event = if theirs.claim.map_or(group.is_later_than(own.group), |claim| claim.replaces(&own)) {
+                "has gone on as a new group"
+            } else if may_yield && theirs.claim.is_some_and(|claim| own.yields_to(&claim)) {
+                "serves in a group that this restore or recovery does not replace"
+            } else {
+                return None;
+            };
+            Some(format!(
+                "node {} {event}, {group}, at {}. This directory belongs to {} and no longer serves {name}. \
+                 {RETIRED_REMEDY}",
+                theirs.node(),
+                theirs.raft,
+                own.group
+            ))
+        })
     }
 
     /// Returns true if the other group has this node as a member and the sender of this hello leads it.
@@ -253,18 +322,17 @@ impl GroupDiscovery {
     async fn detect_name_conflicts(&self) {
         loop {
             sleep(LEADER_LOOKUP_INTERVAL).await;
-            if self.name_lookup.is_none() || !self.role.borrow().ready {
+            if !self.role.borrow().ready {
                 continue;
             }
             let members = self.peer_registry.member_infos();
             self.look_up_name(members.values().map(|member| member.client.clone()).collect()).await;
             let is_own = |found: &Member| members.values().any(|member| member.raft == found.raft);
             let found = std::mem::take(&mut *self.discovered_members.lock());
-            for other in found.iter().filter(|found| !is_own(found)) {
-                // The handshake alone is enough, as both sides store the other's hello.
-                let _ =
-                    timeout(ANSWER_TIMEOUT, self.transport.query_membership(&other.raft, "", false)).await;
-            }
+            // Attempts to restore one group may share no name server, but they keep their lists of peers.
+            let is_forced = self.member_identity.group().and_then(GroupId::forced_ms).is_some();
+            let others = found.iter().chain(self.configured_peers.iter().filter(|_| is_forced));
+            self.greet(others.filter(|other| !is_own(other)).map(|other| other.raft.clone()).collect()).await;
         }
     }
 
@@ -511,10 +579,6 @@ impl GroupDiscovery {
                 loss = find_membership_loss(own, &answers);
             }
         }
-        if self.foreign_hellos.hellos_of_other_groups(None).iter().any(|theirs| self.is_replaced_by(theirs)) {
-            // [`wait_for_name_conflict`](Self::wait_for_name_conflict) is about to stop this directory for good.
-            return pending().await;
-        }
         if loss.is_none() && !answers.is_empty() {
             // The reason appears in the status but is not logged, because finding no leader is normal just after all members have
             // restarted.
@@ -664,6 +728,7 @@ mod tests {
             admin: String::new(),
             max_feature_level: 1,
             feature_level: 1,
+            claim: None,
         }
     }
 

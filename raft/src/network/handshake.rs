@@ -22,6 +22,9 @@ use crate::network::hello::{Hello, PeerRegistry};
 use crate::network::wire::{self, HelloMessage, Message, MessageKind};
 use crate::secret::{Nonce, Secret, Side, Transcript};
 
+/// A nonce begins with these bytes if its sender reads claims. Earlier releases refuse any further field.
+const READS_CLAIMS_MARK: [u8; 4] = *b"clm1";
+
 /// Performs this member's side of the handshake.
 #[derive(Clone)]
 pub(crate) struct Handshake {
@@ -60,7 +63,7 @@ impl Handshake {
     /// # Errors
     /// The peer refuses, its settings do not match, it has another secret, or the connection failed.
     pub(crate) async fn initiate(&self, stream: &mut Stream, received: &mut BytesMut) -> io::Result<Hello> {
-        let own = self.send_hello(stream).await?;
+        let own = self.send_hello(stream, self.peer_registry.own_hello()).await?;
         let theirs = receive_hello(stream, received).await?;
         self.check_settings(&theirs.message.hello)?;
         let transcript = Transcript { caller: &own.content, acceptor: &theirs.content };
@@ -85,7 +88,7 @@ impl Handshake {
         admit: impl FnOnce(&Hello) -> Result<T, String>,
     ) -> io::Result<(Hello, T)> {
         self.check_settings(&theirs.message.hello)?;
-        let own = self.send_hello(stream).await?;
+        let own = self.send_hello(stream, self.answer_to(&theirs.message)).await?;
         let transcript = Transcript { caller: &theirs.content, acceptor: &own.content };
         self.send_proof(stream, Side::Acceptor, transcript).await?;
         let node = theirs.message.hello.node();
@@ -101,7 +104,7 @@ impl Handshake {
     /// # Errors
     /// The peer refuses or sends another message, or the connection failed.
     pub(crate) async fn request_hello_without_proof(&self, stream: &mut Stream) -> io::Result<Hello> {
-        self.send_hello(stream).await?;
+        self.send_hello(stream, self.peer_registry.own_hello()).await?;
         Ok(receive_hello(stream, &mut BytesMut::new()).await?.message.hello)
     }
 
@@ -115,13 +118,29 @@ impl Handshake {
             .map_or(Ok(()), |reason| Err(io::Error::other(reason)))
     }
 
+    /// Returns the hello for a caller. It tells a member of a related group whether that one has to stop.
+    fn answer_to(&self, caller: &HelloMessage) -> Hello {
+        let hello = self.peer_registry.own_hello();
+        let groups = hello.group.zip(caller.hello.group);
+        match groups.filter(|(own, theirs)| own != theirs && own.is_related(*theirs)) {
+            Some(_) if caller.nonce.starts_with(&READS_CLAIMS_MARK) => {
+                Hello { claim: self.peer_registry.own_claim(), ..hello }
+            }
+            Some((own, theirs)) if own.is_later_than(theirs) => {
+                Hello { group: Some(theirs.successor_for_earlier_releases()), ..hello }
+            }
+            _ => hello,
+        }
+    }
+
     /// Sends this member's hello with a new nonce. Returns it with its raw bytes.
-    async fn send_hello(&self, stream: &mut Stream) -> io::Result<ReceivedHello> {
+    async fn send_hello(&self, stream: &mut Stream, hello: Hello) -> io::Result<ReceivedHello> {
         let mut nonce = Nonce::default();
         for half in nonce.chunks_mut(8) {
             half.copy_from_slice(&self.random.number().to_le_bytes());
         }
-        let message = HelloMessage { hello: self.peer_registry.own_hello(), nonce };
+        nonce[..READS_CLAIMS_MARK.len()].copy_from_slice(&READS_CLAIMS_MARK);
+        let message = HelloMessage { hello, nonce };
         let mut out = BytesMut::new();
         wire::put_hello(&mut out, &message);
         stream.write_all(&out).await?;

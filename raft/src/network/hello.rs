@@ -12,8 +12,11 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use raftmq_store::{EntryId, FlushMode, Store};
 use raftmq_world::Clock;
+use tokio::sync::watch;
 
+use crate::api::RoleState;
 use crate::group_id::GroupId;
+use crate::network::name_claim::NameClaim;
 use crate::state::member_identity::{MemberIdentity, node_of};
 use crate::tables::members::{MemberInfo, Members, too_old_reason};
 use crate::tables::table::FeatureLevel;
@@ -48,6 +51,8 @@ pub(crate) struct Hello {
     pub(crate) max_feature_level: FeatureLevel,
     /// The group's feature level, as far as the sender knows.
     pub(crate) feature_level: FeatureLevel,
+    /// Only the answer to a member of a related group has a claim. Earlier releases send none.
+    pub(crate) claim: Option<NameClaim>,
 }
 
 impl Hello {
@@ -190,6 +195,8 @@ pub(crate) struct PeerRegistry {
     leader_contact: Mutex<Option<LeaderContact>>,
     /// The detected copies of directories, by the Raft id that a copy shares with its original.
     copies: Mutex<BTreeMap<NodeId, DirectoryCopy>>,
+    /// This member's role, while it claims the broker name.
+    active_role: Mutex<Option<watch::Receiver<RoleState>>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -198,6 +205,8 @@ pub(crate) type ProgressSource = Box<dyn Fn() -> Progress + Send + Sync>;
 
 /// A directory that has not repeated its request to join for this long is ignored.
 const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A group counts as serving for this long after its leader's last request.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Once the hellos of more peers than this are stored, those of non-members are dropped.
 const NON_MEMBERS_MAX: usize = 64;
 /// A leader that has sent no append request for this long is not replicating to this member, even if it still requests leases. An
@@ -224,6 +233,7 @@ impl PeerRegistry {
             join_requests: Mutex::default(),
             leader_contact: Mutex::default(),
             copies: Mutex::default(),
+            active_role: Mutex::default(),
             clock,
         };
         let hello = own.own_hello();
@@ -249,7 +259,26 @@ impl PeerRegistry {
             admin,
             max_feature_level,
             feature_level: self.members.level(),
+            claim: None,
         }
+    }
+
+    /// Returns this member's claim to the broker name, or `None` while it is in no group.
+    pub(crate) fn own_claim(&self) -> Option<NameClaim> {
+        let is_leading = self.active_role.lock().as_ref().map(|role| role.borrow().ready);
+        Some(NameClaim {
+            group: self.member_identity.group()?,
+            is_active: is_leading.is_some(),
+            has_leader: is_leading == Some(true) || self.leader_silence() < LEADER_SILENCE_MAX,
+            is_sole_member: self.progress().members.len() == 1,
+            last_message_ms: self.store.log().newest_timestamp_ms(),
+            log_end: self.store.log().end(),
+        })
+    }
+
+    /// Makes this member's claim [active](NameClaim::is_active), or withdraws it with `None`.
+    pub(crate) fn set_active_role(&self, role: Option<watch::Receiver<RoleState>>) {
+        *self.active_role.lock() = role;
     }
 
     /// Returns this member's Raft id.
@@ -527,6 +556,7 @@ mod tests {
             admin: "a:1".into(),
             max_feature_level,
             feature_level: 1,
+            claim: None,
         }
     }
 

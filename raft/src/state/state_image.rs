@@ -208,6 +208,14 @@ pub(crate) fn is_of_another_group(store: &Store, named: GroupId) -> bool {
             .is_some_and(|members| !members.group.is_related(named))
 }
 
+/// Returns the tables in a snapshot, for tools that read a log from outside its member.
+///
+/// # Errors
+/// This release cannot read the snapshot.
+pub fn snapshot_tables(snapshot: &SegmentSnapshot) -> Result<Vec<TableImage>, StoreError> {
+    Ok(StateImage::from_snapshot(snapshot)?.tables)
+}
+
 /// The latest membership in a log, committed or not.
 pub(crate) struct LogMembers {
     pub(crate) group: GroupId,

@@ -76,6 +76,13 @@ async fn start_error(config: GroupConfig) -> String {
     try_start(config, 1, World::system()).await.err().expect("it does not start").to_string()
 }
 
+/// Starts the only member of a group, and has it store `count` messages.
+async fn start_and_store(node: u64, members: &[Member], dir: &Path, count: usize) -> RunningMember {
+    let member = start(node, members, dir).await;
+    send_messages(&wait_for_leader(std::slice::from_ref(&member)).await.group, 1, &bodies("s", count)).await;
+    member
+}
+
 async fn start_with_name_lookup(
     lookup: &Arc<FakeNameLookup>,
     id: u64,
@@ -93,6 +100,7 @@ async fn members_of_a_superseded_group_stop_for_good_even_with_a_leader() {
     send_messages(&wait_for_leader(&groups).await.group, 0, &bodies("a", 5)).await;
     stop_all(&groups).await;
     let group = force_new_group(dir.path(), &members[0]);
+    start_and_store(1, &members, dir.path(), 100).await.shutdown().await;
 
     // The other two members return while the new group is stopped.
     let old = [start(2, &members, dir.path()).await, start(3, &members, dir.path()).await];
@@ -152,14 +160,56 @@ async fn one_of_two_forced_groups_stops() {
     assert_eq!(query.await.unwrap(), Some(ids[0]));
 
     let second = start(2, &members, dir.path()).await;
-    let both = [first, second];
-    let ended = |member: &RunningMember| member.status().stopped.is_some();
-    wait_until("one that ends", || both.iter().any(ended)).await;
-    let (loser, winner) = if ended(&both[0]) { (&both[0], &both[1]) } else { (&both[1], &both[0]) };
-    assert!(wait_for_permanent_stop(loser).await.contains("has gone on as a new group"));
-    let winner = std::slice::from_ref(winner);
-    assert_eq!(wait_for_leader(winner).await.status().stopped, None);
-    stop_all(winner).await;
+    assert!(wait_for_permanent_stop(&second).await.contains("Keep this directory"));
+    send_messages(&first, 0, &bodies("a", 1)).await;
+    first.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn serving_group_outlasts_earlier_and_later_attempts_that_were_tried_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = members();
+    let groups = start_all(&members, dir.path()).await;
+    wait_for_leader(&groups).await;
+    stop_all(&groups).await;
+    for member in &members {
+        force_new_group(dir.path(), member);
+        start_and_store(member.id, &members, dir.path(), 1).await.shutdown().await;
+    }
+    let serving = start_and_store(2, &members, dir.path(), 100).await;
+    for node in [1, 3] {
+        let reason = wait_for_permanent_stop(&start(node, &members, dir.path()).await).await;
+        assert!(reason.contains("node 2") && reason.contains("Keep this directory"), "{reason}");
+        send_messages(&serving, 0, &bodies("a", 1)).await;
+    }
+    serving.shutdown().await;
+
+    // The operator prefers a directory that has stopped.
+    force_new_group(dir.path(), &members[0]);
+    let preferred = start_and_store(1, &members, dir.path(), 1).await;
+    wait_for_permanent_stop(&start(2, &members, dir.path()).await).await;
+    send_messages(&preferred, 0, &bodies("b", 1)).await;
+    preferred.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unused_recovery_that_starts_first_yields_to_the_group_that_went_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = members();
+    let groups = start_all(&members, dir.path()).await;
+    wait_for_leader(&groups).await;
+    stop_all(&groups).await;
+    force_new_group(dir.path(), &members[0]);
+    let old = [start(2, &members, dir.path()).await, start(3, &members, dir.path()).await];
+    send_messages(&wait_for_leader(&old).await.group, 0, &bodies("a", 1)).await;
+    stop_all(&old).await;
+
+    let attempt = start(1, &members, dir.path()).await;
+    wait_for_leader(std::slice::from_ref(&attempt)).await;
+    let old = [start(2, &members, dir.path()).await, start(3, &members, dir.path()).await];
+    assert!(wait_for_permanent_stop(&attempt).await.contains("does not replace"));
+    send_messages(&wait_for_leader(&old).await.group, 0, &bodies("b", 1)).await;
+    stop_all(&old).await;
 }
 
 /// The wiped node restarts with a configuration that lists only itself, like a node that once bootstrapped the group alone.

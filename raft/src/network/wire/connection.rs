@@ -6,6 +6,7 @@ use bytes::{BufMut, BytesMut};
 use super::fields::{HELLO_TEXT_MAX, put_boot_id, put_group, put_log_id, put_text, shorten_text};
 use super::message::{Message, MessageKind, PROTOCOL_VERSION, WireError, put_message};
 use crate::network::hello::Hello;
+use crate::network::name_claim::NameClaim;
 use crate::secret::{NONCE_BYTES, Nonce, PROOF_BYTES, Proof};
 use crate::types::{entry_id, log_id};
 
@@ -35,6 +36,11 @@ pub(crate) fn put_hello(out: &mut BytesMut, HelloMessage { hello, nonce }: &Hell
         put_log_id(out, hello.last.map(log_id));
         out.put_u8(hello.max_feature_level);
         out.put_u8(hello.feature_level);
+        if let Some(claim) = hello.claim {
+            out.put_slice(&[claim.is_active, claim.has_leader, claim.is_sole_member].map(u8::from));
+            out.put_i64_le(claim.last_message_ms);
+            out.put_u64_le(claim.log_end);
+        }
     });
 }
 
@@ -56,6 +62,17 @@ pub(crate) fn read_hello(message: Message) -> Result<HelloMessage, WireError> {
     let term = reader.term()?;
     let last = reader.log_id("last entry")?.map(|last| entry_id(&last));
     let (max_feature_level, feature_level) = (reader.u8("feature level")?, reader.u8("feature level")?);
+    let claim = match group {
+        Some(group) if !reader.is_at_end() => Some(NameClaim {
+            group,
+            is_active: reader.flag("claim")?,
+            has_leader: reader.flag("claim")?,
+            is_sole_member: reader.flag("claim")?,
+            last_message_ms: reader.u64("claim")?.cast_signed(),
+            log_end: reader.u64("claim")?,
+        }),
+        _ => None,
+    };
     reader.expect_end()?;
     let hello = Hello {
         cluster,
@@ -71,6 +88,7 @@ pub(crate) fn read_hello(message: Message) -> Result<HelloMessage, WireError> {
         admin,
         max_feature_level,
         feature_level,
+        claim,
     };
     Ok(HelloMessage { hello, nonce })
 }

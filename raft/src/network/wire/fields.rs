@@ -132,6 +132,10 @@ impl FieldReader {
         self.content
     }
 
+    pub(super) fn is_at_end(&self) -> bool {
+        self.content.is_empty()
+    }
+
     /// Checks that the whole content was read.
     pub(super) fn expect_end(self) -> Result<(), WireError> {
         match self.content.len() {

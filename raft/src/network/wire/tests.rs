@@ -174,9 +174,19 @@ fn handshake_messages_read_back() {
         admin: "host:8081".into(),
         max_feature_level: 2,
         feature_level: 1,
+        claim: None,
     };
     let mut out = BytesMut::new();
-    for hello in [hello.clone(), Hello { group: None, last: None, ..hello }] {
+    let claim = hello.group.map(|group| crate::network::name_claim::NameClaim {
+        group,
+        is_active: true,
+        has_leader: false,
+        is_sole_member: true,
+        last_message_ms: 6,
+        log_end: 7,
+    });
+    for hello in [hello.clone(), Hello { claim, ..hello.clone() }, Hello { group: None, last: None, ..hello }]
+    {
         let hello_message = HelloMessage { hello, nonce: [9; NONCE_BYTES] };
         put_hello(&mut out, &hello_message);
         assert!(out.len() <= HELLO_BYTES_MAX);
