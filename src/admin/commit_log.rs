@@ -18,7 +18,7 @@ use super::response::{NotServed, bad_request, error_response};
 use crate::member::{Member, RunningMember};
 
 /// An answer has at most this many bytes of the log, so that it arrives within the lifetime of a connection.
-const ANSWER_BYTES_MAX: u64 = 2 << 20;
+pub(crate) const ANSWER_BYTES_MAX: u64 = 2 << 20;
 
 /// The answer to `GET /commitlog`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -30,6 +30,8 @@ pub(crate) struct CommitLogView {
     pub(crate) segment_bytes: u64,
     pub(crate) begins_at: u64,
     pub(crate) committed_end: u64,
+    /// True if this member leads, so that this end covers all it acknowledged. Earlier releases omit it.
+    pub(crate) is_current: Option<bool>,
 }
 
 /// Returns the bytes at a physical offset, or `None` if there are none.
@@ -89,6 +91,7 @@ async fn describe(State(server): State<LogServer>) -> Result<Json<CommitLogView>
     let (group, config) = (server.running()?.group, server.member.config());
     let begins_at = group.store().min_physical_offset();
     Ok(Json(CommitLogView {
+        is_current: Some(group.role().ready),
         cluster: config.cluster.clone(),
         broker_name: config.broker_name.clone(),
         group_id: group.status().group_id,

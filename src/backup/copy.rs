@@ -1,10 +1,15 @@
 //! `raftmq backup`: copies the committed log of running groups. A later run copies only what is new.
 
+use std::time::Duration;
+
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use raftmq_api::text::format_bytes;
 use raftmq_world::World;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 
 use super::location::Location;
 use super::manifest::{COMPLETE_FILE, Manifest, Part, UNFINISHED_FILE};
@@ -22,6 +27,12 @@ const PART_BYTES: usize = 16 << 20;
 const PROGRESS_BYTES: u64 = 1 << 30;
 /// A backup begins this many times if the oldest segment expires while it is copied.
 const ATTEMPTS: usize = 3;
+/// This many parts are written at the same time, while the next one is read.
+const WRITES_AT_ONCE: usize = 3;
+const TOO_SLOW_REMEDY: &str = "leave out --rate, or use a faster place";
+/// A backup waits this long for an election.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BackupArgs {
@@ -35,7 +46,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "NAME")]
     broker: Option<String>,
     /// The most bytes a second; 0 is no limit
-    #[arg(long, value_name = "SIZE", default_value = "20MiB", value_parser = |text: &str| size(text).map_err(|expected| format!("expected {expected}")))]
+    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = |text: &str| size(text).map_err(|expected| format!("expected {expected}")))]
     rate: u64,
 }
 
@@ -80,7 +91,7 @@ async fn back_up_before_expiry(
             done => return done,
         }
     }
-    bail!("{Expired}; --rate has to be above the rate of the producers")
+    bail!("{Expired}: {TOO_SLOW_REMEDY}")
 }
 
 /// The members of a group that answer.
@@ -96,26 +107,46 @@ struct Survey {
 async fn survey(client: &AdminClient<'_>) -> anyhow::Result<Survey> {
     let cluster = client.fetch_cluster(&client.addr).await?;
     let mut log = describe(client, &client.addr).await?;
-    let mut members = vec![(cluster.node_id, client.addr.clone())];
+    let mut members = vec![(is_current(client, &client.addr, &log).await, client.addr.clone())];
     let others = cluster.members.iter().filter(|member| member.id != cluster.node_id).map(async |member| {
         let addr = member.admin_address()?;
-        Some((member.id, describe(client, &addr).await.ok()?, addr))
+        Some((describe(client, &addr).await.ok()?, addr))
     });
-    for (node, other, addr) in join_all(others).await.into_iter().flatten() {
+    for (other, addr) in join_all(others).await.into_iter().flatten() {
         if other.group_id == log.group_id {
             log.begins_at = log.begins_at.max(other.begins_at);
             log.committed_end = log.committed_end.max(other.committed_end);
-            members.push((node, addr));
+            members.push((is_current(client, &addr, &other).await, addr));
         }
     }
-    let is_leader = |(node, _): &(u64, String)| Some(*node) == cluster.leader_id;
-    members.sort_by_key(is_leader);
+    members.sort_by_key(|(is_leader, _)| *is_leader);
     Ok(Survey {
         log,
-        has_leader: members.iter().any(is_leader),
+        has_leader: members.iter().any(|(is_leader, _)| *is_leader),
         addresses: members.into_iter().map(|(_, addr)| addr).collect(),
         nodes: cluster.members.iter().map(|member| (member.id, member.raft.clone())).collect(),
     })
+}
+
+/// Returns true if the member leads with a majority. Any other member may be cut off without knowing it.
+async fn is_current(client: &AdminClient<'_>, addr: &str, log: &CommitLogView) -> bool {
+    match log.is_current {
+        Some(is_current) => is_current,
+        None => {
+            client.fetch_cluster(addr).await.is_ok_and(|own| own.ready && own.leader_id == Some(own.node_id))
+        }
+    }
+}
+
+async fn survey_after_election(client: &AdminClient<'_>) -> anyhow::Result<Survey> {
+    let deadline = Instant::now() + LEADER_TIMEOUT;
+    loop {
+        let survey = survey(client).await?;
+        if survey.has_leader || Instant::now() >= deadline {
+            return Ok(survey);
+        }
+        sleep(LEADER_POLL_INTERVAL).await;
+    }
 }
 
 async fn back_up(
@@ -125,9 +156,10 @@ async fn back_up(
     world: &World,
 ) -> anyhow::Result<()> {
     let began_ms = world.clock.now_ms();
-    let Survey { log, addresses, nodes, has_leader } = survey(client).await?;
+    let Survey { log, addresses, nodes, has_leader } = survey_after_election(client).await?;
     let name = &log.broker_name;
-    let mut manifest = Manifest { nodes, began_ms, ..usable_backup(location, &log).await? };
+    let mut manifest =
+        Manifest { nodes, began_ms, is_unconfirmed: !has_leader, ..usable_backup(location, &log).await? };
     let (from, to) = (manifest.end(), log.committed_end);
     ensure!(
         from <= to,
@@ -140,9 +172,11 @@ async fn back_up(
         location.write(&file, source.snapshot(manifest.start).await?.encode()).await?;
     }
     let extent = Extent::exact(log.segment_bytes, from..to);
-    let mut copier =
-        Copier { frames: Frames::new(source, extent)?, extent, location, manifest: &mut manifest };
-    if let Err(error) = copier.copy().await {
+    let (parts, cut_parts) = mpsc::channel(1);
+    let cutter = PartCutter { frames: Frames::new(source, extent)?, extent, parts };
+    let reading = cutter.cut(manifest.parts.last().map(|last| last.chain));
+    let (read, written) = tokio::join!(reading, write_parts(cut_parts, location, &mut manifest));
+    if let Err(error) = written.and(read) {
         // The error of the copy says more than that of this write.
         let _ = manifest.write(location, UNFINISHED_FILE).await;
         return Err(error);
@@ -151,11 +185,22 @@ async fn back_up(
     let size = format_bytes(manifest.end() - manifest.start);
     let last =
         manifest.parts.last().map(|last| format!(", up to entry {}", last.last_entry)).unwrap_or_default();
+    ensure!(
+        has_leader,
+        "no leader has answered, so the backup may lack acknowledged messages. Check that {} reaches its \
+         group, and that this host reaches the admin APIs of the voters. The rest is saved: {size}{last}",
+        client.addr
+    );
     print_line(format_args!("{name}: the backup in {} is complete: {size}{last}", location.name()))?;
-    if !has_leader {
-        print_line(format_args!(
-            "{name}: no leader has answered, so the backup may lack the latest acknowledged messages"
-        ))?;
+    let growth = describe(client, &client.addr).await.map(|now| now.committed_end.saturating_sub(to));
+    if let Ok(growth) = growth
+        && to - from >= PART_BYTES as u64
+        && growth > to - from
+    {
+        tracing::warn!(
+            "{name}: the log has grown by {} meanwhile, faster than it was copied: {TOO_SLOW_REMEDY}",
+            format_bytes(growth)
+        );
     }
     Ok(())
 }
@@ -201,29 +246,50 @@ async fn finish(location: &Location, manifest: &Manifest) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Copies frames into parts, and adds these to a manifest.
-struct Copier<'a> {
-    frames: Frames<MembersLog<'a>>,
-    extent: Extent,
-    location: &'a Location,
-    manifest: &'a mut Manifest,
+/// Writes parts, and adds them to a manifest in their order.
+async fn write_parts(
+    mut parts: mpsc::Receiver<(Part, Vec<u8>)>,
+    location: &Location,
+    manifest: &mut Manifest,
+) -> anyhow::Result<()> {
+    let start = manifest.end();
+    let write = |(part, bytes): (Part, Vec<u8>)| async move {
+        location.write(&part.file_name(), bytes.into()).await.map(|()| part)
+    };
+    let mut written = stream::poll_fn(|context| parts.poll_recv(context)).map(write).buffered(WRITES_AT_ONCE);
+    while let Some(part) = written.next().await.transpose()? {
+        manifest.parts.push(part);
+        let copied = part.end - start;
+        if copied / PROGRESS_BYTES > (part.start - start) / PROGRESS_BYTES {
+            manifest.write(location, UNFINISHED_FILE).await?;
+            print_line(format_args!("{}: {} copied", manifest.broker_name, format_bytes(copied)))?;
+        }
+    }
+    Ok(())
 }
 
-impl Copier<'_> {
-    async fn copy(&mut self) -> anyhow::Result<()> {
-        let mut chain = self.manifest.parts.last().map(|last| last.chain);
+/// Gathers frames into parts.
+struct PartCutter<'a> {
+    frames: Frames<MembersLog<'a>>,
+    extent: Extent,
+    parts: mpsc::Sender<(Part, Vec<u8>)>,
+}
+
+impl PartCutter<'_> {
+    /// Reads the frames behind the one with the checksum `chain`.
+    async fn cut(mut self, mut chain: Option<u32>) -> anyhow::Result<()> {
         self.frames.seek(self.extent.start, chain);
         let (mut bytes, mut last) = (Vec::new(), None::<Frame>);
         while let Some(frame) = self.next_frame(chain).await? {
             let begins_segment = frame.header.physical_offset.is_multiple_of(self.extent.segment_bytes);
             if let Some(last) = last.as_ref().filter(|_| begins_segment || bytes.len() >= PART_BYTES) {
-                self.write_part(std::mem::take(&mut bytes), last).await?;
+                self.end_part(std::mem::take(&mut bytes), last).await?;
             }
             bytes.extend_from_slice(&frame.bytes);
             (chain, last) = (Some(frame.checksum), Some(frame));
         }
         match last {
-            Some(last) => self.write_part(bytes, &last).await,
+            Some(last) => self.end_part(bytes, &last).await,
             None => Ok(()),
         }
     }
@@ -249,17 +315,10 @@ impl Copier<'_> {
         }
     }
 
-    async fn write_part(&mut self, bytes: Vec<u8>, last: &Frame) -> anyhow::Result<()> {
+    async fn end_part(&mut self, bytes: Vec<u8>, last: &Frame) -> anyhow::Result<()> {
         let end = last.header.end();
         let (start, checksum) = (end - bytes.len() as u64, crc32c::crc32c(&bytes));
         let part = Part { start, end, checksum, last_entry: last.header.index, chain: last.checksum };
-        self.location.write(&part.file_name(), bytes.into()).await?;
-        self.manifest.parts.push(part);
-        let [before, copied] = [start, end].map(|at| at - self.extent.start);
-        if copied / PROGRESS_BYTES > before / PROGRESS_BYTES {
-            self.manifest.write(self.location, UNFINISHED_FILE).await?;
-            print_line(format_args!("{}: {} copied", self.manifest.broker_name, format_bytes(copied)))?;
-        }
-        Ok(())
+        self.parts.send((part, bytes)).await.ok().context("a part was not written")
     }
 }

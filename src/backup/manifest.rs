@@ -34,6 +34,9 @@ pub(crate) struct Manifest {
     pub(super) nodes: Vec<(u64, String)>,
     /// The backup has everything that was acknowledged before this time, in ms since the epoch.
     pub(crate) began_ms: i64,
+    /// True if no leader has confirmed that, so that the backup may have less.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_unconfirmed: bool,
     /// The physical offset at which the log begins.
     pub(super) start: u64,
     pub(super) parts: Vec<Part>,
@@ -111,7 +114,7 @@ impl Manifest {
     }
 
     fn decode(bytes: &[u8]) -> anyhow::Result<Self> {
-        const CORRUPT: &str = "it is corrupt; delete it, and make the backup again";
+        const CORRUPT: &str = "it is corrupt; keep the files, and make a backup in another place";
         let ManifestFile { format, checksum, backup } = serde_json::from_slice(bytes).context(CORRUPT)?;
         ensure!(format == FORMAT, "it has format {format}, and this release reads format {FORMAT}");
         ensure!(checksum == crc32c::crc32c(backup.get().as_bytes()), CORRUPT);

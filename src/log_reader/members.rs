@@ -1,17 +1,21 @@
 //! The committed log of a running group. Logs are equal byte for byte, so any member can serve any part.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use raftmq_store::SegmentSnapshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::{LogSource, ReadError};
-use crate::admin::commit_log::CommitLogView;
+use crate::admin::commit_log::{ANSWER_BYTES_MAX, CommitLogView};
 use crate::admin::group_client::AdminClient;
+
+/// This many reads run together. One at a time would wait behind each write of busy producers.
+const READS_AT_ONCE: u64 = 8;
 
 /// The error for a part of the log that retention has deleted.
 #[derive(Debug)]
@@ -39,6 +43,11 @@ pub(crate) struct MembersLog<'a> {
     addresses: VecDeque<String>,
     bytes_per_s_max: Option<u64>,
     next_read_at: Instant,
+    /// Answers of the current member that were read ahead, by physical offset.
+    ahead: BTreeMap<u64, Bytes>,
+    /// The end of the last answer, if that had the full size, so that more is likely to follow.
+    continues_at: Option<u64>,
+    reads_at_once: u64,
 }
 
 impl<'a> MembersLog<'a> {
@@ -47,7 +56,15 @@ impl<'a> MembersLog<'a> {
         addresses: Vec<String>,
         bytes_per_s_max: Option<u64>,
     ) -> Self {
-        Self { client, addresses: addresses.into(), bytes_per_s_max, next_read_at: Instant::now() }
+        Self {
+            client,
+            addresses: addresses.into(),
+            bytes_per_s_max,
+            next_read_at: Instant::now(),
+            ahead: BTreeMap::new(),
+            continues_at: None,
+            reads_at_once: READS_AT_ONCE,
+        }
     }
 
     pub(crate) fn member_count(&self) -> usize {
@@ -57,6 +74,18 @@ impl<'a> MembersLog<'a> {
     /// Asks the current member last from now on.
     pub(crate) fn change_member(&mut self) {
         self.addresses.rotate_left(1);
+        self.ahead.clear();
+    }
+
+    /// Returns the answers from `start` on. One that fails is left to the ordinary read, which reports it.
+    async fn read_ahead(&self, start: u64) -> BTreeMap<u64, Bytes> {
+        let reads = (0..self.reads_at_once).map(|number| async move {
+            let at = start + number * ANSWER_BYTES_MAX;
+            let answer = self.client.get_bytes(&self.addresses[0], &format!("/commitlog/{at}")).await;
+            let (status, bytes) = answer.ok()?;
+            (status == 200 && !bytes.is_empty()).then_some((at, bytes))
+        });
+        join_all(reads).await.into_iter().flatten().collect()
     }
 
     /// Returns the snapshot of the segment at `start`.
@@ -88,9 +117,21 @@ impl<'a> MembersLog<'a> {
 impl LogSource for MembersLog<'_> {
     async fn read(&mut self, at: u64) -> Result<Bytes, ReadError> {
         // Time that was lost is not made up for, as a burst would slow the producers.
-        sleep_until(self.next_read_at).await;
+        if self.bytes_per_s_max.is_some() {
+            sleep_until(self.next_read_at).await;
+        } else if self.continues_at == Some(at) && !self.ahead.contains_key(&at) {
+            self.ahead = self.read_ahead(at).await;
+            // On a slow link, reads that run together exceed their time limit.
+            if !self.ahead.contains_key(&at) {
+                self.reads_at_once /= 2;
+            }
+        }
         let began = Instant::now();
-        let bytes = self.get(&format!("/commitlog/{at}")).await.map_err(ReadError::Failed)?;
+        let bytes = match self.ahead.remove(&at) {
+            Some(bytes) => bytes,
+            None => self.get(&format!("/commitlog/{at}")).await.map_err(ReadError::Failed)?,
+        };
+        self.continues_at = (bytes.len() as u64 == ANSWER_BYTES_MAX).then_some(at + ANSWER_BYTES_MAX);
         if let Some(rate) = self.bytes_per_s_max {
             self.next_read_at = began + Duration::from_secs_f64(bytes.len() as f64 / rate as f64);
         }
