@@ -92,7 +92,7 @@ pub(crate) enum RoleArgs {
     Migrate(Box<MigrateAction>),
     /// Copy running groups to a directory or to S3-compatible storage, or bring such a copy up to date
     Backup(BackupArgs),
-    /// Make the first member of a new group from a backup
+    /// Make the first member of a new group from a backup, or get one topic back
     Restore(RestoreArgs),
     /// Verify or print the log of a stopped member, a running member or a backup
     Log(LogArgs),

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use raftmq_api::time::{format_duration, format_time};
-use raftmq_broker::state::{DedupWindow, Views};
-use raftmq_raft::{FlushMode, ForcedRecovery};
+use raftmq_broker::state::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides, DedupWindow, Views};
+use raftmq_raft::{Change, FlushMode, ForcedRecovery};
 use raftmq_store::{CorruptionPolicy, Identity, OpenFiles, ScrubThrottle, Store, StoreError, StoreOptions};
 use raftmq_world::World;
 
@@ -16,6 +16,9 @@ use crate::output::print_line;
 
 /// The time limit for connecting to another member, and for querying it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) const EXPIRY_NOTICE: &str = "nothing will be deleted, even on a full disk. Check the retention \
+    with `raftmq settings list`, and then run `raftmq settings set expiry_paused false`";
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct RecoverArgs {
@@ -42,6 +45,12 @@ pub(crate) fn raft_address(text: &str) -> Result<String, String> {
 /// Returns true if a member runs at this address. This needs no TLS, so it works without a certificate that the member accepts.
 pub(crate) async fn accepts_connections(address: &str, world: &World) -> bool {
     matches!(tokio::time::timeout(ANSWER_TIMEOUT, world.network.connect(address)).await, Ok(Ok(_)))
+}
+
+/// Returns the first change of a new group, whose messages may be older than its retention.
+pub(crate) fn pause_expiry() -> anyhow::Result<Change> {
+    let setting = ConfigOverride { name: "expiryPaused".to_owned(), value: "true".to_owned() };
+    Ok(Change::new::<ConfigOverrides>(&ConfigOverrideCommand::Put(setting))?)
 }
 
 /// Prints the state of a data directory and, if requested, makes its member the only member of a new group.
@@ -134,13 +143,19 @@ async fn check_recovery(
         if let Ok(Ok(Some(group))) = successor {
             bail!(
                 "node {other} at {address} has gone on already, as the group {group}. A second new group would also have the name \
-                 {broker}. Have this node join that group with an empty directory; use --as-copy to read a copy of this one before"
+                 {broker}. Move this directory aside and have the node join that group, or stop that group \
+                 for good first. --as-copy reads a copy of this directory"
             );
         }
     }
     ensure!(
-        reachable <= voters / 2,
+        reachable <= voters / 2 || others.is_empty() && recovery.is_retired(),
         "{reachable} of {voters} voters are reachable, which is a majority: start this node, and no message is lost"
+    );
+    ensure!(
+        args.force_new_quorum || !recovery.is_retired(),
+        "this directory does not start any more. To go on with it, stop the group that has its name for \
+         good, and use --force-new-quorum"
     );
     if !args.force_new_quorum {
         bail!(
@@ -159,7 +174,7 @@ fn force_new_group(
     address: &str,
     world: &World,
 ) -> anyhow::Result<()> {
-    let recovery = ForcedRecovery::open(store.clone(), node, world)?;
+    let recovery = ForcedRecovery::open(store.clone(), node, world)?.with_first_change(pause_expiry()?);
     let last = recovery.last_entry();
     if args.as_copy {
         let group = recovery.force_new_group_for_copy(address, world)?;
@@ -169,13 +184,14 @@ fn force_new_group(
         print_line(format!(
             "start it with --raft {address}, --peers {node}={address} and its own name server; it ends if it meets its old group"
         ))?;
-        return Ok(());
+        return Ok(print_line(EXPIRY_NOTICE)?);
     }
     let group = recovery.force_new_group(address, world)?;
     print_line(format!("every message that others acknowledged after entry {} is lost", last.index))?;
     print_line(format!("node {node} is now the only member of the new group {group}: start it as usual"))?;
     print_line(
-        "the other nodes need empty directories and --join to return; with their old directories they refuse to start",
+        "the other nodes return with new directories and `raftmq member add`. Move their old ones aside and \
+         keep them, as they may have messages that this one lacks",
     )?;
-    Ok(())
+    Ok(print_line(EXPIRY_NOTICE)?)
 }

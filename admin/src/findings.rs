@@ -8,6 +8,7 @@ use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::text::{counted, format_number, format_rate};
 use raftmq_api::time::format_duration;
 use raftmq_api::*;
+use raftmq_broker::retention::PAUSED_HOLD;
 use raftmq_broker::tasks::Stall;
 use raftmq_message::topic::RETRY_PREFIX;
 
@@ -110,7 +111,14 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
             "The broker's page counts them by reason, and the log of its leader has examples.",
         ));
     }
-    if let Some(hold) = leader.and_then(|leader| leader.retention_hold.as_ref()) {
+    let hold = leader.and_then(|leader| leader.retention_hold.as_deref());
+    if hold == Some(PAUSED_HOLD) {
+        found.push(finding(
+            Warning,
+            "Expiry is paused, as after a restore: nothing is deleted, so the disks will fill.".to_owned(),
+            "Check the retention, and then run `raftmq settings set expiry_paused false`.",
+        ));
+    } else if let Some(hold) = hold {
         found.push(finding(
             Info,
             format!("Expired messages are kept, as their segment contains {hold}."),

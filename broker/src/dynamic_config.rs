@@ -95,6 +95,8 @@ pub struct RetentionSettings {
     pub is_forced: bool,
     /// Messages that a consumer group has not consumed are kept for this additional time.
     pub unconsumed: Duration,
+    /// While this is true nothing expires, whatever the other settings say. A restore sets it.
+    pub is_paused: bool,
 }
 
 impl Default for RetentionSettings {
@@ -109,6 +111,7 @@ impl Default for RetentionSettings {
             disk_forced: 85,
             is_forced: true,
             unconsumed: Duration::ZERO,
+            is_paused: false,
         }
     }
 }
@@ -244,7 +247,7 @@ macro_rules! setting {
 }
 
 /// The settings that operators can change at run time.
-static SETTINGS: [SettingSpec; 26] = [
+static SETTINGS: [SettingSpec; 27] = [
     setting!("autoCreateTopicEnable", BOOL_VALUES, auto_create_topic),
     setting!("autoCreateSubscriptionGroup", BOOL_VALUES, auto_create_group),
     SettingSpec {
@@ -330,6 +333,7 @@ static SETTINGS: [SettingSpec; 26] = [
             Some(())
         },
     },
+    setting!("expiryPaused", BOOL_VALUES, retention.is_paused),
     setting!("cleanFileForciblyEnable", BOOL_VALUES, retention.is_forced),
     SettingSpec {
         name: "commitLogMaxBytes",

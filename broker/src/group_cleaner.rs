@@ -105,7 +105,7 @@ impl<C: Connection> GroupCleaner<C> {
     /// Returns the time after which unused groups are deleted; `None` if unused groups are kept.
     fn retention_time(&self) -> Option<Duration> {
         let config = self.dynamic_config.current();
-        config.unused_group_retention.filter(|_| config.auto_create_group)
+        config.unused_group_retention.filter(|_| config.auto_create_group && !config.retention.is_paused)
     }
 
     /// A change that fails holds up no other. Full disks refuse to mark groups, but still delete them.

@@ -55,6 +55,8 @@ use scan::{ExpiryDecision, ExpiryStep, RetentionScan};
 
 pub use needed_messages::{RetentionHold, UnconsumedLoss};
 
+/// The reason of the hold while expiry is paused.
+pub const PAUSED_HOLD: &str = "messages that stay until `raftmq settings set expiry_paused false`";
 /// The longest pause between two scans; RocketMQ's interval.
 const RETENTION_SCAN_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// With a short retention time, the scan interval is the retention time divided by this number, but at least
@@ -133,7 +135,7 @@ impl Retention {
 
     /// Returns the reason why the last scan kept an expired segment; `None` if the scan kept no expired segment.
     pub fn hold(&self) -> Option<RetentionHold> {
-        self.status.lock().hold.clone()
+        self.paused_hold().or_else(|| self.status.lock().hold.clone())
     }
 
     /// Returns how many messages expired before they were consumed, by consumer group and topic.
@@ -176,6 +178,7 @@ impl Retention {
         let log = self.replica.store().log();
         let mut previous = (self.clock.monotonic(), log.end());
         let open = transactions.open_transactions();
+        let mut paused_term = None;
         let mut paused_until = Duration::ZERO;
         self.take_census(&open).await;
         loop {
@@ -191,6 +194,12 @@ impl Retention {
             let is_requested = self.wait_for_scan(&settings, is_fast || !full_disks.is_empty()).await;
             self.take_census(&open).await;
             let Ok(term) = self.replica.leader_term() else { continue };
+            if settings.is_paused {
+                if paused_term.replace(term) != Some(term) {
+                    tracing::info!("nothing expires until `raftmq settings set expiry_paused false`");
+                }
+                continue;
+            }
             if !is_requested && self.clock.monotonic() < paused_until {
                 continue;
             }
@@ -224,6 +233,15 @@ impl Retention {
                 None => step.fail("its scan has panicked"),
             }
         }
+    }
+
+    /// Returns the hold of the whole log while expiry is paused.
+    fn paused_hold(&self) -> Option<RetentionHold> {
+        self.dynamic_config.current().retention.is_paused.then(|| RetentionHold {
+            physical_offset: self.replica.store().min_physical_offset(),
+            by: PAUSED_HOLD.to_owned(),
+            until_leader_acts: false,
+        })
     }
 
     /// Counts the pending messages. If they cannot be read now, the last count stays.

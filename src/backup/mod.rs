@@ -8,10 +8,14 @@
 //! | `source` | reads the log in a backup |
 //! | `copy` | makes a backup, or brings it up to date |
 //! | `restore` | makes a data directory from a backup |
+//! | `topic_history` | finds the settings and messages of one topic in a backup |
+//! | `restore_topic` | sends them to a running group |
 
 mod bucket_settings;
 pub(crate) mod copy;
 mod location;
 mod manifest;
 pub(crate) mod restore;
+mod restore_topic;
 pub(crate) mod source;
+mod topic_history;

@@ -1,6 +1,6 @@
 //! `raftmq restore`: makes the data directory of a new group's first member from a backup.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
@@ -13,13 +13,14 @@ use raftmq_store::{CorruptionPolicy, EntryId, Identity, SegmentSnapshot, Store};
 use raftmq_world::World;
 
 use super::manifest::Manifest;
+use super::restore_topic::{self, TopicArgs};
 use super::source::BackupLog;
 use crate::log_reader::{Found, Frames};
 use crate::output::print_line;
-use crate::recover::{accepts_connections, open_store, raft_address};
+use crate::recover::{EXPIRY_NOTICE, accepts_connections, open_store, pause_expiry, raft_address};
 
 /// The reason with which a node refuses to start in the directory until the restore is complete.
-const UNFINISHED: &str = "`raftmq restore` has not finished this directory: empty it, and restore again";
+const UNFINISHED: &str = "`raftmq restore` has not finished this directory: restore into a new one";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreArgs {
@@ -27,8 +28,8 @@ pub(crate) struct RestoreArgs {
     #[arg(value_name = "PLACE")]
     place: String,
     /// The data directory to create. For additional groups of a node it is groups/NAME in the node's directory
-    #[arg(long)]
-    dir: PathBuf,
+    #[arg(long, required_unless_present = "topic")]
+    dir: Option<PathBuf>,
     /// The number of the node that gets the directory
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     id: u16,
@@ -44,11 +45,21 @@ pub(crate) struct RestoreArgs {
     /// Make a copy that is served beside the old group, with addresses and a name server of its own, and never replaces that group
     #[arg(long, requires = "raft")]
     as_copy: bool,
+    #[command(flatten)]
+    topic: TopicArgs,
 }
 
 pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()> {
-    let (node, dir) = (u64::from(args.id), args.dir.display());
     let backup = BackupLog::open(&args.place, args.broker.as_deref()).await?;
+    if backup.manifest.is_unconfirmed {
+        print_line("no leader answered the last run of this backup, so it may be older than its date")?;
+    }
+    let Some(path) = &args.dir else {
+        let world = crate::security::command_world(world)?;
+        return Box::pin(restore_topic::run(&args.topic, &backup, args.before_entry, world)).await;
+    };
+    let node = u64::from(args.id);
+    let dir = path.display();
     let (manifest, extent, snapshot) = (backup.manifest.clone(), backup.extent(), backup.snapshot().await?);
     let frames = Frames::new(backup, extent)?;
     let old_group: GroupId = manifest.group_id.parse().context("read the group's id in the backup")?;
@@ -59,15 +70,16 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
         .or(old_address)
         .with_context(|| format!("the old group had no node {node}: set --raft HOST:PORT"))?;
     check_last_entry(args.before_entry, &manifest, snapshot.as_ref())?;
-    check_directory(args, &manifest, world)?;
+    check_directory(args, path, &manifest, world)?;
     if !args.as_copy {
         check_old_group_is_gone(&manifest, world).await?;
     }
     let Manifest { cluster, broker_name, segment_bytes, began_ms, .. } = manifest;
     let identity = Identity { cluster, broker_name, node_id: node, segment_bytes };
-    let store = create_store(args, &identity, snapshot.as_ref(), world)?;
+    let store = create_store(path, &identity, snapshot.as_ref(), world)?;
     let restored = append_log(&store, frames, args.before_entry).await.and_then(|messages| {
-        let recovery = ForcedRecovery::open_restored(store.clone(), node, old_group, world)?;
+        let recovery = ForcedRecovery::open_restored(store.clone(), node, old_group, world)?
+            .with_first_change(pause_expiry()?);
         let group = if args.as_copy {
             recovery.force_new_group_for_copy(&address, world)
         } else {
@@ -77,16 +89,14 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
     });
     let closed = store.close();
     let (messages, last, group) =
-        restored.with_context(|| format!("{dir} is incomplete, and has to be emptied"))?;
+        restored.with_context(|| format!("{dir} is incomplete, so no node starts in it"))?;
     closed.context("close the directory")?;
     let age = format_duration(world.clock.now_ms().saturating_sub(began_ms).max(0).unsigned_abs());
     let (cluster, name, address) =
         (one_line(&identity.cluster), one_line(&identity.broker_name), one_line(&address));
     print_line(format_args!("{name} is restored up to entry {last}, with {}", counted(messages, "message")))?;
-    print_line(format_args!(
-        "the backup is from {}, {age} ago; messages that are older than the retention expire at the start",
-        format_time(began_ms)
-    ))?;
+    print_line(format_args!("the backup is from {}, {age} ago", format_time(began_ms)))?;
+    print_line(EXPIRY_NOTICE)?;
     print_line(format_args!("node {node} is the only member of the new group {group}. Start it with:"))?;
     Ok(print_line(format_args!(
         "  --id {node} --dir {dir} --raft {address} --peers {node}={address} --cluster {cluster} --broker-name {name} --segment-size {segment_bytes}"
@@ -108,13 +118,18 @@ fn check_last_entry(
     }
 }
 
-fn check_directory(args: &RestoreArgs, manifest: &Manifest, world: &World) -> anyhow::Result<()> {
-    let dir = args.dir.display();
-    let files = world.disk.list(&args.dir).with_context(|| format!("list {dir}"))?;
+fn check_directory(
+    args: &RestoreArgs,
+    path: &Path,
+    manifest: &Manifest,
+    world: &World,
+) -> anyhow::Result<()> {
+    let dir = path.display();
+    let files = world.disk.list(path).with_context(|| format!("list {dir}"))?;
     let is_empty = files.iter().all(|path| path.ends_with("lost+found") || path.ends_with("groups"));
     ensure!(is_empty, "{dir} is not empty: name a new directory");
     let needed = manifest.end() - manifest.start;
-    let absolute = std::path::absolute(&args.dir)?;
+    let absolute = std::path::absolute(path)?;
     let free =
         absolute.ancestors().find_map(|dir| world.disk.usage(dir).ok()).map_or(u64::MAX, |usage| usage.free);
     ensure!(
@@ -132,7 +147,8 @@ async fn check_old_group_is_gone(manifest: &Manifest, world: &World) -> anyhow::
         join_all(manifest.nodes.iter().map(|(_, address)| accepts_connections(address, world))).await;
     match manifest.nodes.iter().zip(answers).find(|(_, answers)| *answers) {
         Some(((node, address), _)) => bail!(
-            "node {node} of the old group answers at {address}. Stop it for good; if it has its data, `raftmq recover` loses less than a backup. \
+            "node {node} of the old group answers at {address}, or an earlier restore does. Stop it for \
+             good; if it has its data, `raftmq recover` loses less than a backup. \
              To read the backup while the group runs, add --as-copy"
         ),
         None => Ok(()),
@@ -141,19 +157,19 @@ async fn check_old_group_is_gone(manifest: &Manifest, world: &World) -> anyhow::
 
 /// Creates a store whose log is empty and begins at the snapshot. No node starts in it.
 fn create_store(
-    args: &RestoreArgs,
+    path: &Path,
     identity: &Identity,
     snapshot: Option<&SegmentSnapshot>,
     world: &World,
 ) -> anyhow::Result<Arc<Store>> {
-    let store = open_store(&args.dir, identity, CorruptionPolicy::Refuse, world)?;
+    let store = open_store(path, identity, CorruptionPolicy::Refuse, world)?;
     ForcedRecovery::bar_until_forced(store.clone(), identity.node_id, UNFINISHED, world)?;
     if snapshot.is_none() {
         return Ok(store);
     }
     store.schedule_restore(snapshot)?;
     store.close()?;
-    open_store(&args.dir, identity, CorruptionPolicy::Refuse, world)
+    open_store(path, identity, CorruptionPolicy::Refuse, world)
 }
 
 /// Appends the entries of a backup as a follower would, and returns the number of their messages.

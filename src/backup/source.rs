@@ -9,6 +9,7 @@ use super::manifest::{COMPLETE_FILE, Manifest, Part};
 use crate::log_reader::{Extent, LogSource, ReadError};
 
 /// The last complete backup of a broker group.
+#[derive(Clone)]
 pub(crate) struct BackupLog {
     location: Location,
     pub(crate) manifest: Manifest,

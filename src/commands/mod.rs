@@ -14,5 +14,5 @@ mod details;
 pub(crate) mod examples;
 pub(crate) mod nouns;
 pub(crate) mod operator;
-mod remote;
+pub(crate) mod remote;
 pub(crate) mod terminal;

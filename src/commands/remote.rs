@@ -17,14 +17,14 @@ use crate::causes::with_causes;
 /// The next address is tried too if the one before has not answered in this time.
 const NEXT_NODE_DELAY: Duration = Duration::from_millis(50);
 
-pub(super) struct RemoteService {
+pub(crate) struct RemoteService {
     network: Arc<dyn Network>,
     addresses: Vec<String>,
     chosen: OnceCell<String>,
 }
 
 impl RemoteService {
-    pub(super) fn new(network: Arc<dyn Network>, addresses: Vec<String>) -> Self {
+    pub(crate) fn new(network: Arc<dyn Network>, addresses: Vec<String>) -> Self {
         let only = addresses.first().filter(|_| addresses.len() == 1).cloned();
         Self { network, addresses, chosen: OnceCell::new_with(only) }
     }

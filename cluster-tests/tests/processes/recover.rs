@@ -1,9 +1,11 @@
 //! Tests `raftmq recover`, which turns one surviving member into a new group after a majority of the members is lost for good.
 
-use raftmq_cluster_tests::harness::{Group, GroupOptions};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, raftmq_binary};
 use raftmq_cluster_tests::readback::read_back;
+use raftmq_cluster_tests::released::released_binary;
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 
+use crate::folder::Folder;
 use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
 
 #[test]
@@ -29,6 +31,10 @@ fn last_member_forces_new_group_and_others_rejoin() {
 
     let output = group.run_recover_command(1, "--force-new-quorum").unwrap();
     assert!(output.contains("is lost"), "{output}");
+    group.start_node(1).unwrap();
+    group.wait_ready(TIMEOUT).unwrap();
+    Folder::new().expect(&format!("send Orders new --namesrv {}", group.name_servers()), 0, "offset 0");
+    group.kill_node(1).unwrap();
 
     // Nodes 2 and 3 come back after all. As a majority of the old group they elect a leader and serve, but they must exit as soon
     // as they learn of the new group from node 1.
@@ -63,4 +69,21 @@ fn last_member_forces_new_group_and_others_rejoin() {
     assert_ne!(group.wait_ready(TIMEOUT).unwrap().node_id, 1);
     let verdict = read_back(&options, &history).unwrap();
     assert!(verdict.is_clean() && verdict.read >= SERVING_ACKS_MIN, "{verdict}");
+}
+
+#[test]
+fn member_of_the_last_release_stops_when_it_meets_a_recovered_group() {
+    let _shared = share_machine();
+    let dir = tempfile::tempdir().unwrap();
+    let Some(released) = released_binary(dir.path()).unwrap() else { return };
+    let mut group = crate::upgrade::start_released_group(released);
+    group.kill_all().unwrap();
+    let recover = format!("recover --force-new-quorum --dir {}", group.node(1).dir().display());
+    Folder::new().expect(&recover, 0, "expiry_paused");
+    group.set_binary(1, &raftmq_binary().unwrap()).unwrap();
+    group.start_node(1).unwrap();
+    group.wait_ready(TIMEOUT).unwrap();
+    let exit = group.run_until_exit(2, &[], TIMEOUT).unwrap();
+    assert!(exit.output.contains("has gone on as a new group"), "{exit:?}");
+    assert_eq!(group.wait_ready(TIMEOUT).unwrap().node_id, 1);
 }

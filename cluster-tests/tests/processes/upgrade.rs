@@ -132,7 +132,7 @@ fn rollback_works_after_messages_have_expired() {
 }
 
 /// Starts a group that runs `binary`, the program of an earlier release.
-fn start_released_group(binary: PathBuf) -> Group {
+pub(crate) fn start_released_group(binary: PathBuf) -> Group {
     let binary = Some(binary);
     let options = GroupOptions { segment_size: "256KiB".to_owned(), binary, ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();

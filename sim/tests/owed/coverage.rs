@@ -15,6 +15,7 @@ const REASONS: &[(&str, &str)] = &[
     ("100006", "it carries the actions of the operations table between members"),
     ("100 102 order", "only name servers and producers read them"),
     ("disk_max_used disk_clean_forcibly no_forced_cleaning", "they need the simulator's full disks"),
+    ("expiry_paused", "the model requires that messages expire"),
     ("busy_after_ms", "it needs concurrent sends to a slow disk"),
     ("store_replies trace", "they concern only system topics"),
     ("queue.type cleanup.policy reserve.time priority.factor", "the broker accepts only the default"),

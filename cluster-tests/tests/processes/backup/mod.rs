@@ -1,6 +1,7 @@
 //! `raftmq backup`, `raftmq restore` and `raftmq log`.
 
 mod bucket;
+mod topic;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -184,6 +185,7 @@ fn backup_follows_retention_and_reports_a_flipped_byte_in_any_file() {
     })
     .unwrap();
     site.fill("New");
+    site.client("send Old kept", "");
     site.manage("backup copy", "is complete");
     let files = site.files();
     assert!(!files.contains_key(old_parts.keys().next().unwrap()));
@@ -206,10 +208,57 @@ fn backup_follows_retention_and_reports_a_flipped_byte_in_any_file() {
     site.folder.expect("log verify --backup copy", 1, "the file is missing");
     site.manage("backup copy", "is complete");
     site.folder.expect("log verify --backup copy", 0, "everything is intact");
+    // The settings of this topic are in the snapshot.
+    site.manage("restore copy --topic Old --into Again", "is restored");
     let received = site.client("receive New --json", "");
     site.lose_and_restore();
     assert_eq!(sorted_lines(&site.client("receive New --json", "")), sorted_lines(&received));
     assert_eq!(received.lines().count(), 100);
+}
+
+#[test]
+fn backup_without_a_leader_fails_and_its_restored_group_deletes_nothing_until_told() {
+    let _shared = share_machine();
+    let mut site = Site::start();
+    site.fill("Orders");
+    let leader = site.group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
+    (1..=3).filter(|node| *node != leader).for_each(|node| site.group.kill_node(node).unwrap());
+    wait_until("the lease to end", || site.group.status(leader).is_some_and(|status| !status.ready));
+    site.folder.expect(&format!("backup copy {}", site.admin(leader)), 1, "no leader has answered");
+    site.folder.expect("restore copy --dir old --as-copy --raft 127.0.0.1:1", 0, "older than its date");
+
+    site.lose_and_restore();
+    site.manage("settings set retention_ms 1 --yes", "");
+    site.manage("settings set retention_bytes 65536 --yes", "");
+    site.manage("cluster show", "Expiry is paused");
+    let leader = site.group.wait_ready(TIMEOUT).unwrap().node_id;
+    wait_until("a scan", || site.group.node(leader).log().contains("nothing expires until"));
+    assert_eq!(site.client("receive Orders", "").lines().count(), 100);
+    site.manage("settings set expiry_paused false --yes", "");
+    let has_expired = |group: &Group| (group.status(1)?.min_physical_offset > 0).then_some(());
+    site.group.wait_for(TIMEOUT, "a segment to be deleted", has_expired).unwrap();
+}
+
+#[test]
+fn second_restore_stops_beside_the_first_and_can_be_chosen_later() {
+    let _shared = share_machine();
+    let mut site = Site::start();
+    site.manage("backup copy", "is complete");
+    site.group.kill_all().unwrap();
+    for node in [1, 2] {
+        site.group.remove_node_dir(node).unwrap();
+        let dir = site.group.node(node).dir().display();
+        site.folder.expect(&format!("restore copy --id {node} --dir {dir}"), 0, "expiry_paused");
+    }
+    for (serving, stopping) in [(1, 2), (2, 1)] {
+        site.group.start_node(serving).unwrap();
+        site.group.wait_ready(TIMEOUT).unwrap();
+        let exit = site.group.run_until_exit(stopping, &[], TIMEOUT).unwrap();
+        assert!(exit.output.contains("Keep this directory"), "{exit:?}");
+        assert_eq!(site.group.wait_ready(TIMEOUT).unwrap().node_id, serving);
+        site.group.kill_node(serving).unwrap();
+        site.group.run_recover_command(stopping, "--force-new-quorum").unwrap();
+    }
 }
 
 fn sorted_lines(text: &str) -> Vec<&str> {

@@ -1,0 +1,50 @@
+//! `raftmq restore --topic`.
+
+use super::*;
+
+/// Returns the messages of a topic by queue and offset, without the fields that a restore changes.
+fn content(site: &Site, topic: &str) -> BTreeMap<(u64, u64), Value> {
+    let parse = |line: &str| {
+        let mut message: Value = serde_json::from_str(line).unwrap();
+        message["stored_ms"].take();
+        message["topic"].take();
+        ((message["queue"].as_u64().unwrap(), message["offset"].as_u64().unwrap()), message)
+    };
+    site.client(&format!("receive {topic} --json"), "").lines().map(parse).collect()
+}
+
+#[test]
+fn deleted_topic_returns_with_its_queues_order_ids_and_settings() {
+    let _shared = share_machine();
+    let site = Site::start();
+    site.manage("topic create Orders --queues 16 --attribute dedup.window.ms=654321", "");
+    fs::write(site.folder.path("lines"), (0..20).map(|n| format!("{n}\n")).collect::<String>()).unwrap();
+    site.client("send Orders --file lines --property __SHARDINGKEY=account --tag paid", "");
+    let keyed = content(&site, "Orders");
+    assert!(keyed.iter().all(|((_, offset), message)| message["body"].as_str() == Some(&offset.to_string())));
+    site.manage("backup early", "is complete");
+    site.client("send Orders --file lines", "");
+    site.client("send Orders delayed --delay 1s", "");
+    wait_until("the delayed message", || content(&site, "Orders").len() == 41);
+    let original = content(&site, "Orders");
+    site.manage("topic delete Orders --yes", "");
+    site.manage("backup copy", "is complete");
+
+    // The early backup leaves the topic as an interrupted run would.
+    site.manage("restore early --topic Orders", "with 20 messages");
+    site.manage("restore copy --topic Orders", "with 21 messages; it had 20 already");
+    site.manage("restore copy --topic Orders", "with 0 messages");
+    assert_eq!(content(&site, "Orders"), original);
+    site.manage("topic show Orders --json", "654321");
+
+    let refuses = |flags: &str, reason| {
+        site.folder.expect(&format!("restore copy {flags} {}", site.admin(2)), 1, reason)
+    };
+    site.client("send Other newer", "");
+    refuses("--topic Orders --into Other", "has other messages");
+    site.manage("restore copy --topic Orders --into Other --append", "with 41 messages");
+    wait_until("the new queues", || content(&site, "Other").len() == 42);
+    refuses("--topic Missing", "has no messages");
+    site.manage("backup copy", "is complete");
+    refuses("--topic Orders", "Choose one");
+}

@@ -1,0 +1,272 @@
+//! `raftmq restore --topic`: sends a topic's messages from a backup to the same queues of a running group.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use raftmq_api::text::counted;
+use raftmq_api::{ChangeTopic, CreateTopic, ProblemKind, Service, TopicPermission};
+use raftmq_broker::perm;
+use raftmq_broker::state::Topic;
+use raftmq_client::{
+    Client, ClientConfig, Message, MessageExt, MessageQueue, Producer, PullConsumer, PullOptions,
+};
+use raftmq_message::properties::{self, names};
+use raftmq_message::record::sys_flag;
+use raftmq_message::topic::{RETRY_PREFIX, is_system_topic};
+use raftmq_world::World;
+use tokio::time::{Instant, sleep};
+
+use super::source::BackupLog;
+use super::topic_history::{self, TopicMessages};
+use crate::admin::group_client::AdminClient;
+use crate::commands::remote::RemoteService;
+use crate::commands::terminal::with_progress;
+use crate::output::print_line;
+
+/// Messages of about this size are read, and then sent to their queues at the same time.
+const ROUND_BYTES: usize = 16 << 20;
+/// This many queues have a message in flight.
+const QUEUES_AT_ONCE: usize = 64;
+/// The name servers have this long to learn of the topic.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(30);
+const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct TopicArgs {
+    /// Send only this topic to the running group, with its settings, its queues and their order
+    #[arg(long, conflicts_with_all = ["dir", "id", "raft", "as_copy"])]
+    topic: Option<String>,
+    /// With --topic: the name that the topic gets. Default: its old one
+    #[arg(long, value_name = "TOPIC", conflicts_with = "dir")]
+    into: Option<String>,
+    /// With --topic: store all messages behind those that the topic has now
+    #[arg(long, conflicts_with = "dir")]
+    append: bool,
+    /// With --topic: the admin API of a member of the running group
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081", conflicts_with = "dir")]
+    addr: String,
+    /// With --topic: name servers as host:port;host:port. Default: those of that member
+    #[arg(long, value_name = "LIST", conflicts_with = "dir")]
+    namesrv: Option<String>,
+}
+
+/// The number of messages in each queue.
+type QueueCounts = BTreeMap<i32, u64>;
+
+/// The topic in the running group.
+struct Target {
+    service: RemoteService,
+    client: Client,
+    broker: String,
+    topic: String,
+}
+
+pub(super) async fn run(
+    args: &TopicArgs,
+    backup: &BackupLog,
+    before_entry: Option<u64>,
+    world: World,
+) -> anyhow::Result<()> {
+    let name = args.topic.as_deref().context("name --dir or --topic")?;
+    let target = Target::connect(args, name, &backup.manifest.broker_name, world).await?;
+    let finding = Box::pin(topic_history::find(backup, name, before_entry));
+    let incarnation = with_progress(finding, || "Reading the backup".to_owned()).await?;
+    let settings = incarnation.settings.as_ref().context("the backup lacks the topic's settings")?;
+    let messages = || TopicMessages::new(backup, name, &incarnation);
+    let queues = incarnation.queues.max(settings.queues());
+    let is_new = target.create(queues).await?;
+    let present_queues = target.wait_for_route().await?;
+    let restored =
+        if args.append { QueueCounts::new() } else { target.count_restored(queues, messages()?).await? };
+    let skipped: u64 = restored.values().sum();
+    let keeps_settings = args.append && !is_new;
+    if skipped < incarnation.messages {
+        let queues = Some(queues.max(present_queues));
+        let open = ChangeTopic { read_queues: queues, write_queues: queues, ..target.change() };
+        target.service.execute(open.into()).await?;
+        let sent = AtomicU64::new(skipped);
+        let progress =
+            || format!("{} of {} messages are restored", sent.load(Ordering::Relaxed), incarnation.messages);
+        let remedy = if args.append { "another run appends all again" } else { "another run continues" };
+        let sending = Box::pin(target.send_all(messages()?, restored, &sent));
+        with_progress(sending, progress).await.with_context(|| format!("{}, and {remedy}", progress()))?;
+    }
+    // The permission and the type of messages come last, as they may forbid the sends.
+    if !keeps_settings {
+        target.apply(settings).await?;
+    }
+    let sent = counted(incarnation.messages - skipped, "message");
+    let before = if skipped > 0 { format!("; it had {skipped} already") } else { String::new() };
+    print_line(format_args!("{} on {} is restored with {sent}{before}", target.topic, target.broker))?;
+    Ok(print_line("consumer groups do not get their offsets back: see `raftmq offset reset --help`")?)
+}
+
+impl Target {
+    async fn connect(args: &TopicArgs, name: &str, broker: &str, world: World) -> anyhow::Result<Self> {
+        let topic = args.into.as_deref().unwrap_or(name).to_owned();
+        ensure!(
+            !is_system_topic(&topic) && !topic.starts_with(RETRY_PREFIX),
+            "the broker writes {topic} itself: name another topic with --into"
+        );
+        let admin = AdminClient { network: &*world.network, addr: args.addr.clone(), broker: None };
+        let cluster = admin.fetch_cluster(&args.addr).await.context("--addr has to name a running member")?;
+        let name_servers = args.namesrv.clone().unwrap_or(cluster.name_servers.join(";"));
+        let service = RemoteService::new(world.network.clone(), vec![args.addr.clone()]);
+        let client = Client::new(ClientConfig { world, ..ClientConfig::new(&name_servers) });
+        client.cluster_info().await.context("name the group's name servers with --namesrv")?;
+        Ok(Self { service, client, broker: broker.to_owned(), topic })
+    }
+
+    fn queue(&self, queue_id: i32) -> MessageQueue {
+        MessageQueue { topic: self.topic.clone(), broker_name: self.broker.clone(), queue_id }
+    }
+
+    fn change(&self) -> ChangeTopic {
+        ChangeTopic { topic: self.topic.clone(), broker: Some(self.broker.clone()), ..ChangeTopic::default() }
+    }
+
+    /// Creates the topic, or returns false if it exists.
+    async fn create(&self, queues: u32) -> anyhow::Result<bool> {
+        let ChangeTopic { topic, broker, .. } = self.change();
+        let new = CreateTopic { topic, broker, queues: Some(queues), ..CreateTopic::default() };
+        match self.service.execute(new.into()).await {
+            Ok(_) => Ok(true),
+            Err(problem) if problem.kind == ProblemKind::Exists => Ok(false),
+            Err(problem) => Err(problem.into()),
+        }
+    }
+
+    async fn apply(&self, settings: &Topic) -> anyhow::Result<()> {
+        let change = ChangeTopic {
+            read_queues: Some(settings.read_queues),
+            write_queues: Some(settings.write_queues),
+            permission: Some(match settings.perm & (perm::READ | perm::WRITE) {
+                0 => TopicPermission::None,
+                perm::READ => TopicPermission::Read,
+                perm::WRITE => TopicPermission::Write,
+                _ => TopicPermission::Both,
+            }),
+            ordered: Some(settings.order),
+            attributes: settings.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+            ..self.change()
+        };
+        self.service
+            .execute(change.into())
+            .await
+            .context("the messages are restored, but not the settings")?;
+        Ok(())
+    }
+
+    /// Returns the topic's number of queues once the name servers know it.
+    async fn wait_for_route(&self) -> anyhow::Result<u32> {
+        let deadline = Instant::now() + ROUTE_TIMEOUT;
+        while Instant::now() < deadline {
+            if let Ok(routed) = self.client.routes().get(&self.topic).await
+                && let Some(own) = routed.route.queues.iter().find(|own| own.broker_name == self.broker)
+            {
+                return Ok(own.read_queues.max(own.write_queues));
+            }
+            sleep(ROUTE_POLL_INTERVAL).await;
+            self.client.routes().refresh_all().await;
+        }
+        bail!("the name servers do not list {} on {}: check --namesrv", self.topic, self.broker)
+    }
+
+    /// Returns how far an earlier run came. Each queue must end with the backup's message of that place.
+    async fn count_restored(
+        &self,
+        queues: u32,
+        mut messages: TopicMessages<'_>,
+    ) -> anyhow::Result<QueueCounts> {
+        let consumer = PullConsumer::new(self.client.clone(), "TOOLS_CONSUMER")?;
+        let mut counts = QueueCounts::new();
+        for id in 0..queues.cast_signed() {
+            if let end @ 1.. = self.client.max_offset(&self.queue(id)).await? {
+                counts.insert(id, end.cast_unsigned());
+            }
+        }
+        let mut unchecked = counts.clone();
+        while !unchecked.is_empty()
+            && let Some(old) = messages.next().await?
+        {
+            let Some(remaining) = unchecked.get_mut(&old.queue_id) else { continue };
+            *remaining -= 1;
+            if *remaining == 0 {
+                let offset = counts[&old.queue_id].cast_signed() - 1;
+                let last = consumer.pull(&self.queue(old.queue_id), offset, PullOptions::default()).await?;
+                let is_same = |new: &MessageExt| {
+                    new.body == old.body && (old.message_id.is_none() || new.message_id == old.message_id)
+                };
+                if !last.messages.first().is_some_and(is_same) {
+                    break;
+                }
+                unchecked.remove(&old.queue_id);
+            }
+        }
+        ensure!(
+            unchecked.is_empty(),
+            "{} has other messages, so the restored ones would come behind newer ones. Restore --into \
+             another topic, or accept that order with --append",
+            self.topic
+        );
+        Ok(counts)
+    }
+
+    /// Sends all messages but the first `skipped` of each queue. A queue gets one message at a time.
+    async fn send_all(
+        &self,
+        mut messages: TopicMessages<'_>,
+        mut skipped: QueueCounts,
+        sent: &AtomicU64,
+    ) -> anyhow::Result<()> {
+        let producer = &Producer::new(self.client.clone(), "raftmq-restore")?;
+        loop {
+            let mut round = BTreeMap::<i32, Vec<Message>>::new();
+            let mut bytes = 0;
+            while bytes < ROUND_BYTES
+                && let Some(old) = messages.next().await?
+            {
+                if let Some(remaining @ 1..) = skipped.get_mut(&old.queue_id) {
+                    *remaining -= 1;
+                    continue;
+                }
+                bytes += size_of::<MessageExt>() + old.body.len() + old.properties.len();
+                round.entry(old.queue_id).or_default().push(self.copy_of(old)?);
+            }
+            if round.is_empty() {
+                return Ok(());
+            }
+            let send_queue = |(id, copies): (i32, Vec<Message>)| async move {
+                for copy in copies {
+                    producer.send_to(&copy, &self.queue(id)).await?;
+                    sent.fetch_add(1, Ordering::Relaxed);
+                }
+                anyhow::Ok(())
+            };
+            stream::iter(round).map(Ok).try_for_each_concurrent(QUEUES_AT_ONCE, send_queue).await?;
+        }
+    }
+
+    /// Returns a message that is stored at once, as the delay or the transaction of the old one is over.
+    fn copy_of(&self, old: MessageExt) -> anyhow::Result<Message> {
+        ensure!(
+            old.sys_flag & sys_flag::COMPRESSED == 0,
+            "message {} of queue {} cannot be decompressed: restore the group with --as-copy to read it",
+            old.queue_offset,
+            old.queue_id
+        );
+        let waits = |name: &str| {
+            [names::DELAY, names::PGROUP].contains(&name)
+                || name.starts_with("TIMER_")
+                || name.starts_with("TRAN_")
+        };
+        let mut copy = Message::new(self.topic.as_str(), old.body);
+        copy.flag = old.flag;
+        let kept = properties::iter(&old.properties).filter(|(name, _)| !waits(name));
+        Ok(kept.fold(copy, |copy, (name, value)| copy.with_property(name, value)))
+    }
+}
