@@ -6,6 +6,8 @@
 //! serving when any one of them is down. Faults that change the members happen one at a time; other faults can overlap with them.
 //! A *promise* is a guarantee that the simulator checks, and a *breach* is a violation of one.
 
+mod attempts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -490,7 +492,9 @@ impl MembershipRun<'_> {
     /// the leader's log was durable, so a leader's backup restored within the same term would look like an ordinary power loss
     /// and go undetected.
     fn back_up_directories(&mut self) {
-        let followers = self.members.iter().copied().filter(|node| !self.cluster.is_leading(*node));
+        // The highest term may be that of an abandoned attempt.
+        let leads = |node| self.cluster.is_leading(node) || self.cluster.serving_leaders().contains(&node);
+        let followers = self.members.iter().copied().filter(|node| !leads(*node));
         for node in followers.collect::<Vec<_>>() {
             let copy = || self.cluster.machine(node).copy_files();
             self.backups.entry(node).or_insert_with(copy);
@@ -679,6 +683,18 @@ impl MembershipRun<'_> {
             self.cluster.machine(node).clock.correct(self.now());
         }
         let survivor = self.random_node(&self.members);
+        // The survivor may be the learner of a second site.
+        let is_learner = self.happens_once_in(3);
+        if is_learner {
+            self.change_vote(survivor, false);
+        }
+        let sources = self.attempt_sources();
+        let mut attempts = self.make_attempts(&sources);
+        if self.happens_once_in(4) {
+            // The group was not lost after all.
+            self.change_vote(survivor, true);
+            return self.boot_attempts(attempts);
+        }
         let lost: Vec<_> = self.members.iter().copied().filter(|node| *node != survivor).collect();
         lost.iter().for_each(|node| self.cluster.kill(*node, ProcessEnd::PowerLost, false));
         let began = self.now();
@@ -706,6 +722,14 @@ impl MembershipRun<'_> {
             from: began,
             until: None,
         }));
+        let started = self.now();
+        if is_learner {
+            self.change_vote(survivor, true);
+        }
+        self.wait_for_messages_since(started);
+        attempts.extend(self.make_attempts(&sources));
+        let later_attempts = attempts.split_off(self.random.below(attempts.len() as u64 + 1) as usize);
+        self.boot_attempts(attempts);
         self.run_until(self.random_duration(0, 4000), |_| false);
         // Half of the time, the survivor goes down for a while, so that the lost nodes can return without learning of the new
         // group at first.
@@ -713,11 +737,20 @@ impl MembershipRun<'_> {
             self.cluster.kill(survivor, ProcessEnd::Killed, false);
             self.fault_ends.push((self.now() + self.random_duration(500, 6000), FaultEnd::Start(survivor)));
         }
-        let ended: Vec<_> = lost.iter().map(|node| (*node, self.cluster.unexpected_exits(*node))).collect();
+        let mut ended: Vec<_> =
+            lost.iter().map(|node| (*node, self.cluster.unexpected_exits(*node))).collect();
         for node in &lost {
             self.fault_ends.push((self.now() + self.random_duration(0, 1500), FaultEnd::Start(*node)));
         }
         self.is_calm = false;
+        self.run_until(CHANGE_TIMEOUT, |run| {
+            lost.iter().chain([&survivor]).any(|node| run.is_retired(*node))
+        });
+        if self.is_retired(survivor) {
+            self.return_to_old_group(survivor, &lost, began);
+            ended = vec![(survivor, 0)];
+        }
+        let survivor = self.members[0];
         // Each lost node must exit as soon as it learns of the new group. Then an operator empties its directory and has it join
         // that group.
         for (node, ends) in ended {
@@ -741,6 +774,7 @@ impl MembershipRun<'_> {
             self.members.push(node);
             self.run_until(CHANGE_TIMEOUT, Self::is_healthy);
         }
+        self.boot_attempts(later_attempts);
     }
 
     /// Starts a copy of a member's directory on another machine, as if a backup was tested or a machine was cloned.
