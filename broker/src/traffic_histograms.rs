@@ -2,8 +2,12 @@
 //! adds some twenty series to a scrape.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
 use raftmq_world::Histogram;
 
 /// The upper bounds of the buckets for body sizes, in bytes. They are those of RocketMQ's `rocketmq_message_size`.
@@ -21,14 +25,14 @@ pub struct TopicHistograms {
     /// The age of the first message in each answer to a pull.
     pub delivery_times: Histogram,
     /// The body sizes of the messages that producers have sent.
-    pub sizes: Histogram,
+    pub sizes: Arc<Histogram>,
 }
 
 impl TrafficHistograms {
     pub(crate) fn new(topics: &[String]) -> Self {
         let of_topic = || TopicHistograms {
             delivery_times: Histogram::default(),
-            sizes: Histogram::with_bounds(&SIZE_BOUNDS),
+            sizes: Arc::new(Histogram::with_bounds(&SIZE_BOUNDS)),
         };
         let by_topic = topics.iter().map(|topic| (topic.clone(), of_topic())).collect();
         Self { delivery_times: Histogram::default(), by_topic }
@@ -41,9 +45,28 @@ impl TrafficHistograms {
         }
     }
 
-    pub(crate) fn record_size(&self, topic: &str, body_bytes: usize) {
-        if let Some(histograms) = self.by_topic.get(topic) {
-            histograms.sizes.record(body_bytes as u64, 1);
+    /// Measures encoded records before the log takes them. It reads nothing unless a topic has histograms.
+    pub fn body_sizes(&self, mut records: &[u8]) -> BodySizes {
+        let mut sizes = Vec::new();
+        while !self.by_topic.is_empty()
+            && let Ok(record) = RecordView::parse(records)
+        {
+            let is_waiting = [SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC].contains(&record.topic());
+            let real_topic = is_waiting.then(|| record.property(names::REAL_TOPIC)).flatten();
+            let histograms = self.by_topic.get(real_topic.unwrap_or(record.topic()));
+            sizes.extend(histograms.map(|own| (own.sizes.clone(), record.body().len() as u64)));
+            records = &records[record.total_size()..];
         }
+        BodySizes(sizes)
+    }
+}
+
+/// The sizes of messages on their way into the log, each with its histogram.
+pub struct BodySizes(Vec<(Arc<Histogram>, u64)>);
+
+impl BodySizes {
+    /// Counts the messages once they are stored, so that refused and repeated sends do not count.
+    pub fn record(&self) {
+        self.0.iter().for_each(|(histogram, bytes)| histogram.record(*bytes, 1));
     }
 }

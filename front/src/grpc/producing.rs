@@ -7,6 +7,7 @@ use raftmq_broker::Error;
 use raftmq_broker::delay::TimerMessage;
 use raftmq_broker::send::{RecordBuffer, SendError, SendRequest, TopicCache};
 use raftmq_broker::state::{MessageType, RecallOutcome, Topic};
+use raftmq_broker::traffic_histograms::BodySizes;
 use raftmq_broker::transactions::PRODUCER_ID_PROPERTY;
 use raftmq_grpc::pb::{self, Code, TransactionResolution};
 use raftmq_grpc::records::{SentRecord, queue_of_message_group};
@@ -173,6 +174,7 @@ fn submit(
     let completion = Box::new(PendingSend {
         context: context.clone(),
         bytes,
+        body_sizes: context.broker.traffic.histograms.body_sizes(&records.bytes),
         submitted_at: Instant::now(),
         in_flight,
         reply,
@@ -191,6 +193,7 @@ fn submit(
 struct PendingSend {
     context: Arc<GroupContext>,
     bytes: usize,
+    body_sizes: BodySizes,
     submitted_at: Instant,
     in_flight: InFlightGuard,
     reply: oneshot::Sender<Result<MessagePosition, Error>>,
@@ -199,13 +202,14 @@ struct PendingSend {
 impl BatchCompletion for PendingSend {
     /// *Invariant 5* of `ARCHITECTURE.md`: a send is acknowledged only with the position of its stored message.
     fn complete(self: Box<Self>, outcome: Result<&[MessagePosition], &ProposeError>) {
-        let Self { context, bytes, submitted_at, in_flight, reply } = *self;
+        let Self { context, bytes, body_sizes, submitted_at, in_flight, reply } = *self;
         context.process.bytes_in_flight.sub(bytes);
         drop(in_flight);
         let outcome = match outcome {
             Ok([position]) if position.is_in_queue() => {
                 let waited = submitted_at.elapsed();
                 context.stats.count_put(1, bytes as u64);
+                body_sizes.record();
                 context.stats.record_put_time(1, waited.as_millis() as u64);
                 context.stats.send_times.record_duration(waited, 1);
                 Ok(*position)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use raftmq_broker::Error;
+use raftmq_broker::traffic_histograms::BodySizes;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_raft::{BatchCompletion, MessageBatch, MessagePosition, ProposeError};
 use raftmq_remoting::codes::response;
@@ -134,6 +135,7 @@ impl SendBatch {
         let (own, channel) = (context.clone(), channel.clone());
         let pending_sends = Box::new(PendingSends {
             context: own,
+            body_sizes: context.broker.traffic.histograms.body_sizes(&records),
             channel,
             replies,
             keys,
@@ -164,6 +166,7 @@ struct PendingSends {
     count: u32,
     /// Bytes of all encoded messages.
     bytes: usize,
+    body_sizes: BodySizes,
     /// The unused end of a large buffer of records. It keeps the whole buffer for the pool.
     buffer: Option<BytesMut>,
     /// Counts the sends as in flight. It is released before they are answered, as the client's next send would otherwise be refused
@@ -224,6 +227,7 @@ impl PendingSends {
         // sizes are unknown here.
         let stored = positions.iter().filter(|position| position.is_in_queue()).count();
         self.context.stats.count_put(stored as u64, self.bytes as u64);
+        self.body_sizes.record();
         self.record_replies(positions);
         self.in_flight_guard = None;
         let trace_on = self.context.broker.dynamic_config.current().trace_on;
@@ -395,6 +399,7 @@ mod tests {
         let (replies, in_flight_guard) = (vec![reply], Some(context.open_sends.begin()));
         let mut pending_sends = PendingSends {
             context: own,
+            body_sizes: context.broker.traffic.histograms.body_sizes(&records),
             channel,
             replies,
             keys,

@@ -230,7 +230,6 @@ impl MessageEncoder<'_> {
             body,
             properties,
         };
-        self.settings.traffic.histograms.record_size(self.send.topic, body.len());
         append_record(self.settings, &parts, out)
     }
 }
