@@ -172,7 +172,7 @@ impl Brokers {
                     if own.status().leader_id.is_none_or(|leader| leader == self.members.node.node_id) =>
                 {
                     Err(ProblemKind::Unavailable
-                        .with("there is no leader: start the absent nodes, and try again"))
+                        .with("there is no leader: start the nodes that are down, and try again"))
                 }
                 // A member forwards the action to its leader, like the request of any client.
                 (Some(own), _) => self.act_at(&own.server.address().to_string(), action).await,

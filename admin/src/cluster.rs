@@ -5,22 +5,23 @@ use std::sync::{Arc, Weak};
 
 use raftmq_api::*;
 use raftmq_front::{AdminHandler, Refusal};
+use raftmq_message::properties::names;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::brokers::Brokers;
 use crate::call::{Call, Found, ResentPart};
-use crate::cursor::{Direction, compare_brokers};
+use crate::cursor::{Cursor, Direction, compare_brokers};
 use crate::fan_out::FanOut;
-use crate::findings;
 use crate::history::SAMPLE_INTERVAL;
-use crate::member::{Members, direction_of};
+use crate::member::{Members, direction_of, traced_event};
 use crate::merge::{Listed, Merge, combined, merge_pages, message_key};
 use crate::node::NodeParts;
 use crate::overview::Reports;
 use crate::permissions::Caller;
 use crate::sender::Sender;
+use crate::{consumption, findings};
 
 /// Executes operations for the operators who talk to this node, and for other nodes.
 pub struct Admin {
@@ -95,21 +96,25 @@ impl Admin {
                 let key = |one: &Message| message_key(one, direction_of(list));
                 let mut page = merge_pages(operation.parts().await?, size, key, |_, _| {});
                 page.items.retain(|message| caller.may_see(message));
-                json!(page)
+                with_reached_time(json!(page), direction_of(list))
             }
             Request::ListDeadLetters(list) => {
-                operation.page(list.limit, |one| message_key(one, Direction::NewestFirst), |_, _| {}).await?
+                let key = |one: &Message| message_key(one, Direction::NewestFirst);
+                with_reached_time(operation.page(list.limit, key, |_, _| {}).await?, Direction::NewestFirst)
             }
             Request::SearchMessages(search) => json!(operation.search(search, caller).await?),
             Request::ListSettings(list) => json!(operation.settings(list, self.node()).await?),
             Request::GetTopic(_) => json!(operation.merged::<Topic>().await?),
             Request::GetUser(_) => json!(operation.merged::<User>().await?),
-            Request::GetGroup(_) => {
-                json!(findings::diagnosed(operation.merged().await?, self.node().world.clock.now_ms()))
+            Request::GetGroup(get) => {
+                let now_ms = self.node().world.clock.now_ms();
+                let group = Box::pin(consumption::group(&fan_out, get, now_ms)).await?;
+                json!(findings::diagnosed(group, now_ms))
             }
-            Request::GetMessage(_) => match operation.message().await? {
+            Request::GetMessage(_) => match Box::pin(operation.message(caller)).await? {
                 Some(details) if !caller.may_see(&details.message) => {
-                    return Err(ProblemKind::Forbidden.with("this retry needs rights to its group and topic"));
+                    return Err(ProblemKind::Forbidden
+                        .with("this retry needs rights to its consumer group and topic"));
                 }
                 details => json!(details),
             },
@@ -124,6 +129,13 @@ impl Admin {
         }
         Ok(result)
     }
+}
+
+fn with_reached_time(mut page: Value, direction: Direction) -> Value {
+    if let Some(cursor) = page["after"].as_str().and_then(|after| Cursor::parse(after, direction).ok()) {
+        page["reached_ms"] = json!(cursor.time_ms);
+    }
+    page
 }
 
 /// An operation that is being executed.
@@ -187,8 +199,11 @@ impl Execution<'_> {
     }
 
     /// Adds what traces record to a message's consumptions. A trace can be on any broker.
-    async fn message(&self) -> Result<Option<MessageDetails>, Problem> {
+    async fn message(&self, caller: &Caller) -> Result<Option<MessageDetails>, Problem> {
         let Some(mut details) = self.parts::<MessageDetails>().await?.pop() else { return Ok(None) };
+        if let Some(original) = self.original_of(&details.message, caller).await {
+            details.timeline = original.timeline;
+        }
         let traces = self
             .fan_out
             .execute::<Vec<Consumption>>(None, Call::Traces { id: details.message.id.clone() })
@@ -197,6 +212,9 @@ impl Execution<'_> {
             traces.unwrap_or_default().into_iter().flat_map(|(_, traced)| traced).collect();
         traced.sort_by_key(|trace| trace.consumed_ms);
         for trace in traced {
+            if details.timeline.iter().any(|event| event.group.as_ref() == Some(&trace.group)) {
+                details.timeline.push(traced_event(&trace));
+            }
             if let Some(known) = details.consumption.iter_mut().find(|known| known.group == trace.group) {
                 let is_guess = matches!(known.state, ConsumptionState::Filtered | ConsumptionState::Unknown);
                 let state =
@@ -204,7 +222,26 @@ impl Execution<'_> {
                 *known = Consumption { state, ..trace };
             }
         }
+        details.timeline.sort_by_key(|event| event.time_ms.unwrap_or(i64::MAX));
         Ok(Some(details))
+    }
+
+    /// Returns the message of which a retry or dead letter is a copy, if the caller may read it.
+    async fn original_of(&self, copy: &Message, caller: &Caller) -> Option<MessageDetails> {
+        let property = |name| copy.properties.get(name).filter(|_| copy.is_copy()).cloned();
+        let search = SearchMessages {
+            id: Some(property(names::ORIGIN_MESSAGE_ID)?),
+            topic: Some(property(names::RETRY_TOPIC)?),
+            ..Default::default()
+        };
+        let found = self.fan_out.execute::<Found>(self.broker, Call::of(search)).await.ok()?.pop()?.1;
+        let query = found.messages.iter().find(|message| caller.may_see(message))?.query();
+        let original: MessageDetails =
+            self.fan_out.execute(self.broker, Call::of(query)).await.ok()?.pop()?.1;
+        // A client can name any origin, and a deleted consumer group has no events.
+        let is_this =
+            |own: &GetMessage| (&own.topic, own.queue, own.offset) == (&copy.topic, copy.queue, copy.offset);
+        original.timeline.iter().flat_map(|event| &event.message).any(is_this).then_some(original)
     }
 
     async fn settings(&self, list: &ListSettings, node: &NodeParts) -> Result<Page<Setting>, Problem> {

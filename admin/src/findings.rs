@@ -86,8 +86,9 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
         return vec![finding(Critical, text, "Start all its nodes, as docs/deployment.md describes.")];
     }
     if broker.leader.is_none() {
-        let remedy = "An election takes less than a second. If this stays, start the absent nodes or repair the network between them. \
-                      If a majority is lost for good, follow docs/recovery.md.";
+        let remedy = "An election takes less than a second. If this stays, start the nodes that are down \
+                      or repair the network between them. If a majority is lost for good, follow \
+                      docs/recovery.md.";
         found.push(finding(Critical, "There is no leader, so no message is stored or delivered.", remedy));
     }
     found.extend(
@@ -168,7 +169,7 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
         let remedy = "Start the node, or check its network. If it is lost for good, replace it.";
         found.push(finding(
             if broker.leader.is_some() { Warning } else { Critical },
-            format!("Node {node} does not answer."),
+            format!("Node {node} is down."),
             remedy,
         ));
     } else if let Some(waits) =
@@ -228,7 +229,7 @@ pub(crate) fn of_groups(mut groups: Vec<GroupSummary>, now_ms: i64) -> Vec<Findi
                 finding(
                     Warning,
                     format!("It is {} behind.", format_duration(group.lag_ms)),
-                    "The group's details name the cause.",
+                    "The consumer group's details name the cause.",
                 ),
             );
         }
@@ -254,15 +255,15 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
         found.push(finding(
             Warning,
             format!("{backlog} is disabled and gets no messages."),
-            "Enable it in the group's settings.",
+            "Enable it in the consumer group's settings.",
         ));
     } else if group.consumers == 0 && group.lag > 0 {
-        let remedy = "Start its consumers. If the group is no longer needed, delete it.";
+        let remedy = "Start its consumers. If the consumer group is no longer needed, delete it.";
         found.push(finding(Warning, format!("{backlog} has no connected consumer."), remedy));
     }
     if group.has_conflicts {
         let remedy =
-            "Give all consumers of the group the same topics and filters, or give them separate groups.";
+            "Give all its consumers the same topics and filters, or give them separate consumer groups.";
         found.push(finding(
             Warning,
             "Its consumers have different subscriptions, so messages are skipped or stay unconsumed.",
@@ -271,11 +272,14 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
     }
     if has_new_dead_letter(group, now_ms) {
         let remedy = "Find out from the consumers' logs why they failed, and then resend them.";
+        let resent = group.resent_dead_letters.unwrap_or(0);
+        let besides = (resent > 0).then(|| format!(" besides {} resent", format_number(resent)));
         found.push(finding(
             Warning,
             format!(
-                "Messages have failed too often, and it has {}.",
-                counted(group.dead_letters, "dead letter")
+                "Messages have failed too often, and it has {}{}.",
+                counted(group.dead_letters.saturating_sub(resent), "dead letter"),
+                besides.unwrap_or_default()
             ),
             remedy,
         ));
@@ -342,8 +346,11 @@ fn cause_of_lag(group: &Group) -> Finding {
             "Find out from the consumers' logs why messages fail.",
         ),
         Some(worst) if lagging.len() * 2 <= used.len() => {
-            let holder =
-                worst.locked_by.as_ref().map(|id| format!(", which {id} has locked,")).unwrap_or_default();
+            let holder = match (&worst.locked_by, &worst.consumer) {
+                (Some(id), _) => format!(", which {id} has locked,"),
+                (None, Some(id)) => format!(", which {id} consumes,"),
+                (None, None) => String::new(),
+            };
             let text = format!(
                 "It is {behind} behind in {} of {} queues. The queue {}/{} of {}{holder} waits at offset {}.",
                 lagging.len(),
@@ -423,6 +430,15 @@ mod tests {
                 .contains("does not allow reading")
         );
         assert!(cause(&[0, 5, 0], |_| {}).ends_with("1 of 3 queues. The queue a/1 of T waits at offset 95."));
+        assert!(
+            cause(&[0, 5], |group| group.queues[1].consumer = Some("c".into())).contains("which c consumes")
+        );
+        let partly_resent = cause(&[0], |group| {
+            group.summary.dead_letters = 5;
+            group.summary.resent_dead_letters = Some(3);
+            group.summary.last_dead_letter_ms = Some(0);
+        });
+        assert!(partly_resent.ends_with("2 dead letters besides 3 resent."), "{partly_resent}");
         assert!(cause(&[5, 5], |_| {}).contains("too slow"));
         assert!(
             cause(&[5, 5], |group| group.history.push(LagSample { time_ms: 0, lag: 11 }))
@@ -454,9 +470,6 @@ mod tests {
         });
         let reports = [Arc::default()];
         let found = of_brokers(brokers.iter().map(|broker| (broker, &reports[..])));
-        assert_eq!(
-            found.iter().map(|finding| &*finding.text).collect::<Vec<_>>(),
-            ["a, b: Node 3 does not answer."]
-        );
+        assert_eq!(found.iter().map(|finding| &*finding.text).collect::<Vec<_>>(), ["a, b: Node 3 is down."]);
     }
 }

@@ -1,10 +1,11 @@
 //! The lag of consumer groups and the throughput over the last hour. Each member keeps its own history in memory.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use raftmq_api::{GroupSummary, LagSample, Throughput};
 
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
@@ -18,6 +19,17 @@ pub(crate) struct History {
     lags: VecDeque<(i64, BTreeMap<Arc<str>, u64>)>,
     /// The groups that needed attention at the last sample.
     pub(crate) troubled_groups: Vec<String>,
+    /// By consumer group, for those that have dead letters.
+    pub(crate) resends: BTreeMap<String, Arc<Mutex<Resends>>>,
+}
+
+/// The resent dead letters of a consumer group, as far as its retry topic has been read.
+#[derive(Default)]
+pub(crate) struct Resends {
+    /// The physical offset from which each queue is unread.
+    pub(crate) unread_from: BTreeMap<u32, u64>,
+    /// The physical offsets of the dead letters.
+    pub(crate) dead_letters: BTreeSet<u64>,
 }
 
 /// Rounds a time to that of a sample, so that the samples of all members coincide.

@@ -13,12 +13,14 @@
 //! | `call` | the requests and answers between nodes |
 //! | `merge`, `cursor` | combine the brokers' parts; positions in lists that span brokers |
 //! | `overview`, `findings` | the state of the cluster; what needs attention, and its remedy |
+//! | `consumption` | the consumers and the pace of a consumer group |
 //! | `member` | one member's part of each operation |
 //! | `history` | lag and throughput of the last hour |
 
 mod brokers;
 mod call;
 mod cluster;
+mod consumption;
 mod cursor;
 mod fan_out;
 mod findings;

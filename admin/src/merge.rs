@@ -125,6 +125,8 @@ impl Merge for GroupSummary {
         self.lag += other.lag;
         self.lag_ms = self.lag_ms.max(other.lag_ms);
         self.dead_letters += other.dead_letters;
+        self.resent_dead_letters =
+            self.resent_dead_letters.zip(other.resent_dead_letters).map(|(own, other)| own + other);
         self.last_dead_letter_ms = self.last_dead_letter_ms.max(other.last_dead_letter_ms);
         self.is_enabled &= other.is_enabled;
         self.is_broadcasting |= other.is_broadcasting;
@@ -136,6 +138,8 @@ impl Merge for Group {
     fn absorb(&mut self, other: Self) {
         self.summary.absorb(other.summary);
         self.stored_per_second += other.stored_per_second;
+        self.consumed_per_second =
+            self.consumed_per_second.zip(other.consumed_per_second).map(|(own, other)| own + other);
         self.clients = combined(self.clients.drain(..).chain(other.clients), Client::key, Client::absorb);
         let subscriptions = self.subscriptions.drain(..).chain(other.subscriptions);
         self.subscriptions =

@@ -148,7 +148,7 @@ impl Reports {
 }
 
 /// Returns the client addresses of a broker's members on other nodes.
-fn other_addresses(fan_out: &FanOut<'_>, broker: &str) -> BTreeSet<String> {
+pub(crate) fn other_addresses(fan_out: &FanOut<'_>, broker: &str) -> BTreeSet<String> {
     match fan_out.brokers.members.running(broker).map(|member| member.status()) {
         Some(own) => own
             .members

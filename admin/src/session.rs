@@ -43,6 +43,9 @@ impl CallerSession {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
             }));
         }
+        if effect.is_none() && request.parameters().contains_key("sort") {
+            return Box::pin(request.fill_page(&self, 1)).await;
+        }
         let result = Box::pin(self.execute_within_limits(request)).await;
         if let Some((audit, principal)) = audit.filter(|_| effect.is_some()) {
             audit.record_change(

@@ -154,7 +154,7 @@ pub enum MemberState {
     Learner,
     /// It runs, but hears no leader.
     Leaderless,
-    /// It does not answer.
+    /// It does not answer. Tables and pages call it down.
     #[default]
     Absent,
 }

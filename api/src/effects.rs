@@ -99,7 +99,8 @@ impl Request {
             ),
             Self::EndLease(end) => lease_effect(end),
             Self::ResendDeadLetters(resend) => format!(
-                "Deliver {} to the consumer group {} again, with a new count of retries. Other groups get nothing.",
+                "Deliver {} to the consumer group {} again, with a new count of retries. \
+                 Other consumer groups get nothing.",
                 match &resend.positions[..] {
                     [] if resend.all => "all dead letters that were not resent yet".to_owned(),
                     [only] => format!("the dead letter {only}"),
@@ -180,7 +181,7 @@ impl Reset {
     /// Says how many messages a reset repeats and skips.
     pub fn summary(&self) -> String {
         format!(
-            "The group gets {} again and skips {}.",
+            "The consumer group gets {} again and skips {}.",
             counted(self.repeated, "message"),
             counted(self.skipped, "message")
         )

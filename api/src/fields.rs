@@ -37,6 +37,14 @@ pub struct HttpRequest {
 }
 
 impl Spec {
+    fn parameter_schemas(&self) -> &'static Value {
+        OPERATIONS.iter().position(|spec| spec.name == self.name).map_or(&Value::Null, |row| &PARAMETERS[row])
+    }
+
+    pub fn has_parameter(&self, name: &str) -> bool {
+        self.parameter_schemas().get(name).is_some()
+    }
+
     /// Builds the operation from the fields of a JSON body and from text fields. An empty text counts as absent, as forms send
     /// every field. A list has an item for each line of each field of its name.
     ///
@@ -48,10 +56,7 @@ impl Spec {
         fields: &[(String, String)],
     ) -> Result<Request, Problem> {
         let invalid = |detail: String| ProblemKind::Invalid.with(detail);
-        let schemas = OPERATIONS
-            .iter()
-            .position(|spec| spec.name == self.name)
-            .map_or(&Value::Null, |row| &PARAMETERS[row]);
+        let schemas = self.parameter_schemas();
         for (name, text) in fields {
             let Some(schema) = schemas.get(name) else {
                 let known: Vec<_> =
@@ -183,7 +188,10 @@ mod tests {
     #[test]
     fn invalid_fields_are_named() {
         for (fields, detail) in [
-            (&[("limt", "1")][..], "there is no parameter \"limt\": use one of [after, all, limit, search]"),
+            (
+                &[("limt", "1")][..],
+                "there is no parameter \"limt\": use one of [after, all, limit, search, sort]",
+            ),
             (&[("limit", "-1")], "limit is \"-1\": expected a whole number from 0 on"),
             (&[("all", "yes")], "all is \"yes\": expected true or false"),
         ] {

@@ -14,7 +14,7 @@ pub struct ListGroups {
     /// Only names that contain this text, in any case
     #[arg(long)]
     pub search: Option<String>,
-    /// Only groups that have unconsumed messages
+    /// Only consumer groups that have unconsumed messages
     #[arg(long)]
     #[serde(default)]
     pub lagging: bool,
@@ -24,6 +24,9 @@ pub struct ListGroups {
     /// Continue after this position, which the previous page has named
     #[arg(long)]
     pub after: Option<String>,
+    /// Sort by this column of the table, such as lag-in-time; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 /// Show a consumer group with its consumers, its lag and the reasons for it
@@ -55,10 +58,10 @@ pub struct CreateGroup {
 #[serde(deny_unknown_fields)]
 pub struct ChangeGroup {
     pub group: String,
-    /// The group gets messages
+    /// The consumer group gets messages
     #[arg(long, value_name = "true|false")]
     pub enabled: Option<bool>,
-    /// The group may consume in broadcasting mode
+    /// The consumer group may consume in broadcasting mode
     #[arg(long, value_name = "true|false")]
     pub may_broadcast: Option<bool>,
     /// The number of retries after which a message becomes a dead letter, unless the consumer sets another
@@ -68,7 +71,7 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
-    /// Only on this broker. Default: on all that have the group
+    /// Only on this broker. Default: on all that have the consumer group
     #[arg(long)]
     pub broker: Option<String>,
 }
@@ -96,7 +99,7 @@ pub struct ResetOffsets {
     #[arg(long)]
     pub broker: Option<String>,
     /// Only this queue
-    #[arg(long)]
+    #[arg(skip)]
     pub queue: Option<u32>,
     /// Only show what would change
     #[arg(long)]
@@ -108,9 +111,9 @@ pub struct ResetOffsets {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct CopyOffsets {
-    /// The group whose offsets are copied
+    /// The consumer group whose offsets are copied
     pub source: String,
-    /// The group that gets them; it is created if necessary
+    /// The consumer group that gets them; it is created if necessary
     pub group: String,
     /// Only this topic
     #[arg(long)]
@@ -129,6 +132,8 @@ pub struct GroupSummary {
     pub lag_ms: u64,
     /// The messages in the dead-letter topic, including those that were resent.
     pub dead_letters: u64,
+    /// The dead letters that were resent; null until the broker has counted them.
+    pub resent_dead_letters: Option<u64>,
     /// The time of the newest dead letter, unless it was resent.
     pub last_dead_letter_ms: Option<i64>,
     pub is_enabled: bool,
@@ -151,6 +156,10 @@ pub struct Group {
     pub orderly: bool,
     /// The messages a second that the group's topics get, as the average of the last minute.
     pub stored_per_second: f64,
+    /// The messages a second that the consumers get, likewise; null if a leader has not answered.
+    pub consumed_per_second: Option<f64>,
+    /// The time until the lag is gone, if it keeps falling as in the last minute; null if it does not fall.
+    pub catch_up_ms: Option<u64>,
     /// The messages that are popped and not acknowledged.
     #[serde(default)]
     pub in_flight: u64,
@@ -189,6 +198,10 @@ pub struct QueueProgress {
     pub lag_ms: u64,
     /// The orderly consumer that holds the queue's lock.
     pub locked_by: Option<String>,
+    /// The connected consumer that has last pulled the queue, or has its oldest message in flight.
+    pub consumer: Option<String>,
+    /// The time of the last pull.
+    pub pulled_ms: Option<i64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]

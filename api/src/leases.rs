@@ -32,6 +32,9 @@ pub struct ListInFlight {
     /// Continue after this position, which the previous page has named
     #[arg(long)]
     pub after: Option<String>,
+    /// Sort by this column of the table, such as attempts; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]

@@ -8,11 +8,12 @@
 //! |---|---|
 //! | `operations` | the table of all operations: method, path, permission and result |
 //! | `cluster`, `topics`, `messages`, `groups`, `leases`, `pending`, `clients`, `settings`, `users` | parameters and results |
+//! | `timeline` | the events of a message |
 //! | `effects` | the sentence that says what an action does |
 //! | `fields` | conversions between operations and paths, query strings and forms |
 //! | `openapi` | the OpenAPI description |
 //! | `page`, `problem` | lists and errors |
-//! | [`table`], `rows`, `listing` | results as tables, for terminals, pages and CSV |
+//! | [`table`], `rows`, [`sorting`], `listing` | results as tables, for terminals, pages and CSV |
 //! | [`text`], [`time`] | users' text, sizes and times for people |
 
 mod clients;
@@ -30,9 +31,11 @@ mod pending;
 mod problem;
 mod rows;
 mod settings;
+pub mod sorting;
 pub mod table;
 pub mod text;
 pub mod time;
+mod timeline;
 mod topics;
 mod users;
 
@@ -48,5 +51,6 @@ pub use page::{Done, PAGE_ITEMS_MAX, Page, page_size};
 pub use pending::*;
 pub use problem::{Problem, ProblemDetails, ProblemKind};
 pub use settings::*;
+pub use timeline::*;
 pub use topics::*;
 pub use users::*;

@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use crate::problem::{Problem, ProblemKind};
 use crate::text::quoted;
+use crate::timeline::Event;
 
 /// List the messages of a topic or a queue in the order in which they were stored
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
@@ -20,7 +21,7 @@ pub struct ListMessages {
     #[arg(long)]
     pub broker: Option<String>,
     /// Only this queue
-    #[arg(long)]
+    #[arg(skip)]
     pub queue: Option<u32>,
     /// Start at `first`, at a queue offset, at a time such as 2026-03-01T14:30, or at an age such as 15m. Default: `last`, which
     /// lists the newest message first
@@ -35,7 +36,7 @@ pub struct ListMessages {
     /// Only messages whose properties match this SQL92 expression
     #[arg(long)]
     pub sql: Option<String>,
-    /// Only messages whose keys or whose body's first KiB contain this text
+    /// Only messages whose keys or body contain this text
     #[arg(long)]
     pub containing: Option<String>,
     /// The largest number of items
@@ -44,6 +45,9 @@ pub struct ListMessages {
     /// Continue after this position, which the previous page has named
     #[arg(long)]
     pub after: Option<String>,
+    /// Sort by this column of the table, such as size; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 /// Find the newest messages with a key or an id
@@ -68,9 +72,12 @@ pub struct SearchMessages {
     /// The largest number of items
     #[arg(long)]
     pub limit: Option<u32>,
+    /// Sort by this column of the table, such as topic; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
-/// Show a message with its body, its properties and the groups that have consumed it
+/// Show a message with its body, its properties, its consumer groups and its timeline
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct GetMessage {
@@ -104,7 +111,7 @@ pub struct SendMessage {
 #[serde(deny_unknown_fields)]
 pub struct ListDeadLetters {
     pub group: String,
-    /// Only messages whose keys or whose body's first KiB contain this text
+    /// Only messages whose keys or body contain this text
     #[arg(long)]
     pub containing: Option<String>,
     /// The largest number of items
@@ -113,9 +120,12 @@ pub struct ListDeadLetters {
     /// Continue after this position, which the previous page has named
     #[arg(long)]
     pub after: Option<String>,
+    /// Sort by this column of the table, such as topic; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
-/// Deliver dead letters to their consumer group again; other groups do not get them
+/// Deliver dead letters to their consumer group again; other consumer groups do not get them
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ResendDeadLetters {
@@ -192,6 +202,12 @@ pub struct Message {
 }
 
 impl Message {
+    /// Returns the query that shows this message.
+    pub fn query(&self) -> GetMessage {
+        let Self { topic, broker, queue, offset, .. } = self;
+        GetMessage { topic: topic.clone(), broker: broker.clone(), queue: *queue, offset: *offset }
+    }
+
     /// Returns `BROKER/QUEUE/OFFSET`.
     pub fn position(&self) -> String {
         format!("{}/{}/{}", self.broker, self.queue, self.offset)
@@ -260,6 +276,9 @@ pub struct MessageDetails {
     pub message: Message,
     /// The groups that consume the topic.
     pub consumption: Vec<Consumption>,
+    /// The events of the message and its copies, the oldest first.
+    #[serde(default)]
+    pub timeline: Vec<Event>,
 }
 
 /// Tells whether a consumer group has consumed a message.

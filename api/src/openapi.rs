@@ -87,7 +87,9 @@ impl Permission {
         match self {
             Self::Role(role) => format!("the role {}", name_of(&role)),
             Self::Topic(actions) => format!("{} on the topic", names(actions)),
-            Self::Group(actions) => format!("{} on the groups and the topic that it names", names(actions)),
+            Self::Group(actions) => {
+                format!("{} on the consumer groups and the topic that it names", names(actions))
+            }
             Self::DeadLetters => format!("{} on the dead-letter topic", names(Self::READ)),
             Self::ReadableTopics => format!("{} on the topics of the results", names(Self::READ)),
         }

@@ -26,7 +26,15 @@ impl<T: ToSchema> PartialSchema for Page<T> {
                 Some("The value of the parameter `after` for the next page, or null on the last page."),
             );
         let items = ArrayBuilder::new().items(Ref::from_schema_name(T::name()));
-        ObjectBuilder::new().property("items", items).required("items").property("after", after).into()
+        let reached = ObjectBuilder::new()
+            .schema_type(Type::Integer)
+            .description(Some("The store time that an unfinished list of messages has reached."));
+        ObjectBuilder::new()
+            .property("items", items)
+            .required("items")
+            .property("after", after)
+            .property("reached_ms", reached)
+            .into()
     }
 }
 

@@ -17,6 +17,9 @@ pub struct ListDelayed {
     /// Continue after this position, which the previous page has named
     #[arg(long)]
     pub after: Option<String>,
+    /// Sort by this column of the table, such as topic; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 /// List the messages that wait to be delivered to a consumer group again
@@ -30,6 +33,9 @@ pub struct ListRetries {
     /// Continue after this position, which the previous page has named
     #[arg(long)]
     pub after: Option<String>,
+    /// Sort by this column of the table, such as retries; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -59,6 +65,9 @@ pub struct ListTransactions {
     /// Continue after this position, which the previous page has named
     #[arg(long)]
     pub after: Option<String>,
+    /// Sort by this column of the table, such as checks; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 /// End a transaction without asking its producer

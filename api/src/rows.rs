@@ -15,6 +15,7 @@ use crate::settings::Setting;
 use crate::table::Cell::{self, Bytes, Count, Duration, Id, Rate, State, Time};
 use crate::table::{Link, Row, Table};
 use crate::text::{format_bytes, format_number, name_of, shortened};
+use crate::timeline::{Event, EventKind};
 use crate::topics::{Queue, TopicConfig, TopicConsumer, TopicSummary};
 use crate::users::{AuditEntry, User};
 
@@ -31,8 +32,12 @@ fn joined(items: impl IntoIterator<Item = impl ToString>) -> Cell {
     if items.is_empty() { Cell::Empty } else { Cell::Text(items.join(", ")) }
 }
 
+fn unknown() -> Cell {
+    Cell::phrase("unknown")
+}
+
 fn yes_no(is_true: bool) -> Cell {
-    Cell::text(if is_true { "yes" } else { "no" })
+    Cell::phrase(if is_true { "yes" } else { "no" })
 }
 
 fn state(text: &str, severity: Option<Severity>) -> Cell {
@@ -54,11 +59,12 @@ macro_rules! rows {
 rows! {
     Broker, broker {
         "Broker": link(&broker.name, Link::Broker),
-        "Leader": broker.leader.map_or(state("none", Some(Severity::Critical)), |node| Cell::text(format!("node {node}"))),
+        "Leader": broker.leader
+            .map_or(state("none", Some(Severity::Critical)), |node| Cell::phrase(format!("node {node}"))),
         "Members": Count(broker.members.len() as u64),
-        "Absent": joined(broker.members.iter().filter(|member| member.state == MemberState::Absent).map(|member| format!("node {}", member.node))),
+        "Down": broker.nodes_down(),
         "Topics": Count(broker.topics),
-        "Groups": Count(broker.groups),
+        "Consumer groups": Count(broker.groups),
         "Connections": Count(broker.connections),
         "Stored/s": Rate(broker.throughput.stored),
         "Delivered/s": Rate(broker.throughput.delivered),
@@ -66,7 +72,7 @@ rows! {
     }
     Member, member {
         "Node": Id(member.node),
-        "State": State(name_of(&member.state), member.state.severity()),
+        "State": State(member.state.label(), member.state.severity()),
         "Votes": yes_no(member.votes),
         "Behind": Cell::of(member.lag, Count),
         "Disk": Cell::of(member.disk.as_ref(), disk_cell),
@@ -76,7 +82,7 @@ rows! {
         "HTTP": Cell::of(member.http_address.as_ref(), Cell::text),
     }
     Rejection, rejection {
-        "Reason": Cell::text(rejection.reason.replace('_', " ")),
+        "Reason": Cell::phrase(rejection.reason.replace('_', " ")),
         "Sends": Count(rejection.sends),
     }
     TopicSummary, topic {
@@ -90,7 +96,7 @@ rows! {
         "Broker": link(&config.broker, Link::Broker),
         "Read queues": Count(config.read_queues.into()),
         "Write queues": Count(config.write_queues.into()),
-        "Permission": Cell::Text(name_of(&config.permission)),
+        "Permission": Cell::Phrase(name_of(&config.permission)),
         "Ordered": yes_no(config.ordered),
         "Attributes": joined(config.attributes.iter().map(|(name, value)| format!("{name}={value}"))),
     }
@@ -101,7 +107,7 @@ rows! {
         "Last stored": Cell::of(queue.last_stored_ms, Time),
     }
     TopicConsumer, consumer {
-        "Group": link(&consumer.group, Link::Group),
+        "Consumer group": link(&consumer.group, Link::Group),
         "Lag": Count(consumer.lag),
     }
     Message, message {
@@ -127,18 +133,34 @@ rows! {
         "Size": Bytes(details.message.body.body_bytes),
     }
     Consumption, consumption {
-        "Group": link(&consumption.group, Link::Group),
+        "Consumer group": link(&consumption.group, Link::Group),
         "State": State(name_of(&consumption.state), match consumption.state {
             ConsumptionState::Consumed => None,
             ConsumptionState::Dead => Some(Severity::Warning),
             _ => Some(Severity::Info),
         }),
-        "Consumer": Cell::text(consumption.consumer.as_deref().unwrap_or("unknown")),
-        "Time": consumption.consumed_ms.map_or(Cell::text("unknown"), Time),
-        "Result": Cell::text(consumption.succeeded.map_or("unknown", |is_success| if is_success { "success" } else { "failure" })),
+        "Consumer": consumption.consumer.as_ref().map_or(unknown(), Cell::text),
+        "Time": consumption.consumed_ms.map_or(unknown(), Time),
+        "Result": Cell::phrase(consumption.succeeded
+            .map_or("unknown", |is_success| if is_success { "success" } else { "failure" })),
+    }
+    Event, event {
+        "Time": event.time_ms.map_or(Cell::phrase("now"), Time),
+        "Event": State(name_of(&event.kind).replace('_', " "), match event.kind {
+            EventKind::Consumed | EventKind::ListenerSucceeded => None,
+            EventKind::Failed | EventKind::ListenerFailed => Some(Severity::Warning),
+            EventKind::DeadLetter => Some(Severity::Critical),
+            _ => Some(Severity::Info),
+        }),
+        "Consumer group": Cell::of(event.group.as_ref(), |group| link(group, Link::Group)),
+        "Attempt": Cell::of(event.attempt, |attempt| Id(attempt.into())),
+        "Consumer": Cell::of(event.consumer.as_ref(), Cell::text),
+        "Message": Cell::of(event.message.clone(), |to| {
+            Cell::Link(format!("{} {}/{}/{}", to.topic, to.broker, to.queue, to.offset), Link::Message(to))
+        }),
     }
     GroupSummary, group {
-        "Group": link(&group.name, Link::Group),
+        "Consumer group": link(&group.name, Link::Group),
         "State": group.state(),
         "Consumers": Count(group.consumers),
         "Lag": Count(group.lag),
@@ -147,6 +169,7 @@ rows! {
             0 => Count(0),
             count => Cell::Link(count.to_string(), Link::DeadLetters(group.name.clone())),
         },
+        "Of these resent": group.resent_dead_letters.map_or(unknown(), Count),
     }
     Group, group {
         "State": group.summary.state(),
@@ -155,11 +178,14 @@ rows! {
         "Lag in time": Duration(group.summary.lag_ms),
         "Lagging topics": joined(group.lag_by_topic().into_iter().take(LAGGING_TOPICS_MAX).map(|(topic, lag)| format!("{topic} ({})", format_number(lag)))),
         "Incoming/s (1 min)": Rate(group.stored_per_second),
+        "Consumed/s (1 min)": group.consumed_per_second.map_or(unknown(), Rate),
+        "Time to catch up": group.catch_up_ms.map_or(Cell::phrase("not in sight"), Duration),
         "Dead letters": Cell::Link(group.summary.dead_letters.to_string(), Link::DeadLetters(group.summary.name.clone())),
+        "Of these resent": group.summary.resent_dead_letters.map_or(unknown(), Count),
         "Popped topics": joined(&group.popped_topics),
         "In flight": Count(group.in_flight),
         "Max retries": Cell::text(group.max_retries),
-        "Orderly": Cell::text(if group.orderly { "yes" } else { "no" }),
+        "Orderly": yes_no(group.orderly),
         "Brokers": joined(&group.summary.brokers),
     }
     Subscription, subscription {
@@ -175,6 +201,8 @@ rows! {
         "Lag": Count(queue.lag),
         "Lag in time": Duration(queue.lag_ms),
         "Locked by": Cell::of(queue.locked_by.as_ref(), Cell::text),
+        "Consumer": Cell::of(queue.consumer.as_ref(), Cell::text),
+        "Last pull": Cell::of(queue.pulled_ms, Time),
     }
     QueueReset, queue {
         "Queue": Cell::text(format!("{}/{}", queue.broker, queue.queue)),
@@ -214,8 +242,12 @@ rows! {
     }
     Client, client {
         "Client id": Cell::text(&client.id),
-        "Role": Cell::Text(name_of(&client.role).replace('_', " ")),
-        "Group": if client.role == crate::clients::ClientRole::Producer { Cell::text(&client.group) } else { link(&client.group, Link::Group) },
+        "Role": Cell::Phrase(name_of(&client.role).replace('_', " ")),
+        "Client group": if client.role == crate::clients::ClientRole::Producer {
+            Cell::text(&client.group)
+        } else {
+            link(&client.group, Link::Group)
+        },
         "Address": Cell::text(&client.address),
         "Language": Cell::text(&client.language),
         "Version": Cell::text(&client.version),
@@ -225,14 +257,14 @@ rows! {
         "Setting": Cell::text(&setting.key),
         "Value": Cell::text(&setting.value),
         "Default": Cell::text(&setting.default),
-        "Origin": Cell::text(&setting.origin),
+        "Origin": Cell::phrase(&setting.origin),
         "Brokers": joined(&setting.brokers),
         "RocketMQ": Cell::of(setting.rocketmq_name.as_ref(), Cell::text),
         "Meaning": Cell::text(&setting.meaning),
     }
     User, user {
         "User": link(&user.name, Link::User),
-        "Role": Cell::Text(name_of(&user.role)),
+        "Role": Cell::Phrase(name_of(&user.role)),
         "State": if user.is_enabled { state("enabled", None) } else { state("disabled", Some(Severity::Warning)) },
         "Rules": Cell::Text(user.rules.join("; ")),
         "Trusted addresses": joined(&user.trusted_addresses),
@@ -255,12 +287,25 @@ fn disk_cell(disk: &Disk) -> Cell {
     match disk.is_full {
         true => state("full", Some(Severity::Critical)),
         false => {
-            Cell::text(format!("{} % used, {} free", disk.used_percent(), format_bytes(disk.free_bytes)))
+            Cell::phrase(format!("{} % used, {} free", disk.used_percent(), format_bytes(disk.free_bytes)))
         }
     }
 }
 
+impl Broker {
+    fn nodes_down(&self) -> Cell {
+        let down = self.members.iter().filter(|member| member.state == MemberState::Absent);
+        let nodes: Vec<_> = down.map(|member| format!("node {}", member.node)).collect();
+        if nodes.is_empty() { Cell::Empty } else { Cell::Phrase(nodes.join(", ")) }
+    }
+}
+
 impl MemberState {
+    /// Returns the word for people.
+    pub fn label(self) -> String {
+        if self == Self::Absent { "down".to_owned() } else { name_of(&self) }
+    }
+
     pub fn severity(self) -> Option<Severity> {
         match self {
             Self::Absent => Some(Severity::Critical),
@@ -301,9 +346,7 @@ impl GroupSummary {
 
 impl Message {
     fn link(&self) -> Cell {
-        let Self { topic, broker, queue, offset, .. } = self;
-        let to = GetMessage { topic: topic.clone(), broker: broker.clone(), queue: *queue, offset: *offset };
-        Cell::Link(self.position(), Link::Message(to))
+        Cell::Link(self.position(), Link::Message(self.query()))
     }
 
     pub fn property_table(&self) -> Table {
@@ -320,7 +363,7 @@ impl Table {
         for (row, message) in table.rows.iter_mut().zip(messages) {
             let origin =
                 Cell::of(message.properties.get(names::RETRY_TOPIC), |topic| link(topic, Link::Topic));
-            row.splice(2..2, [message.resent_ms.map_or(Cell::text("no"), Time), origin]);
+            row.splice(2..2, [message.resent_ms.map_or(yes_no(false), Time), origin]);
         }
         table
     }

@@ -15,6 +15,9 @@ pub struct ListSettings {
     #[arg(long)]
     #[serde(default)]
     pub changed: bool,
+    /// Sort by this column of the table, such as origin; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 /// Change a setting of running brokers

@@ -21,6 +21,8 @@ pub enum Link {
 pub enum Cell {
     Empty,
     Text(String),
+    /// Text that no user has chosen, so that pages can translate it.
+    Phrase(String),
     Link(String, Link),
     /// A state that is highlighted, as good (`None`) or with a severity.
     State(String, Option<Severity>),
@@ -38,6 +40,10 @@ impl Cell {
         Self::Text(text.to_string())
     }
 
+    pub fn phrase(text: impl ToString) -> Self {
+        Self::Phrase(text.to_string())
+    }
+
     /// Returns the cell for a value that may be absent.
     pub fn of<T>(value: Option<T>, cell: impl FnOnce(T) -> Self) -> Self {
         value.map_or(Self::Empty, cell)
@@ -51,7 +57,9 @@ impl Cell {
     pub fn readable(&self) -> String {
         match self {
             Self::Empty => "-".to_owned(),
-            Self::Text(text) | Self::Link(text, _) | Self::State(text, _) => one_line(text),
+            Self::Text(text) | Self::Phrase(text) | Self::Link(text, _) | Self::State(text, _) => {
+                one_line(text)
+            }
             Self::Count(count) => format_number(*count),
             Self::Id(id) => id.to_string(),
             Self::Rate(rate) => format_rate(*rate),
@@ -113,11 +121,21 @@ impl Table {
         let mut writer =
             csv::WriterBuilder::new().quote_style(csv::QuoteStyle::NonNumeric).from_writer(Vec::new());
         // Writing to memory cannot fail, and all rows have the same length.
-        let _ = writer.write_record(&self.columns);
+        let _ = writer.write_record(self.columns.iter().map(|column| csv_heading(column)));
         for row in &self.rows {
             let _ = writer.write_record(row.iter().map(Cell::csv_field));
         }
         String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
+    }
+}
+
+/// Returns the name by which programs know a column.
+fn csv_heading(column: &str) -> &str {
+    match column {
+        "Consumer group" | "Client group" => "Group",
+        "Consumer groups" => "Groups",
+        "Down" => "Absent",
+        other => other,
     }
 }
 

@@ -25,6 +25,9 @@ pub struct ListTopics {
     /// Continue after this position, which the previous page has named
     #[arg(long)]
     pub after: Option<String>,
+    /// Sort by this column of the table, such as messages; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 /// Show a topic with its queues and consumer groups

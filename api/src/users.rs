@@ -29,6 +29,9 @@ pub struct ListUsers {
     /// Continue after this position, which the previous page has named
     #[arg(long)]
     pub after: Option<String>,
+    /// Sort by this column of the table, such as role; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 /// Show a user with its rules and limits
@@ -117,6 +120,9 @@ pub struct ListAudit {
     /// The largest number of items
     #[arg(long)]
     pub limit: Option<u32>,
+    /// Sort by this column of the table, such as user; a leading - puts the largest first
+    #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]

@@ -29,6 +29,7 @@
 //! | `group_cleaner` | deletion of unused consumer groups |
 //! | [`tasks`] | background tasks that make no progress |
 //! | `table_usage` | warnings before a replicated table is full |
+//! | [`pullers`] | the connection that has last pulled each queue |
 //! | [`traffic`], [`traffic_histograms`] | message counts and rates by queue; delivery times and sizes |
 //! | `group_clock` | the Raft group's time, which decides when delayed messages are due |
 //! | [`mod@env`] | clock, threads and process id for the broker |
@@ -64,6 +65,7 @@ mod parcel;
 pub mod perm;
 pub mod pop;
 pub mod pull;
+pub mod pullers;
 pub mod queues;
 mod readers;
 pub mod replica;

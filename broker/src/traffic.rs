@@ -18,6 +18,7 @@ use raftmq_store::Arrival;
 use raftmq_world::Clock;
 use raftmq_world::hash::{HashMap, hash_of};
 
+use crate::pullers::{LastPull, Pullers};
 use crate::traffic_histograms::TrafficHistograms;
 
 /// The length of a tick, which is the finest time resolution of the statistics.
@@ -202,13 +203,25 @@ struct SeriesTable {
 pub struct Traffic {
     clock: Arc<dyn Clock>,
     table: Mutex<SeriesTable>,
+    pullers: Pullers,
     pub histograms: TrafficHistograms,
 }
 
 impl Traffic {
     /// `histogram_topics` are the topics that get histograms of their own.
     pub fn new(clock: Arc<dyn Clock>, histogram_topics: &[String]) -> Self {
-        Self { clock, table: Mutex::default(), histograms: TrafficHistograms::new(histogram_topics) }
+        let histograms = TrafficHistograms::new(histogram_topics);
+        Self { clock, table: Mutex::default(), pullers: Pullers::default(), histograms }
+    }
+
+    /// `queue` names the consumer group, the topic and the queue id.
+    pub(crate) fn record_pull(&self, queue: (&str, &str, u32), connection: u64) {
+        self.pullers.record(queue, LastPull { connection, time_ms: self.clock.now_ms() });
+    }
+
+    /// Returns a consumer group's last pull of a queue that this member has served.
+    pub fn last_pull(&self, group: &str, topic: &str, queue_id: u32) -> Option<LastPull> {
+        self.pullers.get((group, topic, queue_id))
     }
 
     /// Counts messages that were stored.

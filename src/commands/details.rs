@@ -56,7 +56,7 @@ fn print_group(group: &Group) -> anyhow::Result<()> {
     let parties = group.conflicts.iter().map(|party| vec![Cell::Text(party.join(", "))]);
     print_section(&Table { columns: vec!["Consumers that subscribe alike"], rows: parties.collect() })?;
     let tables = [
-        Table::of(&group.clients).without(&["Group"]),
+        Table::of(&group.clients).without(&["Client group"]),
         Table::of(&group.subscriptions),
         Table::of(&group.queues),
     ];
@@ -67,6 +67,7 @@ fn print_message(details: &MessageDetails) -> anyhow::Result<()> {
     print_facts(details)?;
     print_section(&details.message.property_table())?;
     print_section(&Table::of(&details.consumption))?;
+    print_section(&Table::of(&details.timeline))?;
     let (body, bytes) = (&details.message.body, details.message.body.bytes());
     let shown = &bytes[..bytes.len().min(SHOWN_BYTES_MAX)];
     let rest = if (shown.len() as u64) < body.body_bytes { "\n… --body prints all of it" } else { "" };

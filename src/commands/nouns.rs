@@ -1,14 +1,16 @@
 //! The subcommands for topics, groups, messages and the other objects of a cluster.
 
 use clap::{Args, Subcommand};
-use raftmq_api::table::Table;
-use raftmq_api::text::quoted;
+use raftmq_api::table::{Cell, Table};
+use raftmq_api::text::{counted, quoted};
 use raftmq_api::*;
 use raftmq_message::topic::dlq_topic;
 use raftmq_world::World;
 use serde_json::json;
 
-use super::operator::{CommonArgs, Operator};
+use super::details;
+use super::operator::{CommonArgs, Operator, print_json};
+use super::terminal::{local_to_utc_ms, note};
 use crate::receive::{self, ReceiveArgs};
 use crate::send::{self, SendArgs};
 
@@ -32,9 +34,13 @@ pub(crate) struct Flags<T: Args> {
 
 impl<T: Args + Operation> Flags<T> {
     /// `addresses` are used if the flags name none.
-    async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
+    fn operator(&self, addresses: &[String], world: &World) -> Operator {
         let addr = if self.common.addr.is_empty() { addresses.to_vec() } else { self.common.addr.clone() };
-        Operator::new(&CommonArgs { addr, ..self.common.clone() }, world).run(self.operation.clone()).await
+        Operator::new(&CommonArgs { addr, ..self.common.clone() }, world)
+    }
+
+    async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
+        self.operator(addresses, world).run(self.operation.clone()).await
     }
 }
 
@@ -66,7 +72,14 @@ pub(crate) enum TopicVerb {
     List(ListTopics),
     Show(GetTopic),
     Create(CreateTopic),
-    Change(ChangeTopic),
+    /// Change a topic; values that are not given stay as they are
+    Change {
+        /// The number of queues on each broker, for both reading and writing
+        #[arg(long, conflicts_with_all = ["read_queues", "write_queues"])]
+        queues: Option<u32>,
+        #[command(flatten)]
+        change: ChangeTopic,
+    },
     Delete(DeleteTopic),
 }
 
@@ -85,6 +98,28 @@ pub(crate) enum GroupVerb {
     Create(CreateGroup),
     Change(ChangeGroup),
     Delete(DeleteGroup),
+}
+
+// Names a queue as lists show it, or by its number.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct QueueArg {
+    /// Only this queue, such as broker-a/0; a number alone means that queue of each broker
+    #[arg(long, value_name = "BROKER/QUEUE")]
+    queue: Option<String>,
+}
+
+impl QueueArg {
+    /// Returns the number of the queue, and sets `broker` if the flag names one.
+    fn select(self, broker: &mut Option<String>) -> Result<Option<u32>, Problem> {
+        let Some(text) = self.queue else { return Ok(None) };
+        let invalid = |reason| ProblemKind::Invalid.with(format!("--queue {} {reason}", quoted(&text)));
+        let parts = text.rsplit_once('/');
+        if parts.is_some_and(|(name, _)| broker.get_or_insert_with(|| name.to_owned()) != name) {
+            return Err(invalid("names another broker than --broker: leave that out"));
+        }
+        let number = parts.map_or(&*text, |(_, number)| number).parse();
+        number.map(Some).map_err(|_| invalid("is not of the form BROKER/QUEUE, as in broker-a/0"))
+    }
 }
 
 // Names a message in flight.
@@ -112,10 +147,17 @@ pub(crate) enum MessageVerb {
     /// Print a topic's messages, one per line
     Receive(ReceiveArgs),
     /// List the messages of a topic or a queue, the newest first or from a position on
-    List(Flags<ListMessages>),
+    List {
+        #[command(flatten)]
+        queue: QueueArg,
+        #[command(flatten)]
+        flags: Flags<ListMessages>,
+    },
     /// Find the newest messages with a key or an id
     Search(Flags<SearchMessages>),
-    /// Show a message with its body, its properties and the groups that have consumed it
+    /// Show what became of the messages with a key or an id: delay, attempts, dead letters and resends
+    Timeline(Flags<SearchMessages>),
+    /// Show a message with its body, its properties, its consumer groups and its timeline
     Show {
         topic: String,
         /// BROKER/QUEUE/OFFSET, as lists show it
@@ -134,7 +176,13 @@ pub(crate) enum OffsetVerb {
     Show {
         group: String,
     },
-    Reset(ResetOffsets),
+    /// Move the offsets of a consumer group in a topic; its consumers may keep running
+    Reset {
+        #[command(flatten)]
+        reset: ResetOffsets,
+        #[command(flatten)]
+        queue: QueueArg,
+    },
     Copy(CopyOffsets),
 }
 
@@ -185,7 +233,13 @@ pub(crate) enum SettingsVerb {
 pub(crate) enum ClusterVerb {
     /// Show all brokers of any cluster with their members, and what needs attention
     #[command(alias = "show")]
-    Overview(Flags<GetOverview>),
+    Overview {
+        /// Exit with status 1 if a finding is critical
+        #[arg(long, conflicts_with = "csv")]
+        check: bool,
+        #[command(flatten)]
+        flags: Flags<GetOverview>,
+    },
     /// List the brokers of any cluster with their leaders
     #[command(alias = "list")]
     Brokers(Flags<ListBrokers>),
@@ -197,7 +251,10 @@ impl ClusterVerb {
     /// `addresses` are used if the flags name none.
     pub(crate) async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
         match self {
-            Self::Overview(flags) => flags.run(addresses, world).await,
+            Self::Overview { check: false, flags } => flags.run(addresses, world).await,
+            Self::Overview { flags, .. } => {
+                check_overview(flags.operator(addresses, world), flags.common.json).await
+            }
             Self::Brokers(flags) => flags.run(addresses, world).await,
             Self::StepDown(flags) => flags.run(addresses, world).await,
         }
@@ -224,7 +281,10 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
                 TopicVerb::List(list) => list.into(),
                 TopicVerb::Show(get) => get.into(),
                 TopicVerb::Create(new) => new.into(),
-                TopicVerb::Change(change) => change.into(),
+                TopicVerb::Change { queues: None, change } => change.into(),
+                TopicVerb::Change { queues, change } => {
+                    ChangeTopic { read_queues: queues, write_queues: queues, ..change }.into()
+                }
                 TopicVerb::Delete(old) => old.into(),
             },
         ),
@@ -245,7 +305,10 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
         ),
         Noun::Offset(With { verb, common }) => match verb {
             OffsetVerb::Show { group } => return show_offsets(group, Operator::new(&common, &world)).await,
-            OffsetVerb::Reset(reset) => (common, reset.into()),
+            OffsetVerb::Reset { mut reset, queue } => {
+                reset.queue = queue.select(&mut reset.broker)?;
+                (common, reset.into())
+            }
             OffsetVerb::Copy(copy) => (common, copy.into()),
         },
         Noun::Dlq(With { verb, common }) => (
@@ -276,6 +339,41 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
     Operator::new(&common, &world).run(request).await
 }
 
+async fn check_overview(operator: Operator, is_json: bool) -> anyhow::Result<()> {
+    let answer = operator.fetch(GetOverview {}).await?;
+    if is_json { print_json(&answer) } else { details::print(&GetOverview {}.into(), &answer) }?;
+    let findings = split_answer::<Overview>(&answer)?.0.findings;
+    let critical = findings.iter().filter(|finding| finding.severity == Severity::Critical).count();
+    anyhow::ensure!(critical == 0, "the cluster has {}", counted(critical as u64, "critical finding"));
+    Ok(())
+}
+
+async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::Result<()> {
+    let operator = flags.operator(&[], world);
+    // Each retry is a result too, and the message itself is the oldest.
+    let search = SearchMessages { limit: Some(PAGE_ITEMS_MAX), ..flags.operation };
+    let search = Request::from(search).with_absolute_times(world.clock.now_ms(), local_to_utc_ms);
+    let found = split_answer::<Page<Message>>(&operator.fetch(search).await?)?.0.items;
+    if found.is_empty() {
+        return Err(ProblemKind::NotFound.with("no message has this key or id: it may have expired").into());
+    }
+    let messages = distinct_messages(&found);
+    let limit = page_size(flags.operation.limit)?;
+    let mut table = Table::of::<Event>(&[]);
+    table.columns.insert(0, "Id");
+    let mut items = Vec::new();
+    for message in messages.iter().take(limit) {
+        let timeline = split_answer::<MessageDetails>(&operator.fetch(message.query()).await?)?.0.timeline;
+        let rows = Table::of(&timeline).rows.into_iter();
+        table.rows.extend(rows.map(|row| [vec![Cell::text(&message.id)], row].concat()));
+        items.push(json!({ "id": message.id, "timeline": timeline }));
+    }
+    if messages.len() > limit {
+        note("There are more messages: raise --limit");
+    }
+    operator.print_list(&table, &json!(Page::whole(items)))
+}
+
 async fn show_offsets(group: String, operator: Operator) -> anyhow::Result<()> {
     let mut queues = split_answer::<Group>(&operator.fetch(GetGroup { group }).await?)?.0.queues;
     queues.sort_by_key(|queue| (queue.topic.clone(), queue.broker.clone(), queue.queue));
@@ -286,7 +384,11 @@ async fn run_message(verb: MessageVerb, world: World) -> anyhow::Result<()> {
     match verb {
         MessageVerb::Send(args) => send::run(&args, world).await,
         MessageVerb::Receive(args) => receive::run(&args, world).await,
-        MessageVerb::List(flags) => flags.run(&[], &world).await,
+        MessageVerb::List { queue, mut flags } => {
+            flags.operation.queue = queue.select(&mut flags.operation.broker)?;
+            flags.run(&[], &world).await
+        }
+        MessageVerb::Timeline(flags) => show_timelines(flags, &world).await,
         MessageVerb::Search(flags) => flags.run(&[], &world).await,
         MessageVerb::Show { topic, position, body, common } => {
             let (operator, (broker, queue, offset)) =

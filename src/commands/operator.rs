@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::details;
 use super::remote::RemoteService;
-use super::terminal::{confirm, local_to_utc_ms, note, print_table, with_progress};
+use super::terminal::{confirm, list_status, local_to_utc_ms, note, print_table, with_progress};
 use crate::output::print_line;
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8081";
@@ -105,8 +105,10 @@ impl Operator {
         );
         let limit = request.parameters().get("limit").and_then(Value::as_u64).map(|limit| limit as usize);
         let items_max = limit.unwrap_or(if is_endless { MESSAGES_DEFAULT } else { usize::MAX });
-        let fetched = Box::pin(request.fetch_pages(&self.service, items_max, usize::MAX));
-        let answer = with_progress(fetched, || "Waiting for the cluster".to_owned()).await?;
+        let status = parking_lot::Mutex::new("Waiting for the cluster".to_owned());
+        let progress = |items, reached_ms| *status.lock() = list_status(items, reached_ms);
+        let fetched = Box::pin(request.fetch_with_progress(&self.service, items_max, usize::MAX, &progress));
+        let answer = with_progress(fetched, || status.lock().clone()).await?;
         split_answer::<Value>(&answer)?.1.iter().for_each(|warning| note(&format!("warning: {warning}")));
         Ok(answer)
     }

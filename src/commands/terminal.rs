@@ -131,6 +131,12 @@ pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{}", one_line(text));
 }
 
+/// Says how far the pages of a list have got.
+pub(super) fn list_status(items: usize, reached_ms: Option<i64>) -> String {
+    let reached = reached_ms.map(|ms| format!("; the search has reached {}", text_of(&Cell::Time(ms))));
+    format!("Found {items}{}", reached.unwrap_or_default())
+}
+
 /// Runs `work`. If it takes more than a second, a line on the terminal shows `status` and the time until it ends.
 pub(crate) async fn with_progress<T>(work: impl Future<Output = T>, status: impl Fn() -> String) -> T {
     if !io::stderr().is_terminal() {

@@ -7,6 +7,9 @@ const TIMEOUT_MS = 5000;
 const LOCAL_TIME = /^\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?)?$/;
 const TIME_INPUTS = "input[name=from], input[name=to], input[name=since], input[name=until]";
 
+/** @param {string} name */
+const textOf = (name) => document.getElementById(`text-${name}`)?.textContent ?? "";
+
 /** @param {Document} page */
 function showLocalTimes(page) {
   const format = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" });
@@ -64,8 +67,8 @@ async function refresh() {
     const response = await fetch(location.href, { headers: { "X-Refresh": "1" }, signal: AbortSignal.timeout(TIMEOUT_MS) });
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     if (!response.ok) {
-      const reason = page.querySelector(".notice.critical")?.textContent ?? "Your login has ended. Load the page again.";
-      return showProblem(`The figures below are outdated. ${reason}`);
+      const reason = page.querySelector(".notice.critical")?.textContent ?? textOf("logged-out");
+      return showProblem(`${textOf("outdated")} ${reason}`);
     }
     showLocalTimes(page);
     for (const shown of document.querySelectorAll("[data-live]")) {
@@ -74,7 +77,7 @@ async function refresh() {
     }
     showProblem("");
   } catch {
-    showProblem("This node does not answer, so the figures below are outdated. Every other node serves the same pages.");
+    showProblem(`${textOf("outdated")} ${textOf("down")}`);
   }
 }
 
@@ -84,7 +87,7 @@ async function keepCurrent(pause) {
   pause.hidden = false;
   pause.addEventListener("click", () => {
     isPaused = !isPaused;
-    pause.textContent = isPaused ? "Resume updates" : "Pause updates";
+    pause.textContent = textOf(isPaused ? "resume" : "pause");
   });
   for (;;) {
     await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
@@ -92,7 +95,43 @@ async function keepCurrent(pause) {
   }
 }
 
+/** Goes on with a search until it has a page of hits. After a failure, the link to the next page remains. */
+async function continueSearch() {
+  for (;;) {
+    const shown = document.getElementById("results");
+    const next = shown?.querySelector("a[rel=next]")?.getAttribute("href");
+    const progress = document.getElementById("progress");
+    if (!shown || !next || !progress?.dataset.wanted) return;
+    const rows = shown.querySelectorAll("tbody tr");
+    if (rows.length >= Number(progress.dataset.wanted)) return progress.remove();
+    const response = await fetch(next, { headers: { "X-Refresh": "1" } });
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    const fresh = page.getElementById("results");
+    const reason = page.querySelector(".notice.critical")?.textContent;
+    if (!fresh) return showProblem(reason ?? textOf("logged-out"));
+    showLocalTimes(page);
+    const warnings = document.getElementById("warnings");
+    for (const warning of page.querySelectorAll("#warnings p")) {
+      if (!warnings?.textContent?.includes(warning.textContent ?? "")) warnings?.append(warning);
+    }
+    const table = shown.querySelector(".scroll");
+    if (table) {
+      table.querySelector("tbody")?.append(...fresh.querySelectorAll("tbody tr"));
+      fresh.querySelector(".scroll, .empty")?.remove();
+      fresh.prepend(table);
+    }
+    // The earlier link to a CSV file begins with the first hit.
+    const download = shown.querySelector("a[href$='format=csv']");
+    if (download) {
+      fresh.querySelector("a[href$='format=csv']")?.remove();
+      fresh.lastElementChild?.append(download);
+    }
+    shown.replaceWith(fresh);
+  }
+}
+
 showLocalTimes(document);
+continueSearch().catch(() => showProblem(textOf("down")));
 document.addEventListener("submit", addTimeZones);
 const pause = document.getElementById("pause");
 if (pause && document.querySelector("[data-live]:not(#warnings)")) keepCurrent(pause);

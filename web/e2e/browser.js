@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import axe from "axe-core";
 
-/** @typedef {{ name: string, width: number, colorScheme: "light" | "dark", hasScript: boolean }} Mode */
+/** @typedef {{ name: string, width: number, colorScheme: "light" | "dark", hasScript: boolean,
+ *   locale?: string }} Mode */
 /** @type {Mode[]} */
 export const MODES = [
   { name: "wide-light", width: 1440, colorScheme: "light", hasScript: true },
@@ -31,7 +32,8 @@ export class Tab {
   static async open(browser, mode, origin) {
     const { width, colorScheme, hasScript } = mode;
     const options = { viewport: { width, height: width > 400 ? 900 : 844 }, colorScheme, javaScriptEnabled: hasScript, baseURL: origin };
-    return new Tab(await browser.newPage({ ...options, timezoneId: "Asia/Tokyo", ignoreHTTPSErrors: true }), mode, origin);
+    const place = { locale: mode.locale ?? "en-US", timezoneId: "Asia/Tokyo" };
+    return new Tab(await browser.newPage({ ...options, ...place, ignoreHTTPSErrors: true }), mode, origin);
   }
 
   /** Waits until the page has a text, and checks the page.

@@ -52,7 +52,7 @@ export async function checkFaults(tab, cluster, screenshots) {
 
   await lead();
   await measure("the leader of all brokers is killed", tab, cluster, cluster.trial("kill", "2"));
-  await expectFinding("Node 2 does not answer");
+  await expectFinding("Node 2 is down");
   await measure("a node is down", tab, cluster);
   await cluster.trial("kill", "3");
   await expectFinding("There is no leader");
@@ -66,14 +66,14 @@ export async function checkFaults(tab, cluster, screenshots) {
   await expectFinding("The disk of node 3 is full");
   await measure("a disk is full", tab, cluster);
   await cluster.trial("kill", "3");
-  await expectFinding("Node 3 does not answer");
+  await expectFinding("Node 3 is down");
   await tab.page.screenshot({ path: `${screenshots}/member-down-${tab.mode.name}.png` });
   await cluster.trial("start", "3");
   await recover();
 
   await lead();
   await measure("the leader of all brokers hangs", tab, cluster, cluster.trial("kill", "2", "STOP"));
-  await expectFinding("Node 2 does not answer");
+  await expectFinding("Node 2 is down");
   await cluster.trial("kill", "2", "CONT");
   await recover();
 }

@@ -3,7 +3,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { waitUntil } from "./cluster.js";
 
-const [SEND, COMMIT_OFFSET, HEARTBEAT, SEND_BACK] = [310, 15, 34, 36];
+export const [SEND, COMMIT_OFFSET, HEARTBEAT, SEND_BACK] = [310, 15, 34, 36];
 export const HOSTILE = `=1+1<img src=x onerror=alert(1)>"'</td><script>alert(1)</script>\x1b[2J\u202egnp.exe${"W".repeat(170)}`;
 export const LONG_TOPIC = `%|${"W".repeat(125)}`;
 

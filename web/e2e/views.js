@@ -7,7 +7,7 @@ const LONG_PATH = `/ui/topics/${encodeURIComponent(LONG_TOPIC)}`;
 
 /** A path, a text that its page has, and the name and mode of its screenshot.
  * @type {[string, string | RegExp, ...string[]][]} */
-const VIEWS = [
+export const VIEWS = [
   ["/", "Consumer group billing", "overview wide-light", "overview phone-dark"],
   ["/ui/brokers", "broker-c"],
   ["/ui/brokers/broker-a", "Make leader"],

@@ -19,8 +19,8 @@ use crate::http::{
 };
 use crate::layout::{View, error_page, page};
 use crate::login::{begin_visit, own_url};
+use crate::tables::fixed_table;
 use crate::visit::{UI_PREFIX, Visit, url_of};
-use crate::widgets::table;
 
 /// A cookie carries the outcome to the next page, so that a shared URL neither repeats it nor can make one up.
 const NOTICE_COOKIE: &str = "raftmq_notice";
@@ -73,7 +73,9 @@ async fn confirm_or_execute(
     let preview = match &action {
         Request::ResetOffsets(reset) => {
             let reset = visit.call(ResetOffsets { preview: true, ..reset.clone() }).await?;
-            html! { p.notice.warning { (reset.summary()) } (table("queues", &Table::of(&reset.queues))) }
+            html! {
+                p.notice.warning { (reset.summary()) } (fixed_table("queues", &Table::of(&reset.queues)))
+            }
         }
         Request::ResendDeadLetters(resend) if !resend.all && resend.positions.is_empty() => {
             return Err(ProblemKind::Invalid.with("no dead letter is selected: tick at least one"));
@@ -98,7 +100,11 @@ async fn dead_letters(visit: &mut Visit, resend: &ResendDeadLetters) -> Markup {
             messages.extend(visit.call(get).await.map(|details| details.message));
         }
     }
-    html! { @if !messages.is_empty() { (table("dead letters", &Table::of_dead_letters(&messages).without(&["Resent"]))) } }
+    html! {
+        @if !messages.is_empty() {
+            (fixed_table("dead letters", &Table::of_dead_letters(&messages).without(&["Resent"])))
+        }
+    }
 }
 
 fn confirmation(visit: &Visit, action: &Request, label: &str) -> Markup {

@@ -1,7 +1,7 @@
 //! Draws a broker: its leader on the left, with a line to each other member.
 
 use maud::{Markup, html};
-use raftmq_api::text::{format_number, name_of, one_line};
+use raftmq_api::text::{format_number, one_line};
 use raftmq_api::{Broker, Member, MemberState};
 
 use crate::widgets::severity_class;
@@ -20,7 +20,7 @@ pub(crate) fn diagram(broker: &Broker) -> Markup {
     let members: Vec<_> = broker
         .members
         .iter()
-        .map(|member| format!("node {} is {}, {}", member.node, name_of(&member.state), disk_text(member)))
+        .map(|member| format!("node {} is {}, {}", member.node, member.state.label(), disk_text(member)))
         .collect();
     html! {
         svg.diagram viewBox={ "0 0 " (WIDTH) " " (height) } role="img" aria-label={ (one_line(&broker.name)) ": " (members.join("; ")) } {
@@ -67,7 +67,7 @@ fn member_box(member: &Member, x: usize, middle: usize) -> Markup {
         g class={ "member " (severity_class(member.state.severity())) } transform={ "translate(" (x) " " (middle - BOX_HEIGHT / 2) ")" } {
             rect width=(BOX_WIDTH) height=(BOX_HEIGHT) rx="8" {}
             text.name x="10" y="20" { "node " (member.node) }
-            text.small.role x=(BOX_WIDTH - 10) y="20" text-anchor="end" { (name_of(&member.state)) }
+            text.small.role x=(BOX_WIDTH - 10) y="20" text-anchor="end" { (member.state.label()) }
             text.small x="10" y="39" { (disk_text(member)) }
             @if let Some(disk) = &member.disk {
                 path.bar d={ "M10 47h" (BAR_WIDTH) } {}

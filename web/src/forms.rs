@@ -63,7 +63,12 @@ impl Visit {
     /// Renders a form that loads this page with other parameters.
     pub(crate) fn filter(&self, label: &str, inputs: Markup) -> Markup {
         let path = self.url.split('?').next().unwrap_or_default();
-        html! { form.fields.filter method="get" action=(path) role="search" { (inputs) div.submit { button { (label) } } } }
+        html! {
+            form.fields.filter method="get" action=(path) role="search" {
+                @if let Some(sort) = &self.sort { input type="hidden" name="sort" value=(sort); }
+                (inputs) div.submit { button { (label) } }
+            }
+        }
     }
 }
 
@@ -139,7 +144,9 @@ pub(crate) fn select<V: AsRef<str>>(
             span { (label) }
             select name=(name) {
                 @for (value, text) in options {
-                    option value=(value.as_ref()) selected[selected == Some(value.as_ref())] { (one_line(text.as_ref())) }
+                    @let is_name = value.as_ref() == text.as_ref();
+                    option value=(value.as_ref()) selected[selected == Some(value.as_ref())]
+                        translate=[is_name.then_some("no")] { (one_line(text.as_ref())) }
                 }
             }
         }

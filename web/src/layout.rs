@@ -8,6 +8,15 @@ use raftmq_api::*;
 use crate::http::status_of;
 use crate::visit::{Visit, url_of};
 
+/// The script takes its texts from the page, where they are translated like the rest.
+const SCRIPT_TEXTS: [(&str, &str); 5] = [
+    ("pause", "Pause updates"),
+    ("resume", "Resume updates"),
+    ("outdated", "The figures below are outdated."),
+    ("logged-out", "Your login has ended. Load the page again."),
+    ("down", "This node does not answer. Every other node serves the same pages."),
+];
+
 /// The content of a page.
 pub(crate) struct View {
     pub(crate) title: String,
@@ -71,6 +80,7 @@ pub(crate) fn page(visit: Option<&Visit>, notice: Option<&str>, view: &View) -> 
                     }
                     (view.content)
                 }
+                @for (name, text) in SCRIPT_TEXTS { span hidden id={ "text-" (name) } { (text) } }
             }
         }
     };
@@ -86,9 +96,11 @@ fn menu(visit: &Visit, section: &str) -> Markup {
             }
         }
         div.session {
-            p { (one_line(cluster)) " · node " (node) " · " (version) }
+            p { bdi { (one_line(cluster)) } " · " span { "node " (node) } " · " bdi { (version) } }
             @if let Some(user) = user {
-                form method="post" action="/ui/logout" { (one_line(user)) " (" (name_of(role)) ") " button.quiet { "Log out" } }
+                form method="post" action="/ui/logout" {
+                    bdi { (one_line(user)) } " (" span { (name_of(role)) } ") " button.quiet { "Log out" }
+                }
             }
         }
     }

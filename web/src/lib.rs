@@ -8,17 +8,21 @@
 //! | `ui`, `actions`, `login` | the routes of pages; confirmation and execution of actions; logins |
 //! | `visit`, `layout` | the state of one page view, and the frame around it |
 //! | `pages` | the content of each page |
-//! | `widgets`, `forms`, `plot`, `diagram` | tables and links; forms; SVG |
+//! | `tables`, `widgets`, `forms`, `plot`, `diagram` | tables; facts and links; forms; SVG |
+//! | `language`, `catalog` | translate a rendered page for a browser that prefers Chinese |
 
 mod actions;
+mod catalog;
 mod diagram;
 mod forms;
 mod http;
 mod json_api;
+mod language;
 mod layout;
 mod login;
 mod pages;
 mod plot;
+mod tables;
 mod ui;
 mod visit;
 mod widgets;
@@ -26,12 +30,15 @@ mod widgets;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::middleware::map_response;
+use axum::middleware::{from_fn, map_response};
 
 pub use http::Host;
 pub use ui::redirect_browsers;
 
 /// Returns the routes below `/api/v1` and `/ui`.
 pub fn routes(host: Arc<dyn Host>) -> Router {
-    json_api::routes().merge(ui::routes()).layer(map_response(http::add_headers)).with_state(host)
+    json_api::routes()
+        .merge(ui::routes().layer(from_fn(language::translate_pages)))
+        .layer(map_response(http::add_headers))
+        .with_state(host)
 }

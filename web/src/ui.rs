@@ -90,6 +90,9 @@ async fn show(spec: Option<&Spec>, host: &dyn Host, request: HttpRequest) -> Res
 async fn render(spec: &Spec, visit: &mut Visit, head: &mut Parts) -> Result<Response, Problem> {
     let mut fields = url_fields(head).await?;
     visit.body_view = take_field(&mut fields, "view");
+    visit.sort = take_field(&mut fields, "sort");
+    fields
+        .extend(visit.sort.clone().filter(|_| spec.has_parameter("sort")).map(|sort| ("sort".into(), sort)));
     let format = take_field(&mut fields, "format");
     match (format.as_deref(), spec.request(Map::new(), &fields)?) {
         (None, query) => {

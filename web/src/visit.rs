@@ -6,6 +6,8 @@ use raftmq_api::{API_PREFIX, GetSession, Operation, Problem, Request, Service, S
 use serde_json::Value;
 
 pub(crate) const UI_PREFIX: &str = "/ui";
+/// One view of a filtered list reads up to this many pages, each of which takes a broker about 40 ms.
+const PAGES_MAX: usize = 8;
 
 /// Returns the URL of the page that shows a query.
 pub(crate) fn url_of(query: impl Into<Request>) -> String {
@@ -22,17 +24,19 @@ pub(crate) struct Visit {
     pub(crate) url: String,
     /// The form in which a body is shown.
     pub(crate) body_view: Option<String>,
+    /// The column by which tables are sorted.
+    pub(crate) sort: Option<String>,
     pub(crate) warnings: Vec<String>,
 }
 
 impl Visit {
     pub(crate) async fn begin(service: Arc<dyn Service>, url: String) -> Result<Self, Problem> {
         let session = split_answer(&service.execute(GetSession {}.into()).await?)?.0;
-        Ok(Self { service, session, url, body_view: None, warnings: Vec::new() })
+        Ok(Self { service, session, url, body_view: None, sort: None, warnings: Vec::new() })
     }
 
     pub(crate) async fn execute(&mut self, request: Request) -> Result<Value, Problem> {
-        let answer = self.service.execute(request).await?;
+        let answer = Box::pin(request.fill_page(&*self.service, PAGES_MAX)).await?;
         let warnings =
             answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned);
         let new: Vec<_> = warnings.filter(|warning| !self.warnings.contains(warning)).collect();

@@ -1,15 +1,13 @@
-//! The parts that pages are made of: tables, facts, findings and links.
+//! The parts that pages are made of: cells, facts, findings and links.
 
 use maud::{Markup, html};
-use raftmq_api::table::{Cell, Link, Row, Table};
+use raftmq_api::table::{Cell, Link, Row};
 use raftmq_api::text::{name_of, one_line, shortened};
 use raftmq_api::time::format_time;
 use raftmq_api::*;
 
 use crate::visit::url_of;
 
-/// A table shows this many characters of a text.
-const CELL_CHARS_MAX: usize = 400;
 /// A shorter text is not broken into lines.
 const UNBROKEN_CHARS_MAX: usize = 34;
 
@@ -28,7 +26,7 @@ pub(crate) fn severity_class(severity: Option<Severity>) -> String {
     severity.map_or("good".to_owned(), |severity| name_of(&severity))
 }
 
-fn cell(cell: &Cell, chars_max: usize) -> Markup {
+pub(crate) fn cell(cell: &Cell, chars_max: usize) -> Markup {
     let text = shortened(&cell.readable(), chars_max);
     let class = if text.chars().count() > UNBROKEN_CHARS_MAX { "long" } else { "short" };
     html! {
@@ -38,45 +36,7 @@ fn cell(cell: &Cell, chars_max: usize) -> Markup {
             Cell::Link(_, link) => a class=(class) href=(link_url(link)) { bdi { (text) } },
             Cell::State(_, severity) => span class={ "state " (severity_class(*severity)) } { (text) },
             Cell::Time(ms) => time datetime=(format_time(*ms)) { (format_time(ms / 1000 * 1000).replace('T', " ").replace('Z', " UTC")) },
-            _ => span.short { (text) },
-        }
-    }
-}
-
-/// Renders a table, or says that it is empty. `name` names its rows in the plural.
-pub(crate) fn table(name: &str, table: &Table) -> Markup {
-    table_with(name, table, None, |_| html! {})
-}
-
-/// Like [`table`], with a last column of controls if `heading` is given.
-pub(crate) fn table_with(
-    name: &str,
-    table: &Table,
-    heading: Option<&str>,
-    controls: impl Fn(usize) -> Markup,
-) -> Markup {
-    let classes: Vec<_> =
-        (0..table.columns.len()).map(|column| table.is_numeric(column).then_some("number")).collect();
-    html! {
-        @if table.rows.is_empty() {
-            p.empty { "There are no " (name) "." }
-        } @else {
-            div.scroll role="group" aria-label={ "Table of " (name) } tabindex="0" {
-                table {
-                    thead { tr {
-                        @for (column, class) in table.columns.iter().zip(&classes) { th scope="col" class=[class] { (column) } }
-                        @if let Some(heading) = heading { th scope="col" { (heading) } }
-                    } }
-                    tbody {
-                        @for (at, row) in table.rows.iter().enumerate() {
-                            tr {
-                                @for (value, class) in row.iter().zip(&classes) { td class=[class] { (cell(value, CELL_CHARS_MAX)) } }
-                                @if heading.is_some() { td { div.controls { (controls(at)) } } }
-                            }
-                        }
-                    }
-                }
-            }
+            _ => span class=(class) { (text) },
         }
     }
 }
@@ -99,9 +59,13 @@ pub(crate) fn findings(findings: &[Finding]) -> Markup {
                         p {
                             (one_line(&finding.remedy)) " "
                             @if let Some(group) = &finding.group {
-                                a href=(link_url(&Link::Group(group.clone()))) { "Open " (one_line(group)) }
+                                a href=(link_url(&Link::Group(group.clone()))) {
+                                    "Open " bdi { (one_line(group)) }
+                                }
                             } @else if let Some(broker) = &finding.broker {
-                                a href=(link_url(&Link::Broker(broker.clone()))) { "Open " (one_line(broker)) }
+                                a href=(link_url(&Link::Broker(broker.clone()))) {
+                                    "Open " bdi { (one_line(broker)) }
+                                }
                             }
                         }
                     }

@@ -25,6 +25,8 @@ const ENTRY_BYTES: usize = 256 << 10;
 const BATCH_BYTES_MAX: usize = 16 << 20;
 /// The search for a copy looks at this many later messages with the dead letter's id, which are its copies and their retries.
 const COPIES_MAX: usize = 1024;
+/// A member remembers this many resent dead letters of a consumer group. With more, their number is unknown.
+const COUNTED_RESENDS_MAX: usize = 250_000;
 
 /// The copies of one action, in log entries with their counts.
 #[derive(Default)]
@@ -87,6 +89,37 @@ impl LocalMember {
             }
             time_ms => Ok(time_ms),
         }
+    }
+
+    /// Counts the dead letters that were resent. Each call reads up to `reads_max` further retries, and
+    /// returns `None` if more are unread.
+    pub(super) fn count_resent(&self, group: &str, mut reads_max: usize) -> Option<u64> {
+        let store = self.broker().replica.store();
+        let dead_letters = store.queue(&dlq_topic(group), 0);
+        let Some(dead_letters) = dead_letters.filter(|queue| queue.min_offset() < queue.max_offset()) else {
+            self.history.lock().resends.remove(group);
+            return Some(0);
+        };
+        let oldest = dead_letters.get(dead_letters.min_offset())?.physical_offset;
+        let resends = self.history.lock().resends.entry(group.to_owned()).or_default().clone();
+        let mut resends = resends.lock();
+        resends.dead_letters = resends.dead_letters.split_off(&oldest);
+        let topic = retry_topic(group);
+        for queue_id in 0..self.state().topics.get(&topic).map_or(0, |topic| topic.queues()) {
+            let Some(queue) = store.queue(&topic, queue_id) else { continue };
+            let from = resends.unread_from.get(&queue_id).map_or(oldest, |from| oldest.max(*from));
+            for offset in queue.offset_from(from).ok()?.max(queue.min_offset())..queue.max_offset() {
+                reads_max =
+                    reads_max.checked_sub(1).filter(|_| resends.dead_letters.len() < COUNTED_RESENDS_MAX)?;
+                let unit = queue.get(offset)?;
+                let slice = store.record(unit.physical_offset, unit.size).ok()??;
+                let copy = RecordView::parse(&slice).ok()?;
+                let source = copy.property(names::RESENT_FROM).and_then(|at| at.parse::<u64>().ok());
+                resends.dead_letters.extend(source.filter(|at| *at >= oldest && copy.reconsume_times() == 0));
+                resends.unread_from.insert(queue_id, unit.physical_offset + 1);
+            }
+        }
+        Some(resends.dead_letters.len() as u64)
     }
 
     /// Returns the store time of a group's newest dead letter, unless it was resent.

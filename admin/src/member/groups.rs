@@ -7,7 +7,7 @@ use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::perm;
-use raftmq_broker::state::SubscriptionGroup;
+use raftmq_broker::state::{SubscriptionGroup, short_id};
 use raftmq_broker::traffic::TrafficKind;
 use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
 
@@ -19,6 +19,10 @@ use crate::merge::Listed;
 const LISTED_QUEUES_MAX: usize = 2048;
 /// With up to this many groups, the overview looks at all of them. With more, it looks at those that the last sample has found.
 const LIVE_GROUPS_MAX: usize = 100;
+/// To count resent dead letters, a row of a list reads this many retries, and a sample or a group's details
+/// read this many.
+const ROW_READS_MAX: usize = 128;
+const THOROUGH_READS_MAX: usize = 10_000;
 
 impl LocalMember {
     pub(super) fn list_groups(&self, list: &ListGroups) -> Result<Page<GroupSummary>, Problem> {
@@ -52,6 +56,7 @@ impl LocalMember {
                 .topics
                 .get(&dlq_topic(name))
                 .map_or(0, |topic| self.message_count(&topic)),
+            resent_dead_letters: self.count_resent(name, ROW_READS_MAX),
             last_dead_letter_ms: self.last_dead_letter_ms(name),
             is_enabled: group.consume_enable,
             is_broadcasting: self.is_broadcasting(name),
@@ -60,7 +65,21 @@ impl LocalMember {
     }
 
     pub(super) fn all_group_summaries(&self) -> Vec<GroupSummary> {
-        self.state().groups.all().iter().map(|group| self.group_summary(group)).collect()
+        self.history.lock().resends.retain(|name, _| self.state().groups.has(name));
+        self.state().groups.all().iter().map(|group| self.thorough_summary(group)).collect()
+    }
+
+    fn thorough_summary(&self, group: &SubscriptionGroup) -> GroupSummary {
+        let resent_dead_letters = self.count_resent(&group.name, THOROUGH_READS_MAX);
+        GroupSummary { resent_dead_letters, ..self.group_summary(group) }
+    }
+
+    /// Returns true if the consumers of a group get their messages from this member.
+    fn serves(&self, group: &SubscriptionGroup) -> bool {
+        match self.broker().replica.preferred_broker_id(group) {
+            0 => self.is_leader(),
+            node => node == self.node.node_id,
+        }
     }
 
     /// Returns those of `groups` that need attention most.
@@ -74,7 +93,9 @@ impl LocalMember {
 
     pub(super) fn troubled_groups(&self) -> Vec<GroupSummary> {
         if self.state().groups.count() <= LIVE_GROUPS_MAX {
-            return self.most_troubled(&self.all_group_summaries());
+            let groups: Vec<_> =
+                self.state().groups.all().iter().map(|own| self.group_summary(own)).collect();
+            return self.most_troubled(&groups);
         }
         let names = self.history.lock().troubled_groups.clone();
         let groups = names.iter().filter_map(|name| self.state().groups.get(name));
@@ -91,6 +112,20 @@ impl LocalMember {
         let locks = self.state().locks.of_group(name);
         let locks: BTreeMap<_, _> =
             locks.iter().map(|lock| ((&lock.topic, lock.queue_id), &lock.client_id)).collect();
+        let is_serving = self.serves(&group);
+        let last_pull =
+            |topic: &str, queue| broker.traffic.last_pull(name, topic, queue).filter(|_| is_serving);
+        let owners: BTreeMap<_, _> =
+            broker.clients.consumer_ids(name).into_iter().map(|id| (short_id(&id), id)).collect();
+        let consumer = |topic: &str, queue| {
+            let leases = self.state().pops.get(name, topic, queue);
+            match leases.and_then(|leases| leases.messages_from(0).next()) {
+                Some((_, oldest)) => owners.get(&oldest.owner?).cloned(),
+                None => {
+                    Some(broker.clients.member(name, last_pull(topic, queue)?.connection)?.0.id.to_string())
+                }
+            }
+        };
         let progress = |(at, backlog): &(usize, Backlog)| QueueProgress {
             topic: topics[*at].name.clone(),
             broker: self.name().to_owned(),
@@ -99,6 +134,8 @@ impl LocalMember {
             committed: backlog.committed,
             lag: backlog.lag(),
             lag_ms: self.age_ms(backlog.first_unit()),
+            consumer: consumer(&topics[*at].name, backlog.queue_id),
+            pulled_ms: last_pull(&topics[*at].name, backlog.queue_id).map(|pull| pull.time_ms),
             locked_by: locks.get(&(&topics[*at].name, backlog.queue_id)).map(|id| (*id).clone()),
         };
         let subscriptions =
@@ -118,7 +155,12 @@ impl LocalMember {
                 .map(|(topic, queue, _)| self.backlog(name, topic, *queue).in_flight())
                 .sum(),
             popped_topics: own_topics.filter(is_popped).cloned().collect(),
-            summary: self.group_summary(&group),
+            summary: self.thorough_summary(&group),
+            consumed_per_second: is_serving.then(|| {
+                let rate_of = |topic: &str| broker.traffic.messages_per_second(topic, TrafficKind::Got(name));
+                topics.iter().fold(0.0, |sum, topic| sum + rate_of(&topic.name))
+            }),
+            catch_up_ms: None,
             findings: Vec::new(),
             max_retries: group.retry_max_times,
             may_broadcast: group.consume_broadcast_enable,

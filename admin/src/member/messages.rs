@@ -51,9 +51,9 @@ fn property_bytes_of(message: &Message) -> usize {
     message.properties.iter().map(|(name, value)| name.len() + value.len()).sum()
 }
 
-fn contains(message: &Message, text: &str) -> bool {
-    message.keys.iter().any(|key| key.contains(text))
-        || String::from_utf8_lossy(&message.body.bytes()).contains(text)
+fn contains(message: &MessageExt, text: &str) -> bool {
+    message.keys().into_iter().flat_map(split_keys).any(|key| key.contains(text))
+        || String::from_utf8_lossy(&message.body).contains(text)
 }
 
 /// The offsets of a queue that a list has not reached yet.
@@ -189,8 +189,9 @@ impl LocalMember {
             };
             work += RECORD_WORK;
             if filters.iter().all(|filter| filter.matches(&record, &mut work)) {
-                let message = self.decode(&record, LISTED_BODY_BYTES_MAX, &mut work)?;
+                let message = self.decompress(&record, &mut work)?;
                 if list.containing.as_deref().is_none_or(|text| contains(&message, text)) {
+                    let message = self.describe(message, LISTED_BODY_BYTES_MAX);
                     property_bytes += property_bytes_of(&message);
                     items.push(message);
                 }
@@ -215,6 +216,10 @@ impl LocalMember {
         body_bytes_max: usize,
         work: &mut usize,
     ) -> Result<Message, Problem> {
+        Ok(self.describe(self.decompress(record, work)?, body_bytes_max))
+    }
+
+    fn decompress(&self, record: &[u8], work: &mut usize) -> Result<MessageExt, Problem> {
         let decoded = MessageExt::decode_records(&Bytes::copy_from_slice(record), self.name())
             .ok()
             .and_then(|mut all| all.pop());
@@ -227,8 +232,12 @@ impl LocalMember {
         } else {
             RECORD_WORK + (record.len() + message.body.len()) / BODY_BYTES_PER_WORK
         };
+        Ok(message)
+    }
+
+    fn describe(&self, message: MessageExt, body_bytes_max: usize) -> Message {
         let offset_id = message.offset_message_id();
-        Ok(Message {
+        Message {
             broker: self.name().to_owned(),
             queue: message.queue_id.cast_unsigned(),
             offset: message.queue_offset.cast_unsigned(),
@@ -247,7 +256,7 @@ impl LocalMember {
             body: Body::new(&message.body, body_bytes_max),
             resent_ms: None,
             topic: message.topic,
-        })
+        }
     }
 
     /// Returns the newest records of a topic with a key or a unique key, in the order of the log.
@@ -346,7 +355,9 @@ impl LocalMember {
             };
             Consumption { group, state, ..Consumption::default() }
         };
-        let consumption = self.groups_of_topic(topic).into_iter().map(consumption).collect();
-        Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption })
+        let consumption: Vec<_> = self.groups_of_topic(topic).into_iter().map(consumption).collect();
+        let view = raftmq_message::RecordView::parse(&record);
+        let timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
+        Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption, timeline })
     }
 }

@@ -5,7 +5,7 @@
 //! | `local` | the member, and the errors that all parts share |
 //! | `topics`, `groups`, `clients`, `users` | lists, details and changes |
 //! | `backlog`, `offsets` | unconsumed messages; resets |
-//! | `messages`, `dead_letters`, `traces` | stored messages |
+//! | `messages`, `dead_letters`, `timeline`, `traces` | stored messages |
 //! | `leases` | popped messages in flight, and request modes |
 //! | `pending` | delayed messages and transactions |
 //! | `report` | the member's state, its settings, leadership and membership |
@@ -20,6 +20,7 @@ mod messages;
 mod offsets;
 mod pending;
 mod report;
+mod timeline;
 mod topics;
 mod traces;
 mod users;
@@ -31,6 +32,7 @@ use serde_json::{Value, json};
 use crate::call::{Answer, Call};
 pub(crate) use local::{LocalMember, Members};
 pub(crate) use messages::direction_of;
+pub(crate) use timeline::traced_event;
 pub use users::edit_user;
 
 fn json_of(result: Result<impl Serialize, Problem>) -> Result<Value, Problem> {

@@ -30,7 +30,7 @@ impl LocalMember {
         self.existing_group(&reset.group)?;
         if self.is_broadcasting(&reset.group) {
             return Err(ProblemKind::Refused
-                .with("the group broadcasts, so its consumers keep their offsets themselves"));
+                .with("the consumer group broadcasts, so its consumers keep their offsets themselves"));
         }
         let mut effect = Reset::default();
         for queue in (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue)) {

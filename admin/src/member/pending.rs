@@ -28,7 +28,7 @@ fn page_of(items: Vec<DelayedMessage>, count: usize) -> Page<DelayedMessage> {
 impl LocalMember {
     pub(super) fn list_retries(
         &self,
-        ListRetries { group, limit, after }: ListRetries,
+        ListRetries { group, limit, after, sort }: ListRetries,
     ) -> Result<Page<DelayedMessage>, Problem> {
         self.existing_group(&group)?;
         let size = page_size(limit)?;
@@ -46,7 +46,12 @@ impl LocalMember {
                 pages.push(page_of(due.collect(), size + 1));
             }
         }
-        pages.push(self.list_delayed(&ListDelayed { topic: Some(retry_topic(&group)), limit, after })?);
+        pages.push(self.list_delayed(&ListDelayed {
+            topic: Some(retry_topic(&group)),
+            limit,
+            after,
+            sort,
+        })?);
         Ok(merge_pages(pages, size, Listed::key, |_, _| {}))
     }
 

@@ -171,6 +171,7 @@ impl PullValidator {
                     Ok(self.filters.parse(expression, expression_type)?)
                 }
             })?;
+        self.traffic.record_pull((&group.name, pull.topic, queue_id), pull.connection);
         let max_bytes =
             pull.max_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
         Ok(ValidPull {

@@ -35,7 +35,8 @@ pub(super) async fn group_config(session: &mut Session, group: usize) -> Result<
 }
 
 pub(super) async fn in_flight(session: &mut Session, group: usize) -> Result<Vec<InFlightMessage>> {
-    let list = ListInFlight { group: session.names.group(group), limit: Some(PAGE_ITEMS_MAX), after: None };
+    let list =
+        ListInFlight { group: session.names.group(group), limit: Some(PAGE_ITEMS_MAX), ..Default::default() };
     Ok(session.api(list).await?.map(|page| page.items).unwrap_or_default())
 }
 

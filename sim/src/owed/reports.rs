@@ -98,8 +98,9 @@ pub(super) async fn read_group(session: &mut Session, group: usize) -> Result<Op
     let Some(shown) = session.api(GetGroup { group: name.clone() }).await? else { return Ok(None) };
     // A list is read only if it is counted, which saves time. The model notices a wrong 0.
     let leased = if shown.in_flight > 0 { in_flight(session, group).await? } else { Vec::new() };
-    let retries =
-        session.api(ListRetries { group: name.clone(), limit: Some(PAGE_ITEMS_MAX), after: None }).await?;
+    let retries = session
+        .api(ListRetries { group: name.clone(), limit: Some(PAGE_ITEMS_MAX), ..Default::default() })
+        .await?;
     let retries = retries.map(|page| page.items).unwrap_or_default();
     let letters =
         if shown.summary.dead_letters > 0 { dead_letters(session, group).await? } else { Vec::new() };

@@ -13,7 +13,7 @@ use crate::forms::{checkbox, input, select};
 use crate::layout::View;
 use crate::plot::{Series, plot};
 use crate::visit::{Visit, url_of};
-use crate::widgets::{facts, findings, named_facts, table, table_with};
+use crate::widgets::{facts, findings, named_facts};
 
 pub(super) async fn overview(visit: &mut Visit) -> Result<View, Problem> {
     let Overview { findings: found, brokers, throughput, mut history, .. } =
@@ -30,9 +30,9 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<View, Problem> {
         points: history.iter().map(|sample| (sample.time_ms, rate(sample))).collect(),
     };
     let series = [
-        series("Stored", |rates| rates.stored),
-        series("Delivered", |rates| rates.delivered),
-        series("Rejected", |rates| rates.rejected),
+        series("stored", |rates| rates.stored),
+        series("delivered", |rates| rates.delivered),
+        series("rejected", |rates| rates.rejected),
     ];
     let content = html! {
         section #findings data-live {
@@ -45,7 +45,8 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<View, Problem> {
             div.cards {
                 @for broker in &brokers {
                     article.card {
-                        h3 { a href=(url_of(GetBroker { broker: broker.name.clone() })) { (one_line(&broker.name)) } }
+                        @let url = url_of(GetBroker { broker: broker.name.clone() });
+                        h3 { a href=(url) translate="no" { (one_line(&broker.name)) } }
                         (diagram(broker))
                     }
                 }
@@ -68,7 +69,7 @@ fn nodes(visit: &Visit, brokers: &[Broker]) -> Markup {
     }
     let names = |names: &[&str]| if names.is_empty() { Cell::Empty } else { Cell::Text(names.join(", ")) };
     let rows = nodes.iter().map(|((node, address), (led, others))| {
-        vec![Cell::text(format!("node {node}")), Cell::text(address), names(led), names(others)]
+        vec![Cell::phrase(format!("node {node}")), Cell::text(address), names(led), names(others)]
     });
     let rows = Table { columns: vec!["Node", "Address", "Leads", "Also a member of"], rows: rows.collect() };
     let nodes: Vec<_> = nodes.into_iter().collect();
@@ -90,13 +91,16 @@ fn nodes(visit: &Visit, brokers: &[Broker]) -> Markup {
             }
         }
     };
-    table_with("nodes", &rows, visit.may(StepDown::default()).then_some("Actions"), controls)
+    visit.table_with("nodes", &rows, visit.may(StepDown::default()).then_some("Actions"), controls)
 }
 
 pub(super) async fn brokers(visit: &mut Visit) -> Result<View, Problem> {
     let list = List::<Broker>::fetch(visit, ListBrokers {}).await?;
     let content = html! {
-        div #list data-live { (table("brokers", &list.table)) (list.pager()) h2 { "Nodes" } (nodes(visit, &list.page.items)) }
+        div #list data-live {
+            (visit.table("brokers", &list.table)) (list.pager())
+            h2 { "Nodes" } (nodes(visit, &list.page.items))
+        }
     };
     Ok(View::new("Brokers", "Brokers", content))
 }
@@ -126,7 +130,8 @@ pub(super) async fn broker(visit: &mut Visit, get: GetBroker) -> Result<View, Pr
             @for change in &broker.pending_changes { p.notice.info { (one_line(change)) } }
             div.beside { div.card { (diagram(&broker)) } (facts(&broker)) }
             h2 { "Members" }
-            (table_with("members", &Table::of(&broker.members).without(&["Clients"]), visit.may(StepDown::default()).then_some("Actions"), controls))
+            (visit.table_with("members", &Table::of(&broker.members).without(&["Clients"]),
+                visit.may(StepDown::default()).then_some("Actions"), controls))
         }
         div.actions {
             (visit.form("Add a member", set(0, MemberRole::Voter), &["broker"], html! {
@@ -141,7 +146,10 @@ pub(super) async fn broker(visit: &mut Visit, get: GetBroker) -> Result<View, Pr
                 (checkbox("Even if too few voters answer", "force", false))
             }))
         }
-        section #rejections data-live { h2 { "Rejected sends since the start" } (table("rejected sends", &Table::of(&broker.rejections))) }
+        section #rejections data-live {
+            h2 { "Rejected sends since the start" }
+            (visit.table("rejected sends", &Table::of(&broker.rejections)))
+        }
     };
     Ok(View::new("Brokers", format!("Broker {}", broker.name), content))
 }

@@ -13,17 +13,17 @@ use crate::forms::{action_url, checkbox, input, select, select_name, switch};
 use crate::layout::View;
 use crate::plot::{Series, plot};
 use crate::visit::{Visit, url_of};
-use crate::widgets::{facts, findings, table, table_with, tabs};
+use crate::widgets::{facts, findings, tabs};
 
 const SECTION: &str = "Consumer groups";
-/// A group's page lists this many queues, those with the largest lag first.
+/// A group's page lists this many queues, by default those with the largest lag.
 const SHOWN_QUEUES_MAX: usize = 100;
 
 pub(super) async fn groups(visit: &mut Visit, list: ListGroups) -> Result<View, Problem> {
     let content = html! {
         (visit.filter("Filter", html! {
             (input("Name contains", "search").value(&list.search))
-            (checkbox("Only groups that lag", "lagging", list.lagging))
+            (checkbox("Only consumer groups that lag", "lagging", list.lagging))
         }))
         div.actions {
             (visit.form("Create a consumer group", CreateGroup::default(), &[], html! {
@@ -45,7 +45,10 @@ fn group_tabs(visit: &Visit, group: &GroupSummary, current: &str) -> Markup {
         ("Retries".to_owned(), url_of(ListRetries { group: name(), ..Default::default() })),
     ];
     if visit.may(dead_letters.clone()) {
-        pages.push((format!("Dead letters ({})", format_number(group.dead_letters)), url_of(dead_letters)));
+        let resent = group.resent_dead_letters.filter(|resent| *resent > 0);
+        let resent = resent.map(|resent| format!(", {} resent", format_number(resent))).unwrap_or_default();
+        let name = format!("Dead letters ({}{resent})", format_number(group.dead_letters));
+        pages.push((name, url_of(dead_letters)));
     }
     tabs("Consumer group", current, &pages)
 }
@@ -56,7 +59,11 @@ pub(super) async fn group(visit: &mut Visit, get: GetGroup) -> Result<View, Prob
         name: "Lag",
         points: group.history.iter().map(|sample| (sample.time_ms, sample.lag as f64)).collect(),
     };
-    let queues = &group.queues[..group.queues.len().min(SHOWN_QUEUES_MAX)];
+    let order = visit.sort.as_ref().and_then(|sort| Table::of(&group.queues).order(sort).ok());
+    let order = order.unwrap_or_else(|| (0..group.queues.len()).collect());
+    let queues: Vec<_> = order.iter().take(SHOWN_QUEUES_MAX).map(|at| group.queues[*at].clone()).collect();
+    let has_locks = queues.iter().any(|queue| queue.locked_by.is_some());
+    let queue_table = Table::of(&queues).without(if has_locks { &[] } else { &["Locked by"] });
     let next_message = |at: usize| {
         let QueueProgress { topic, broker, queue, max_offset, lag, .. } = queues[at].clone();
         let next = GetMessage { topic, broker, queue, offset: max_offset - lag };
@@ -67,15 +74,20 @@ pub(super) async fn group(visit: &mut Visit, get: GetGroup) -> Result<View, Prob
         div #state data-live { (findings(&group.findings)) (facts(&group)) (plot("Lag in messages", &[lag])) }
         div.actions { (actions(visit, &group)) }
         div #tables data-live {
-            h2 { "Consumers" } (table("connected consumers", &Table::of(&group.clients).without(&["Group"])))
-            @if !group.subscriptions.is_empty() { h2 { "Subscriptions" } (table("subscriptions", &Table::of(&group.subscriptions))) }
+            h2 { "Consumers" }
+            (visit.table("connected consumers", &Table::of(&group.clients).without(&["Client group"])))
+            @if !group.subscriptions.is_empty() {
+                h2 { "Subscriptions" } (visit.table("subscriptions", &Table::of(&group.subscriptions)))
+            }
             @if !group.conflicts.is_empty() {
                 h2 { "Conflicts" }
                 p { "The consumers of each line subscribe alike, and differently from those of the other lines." }
                 ol { @for party in &group.conflicts { li { bdi.long { (one_line(party.join(", "))) } } } }
             }
-            h2 { "Queues" } (table_with("queues", &Table::of(queues), Some("Next message"), next_message))
-            @if queues.len() < group.queues.len() { p.hint { "These are the " (SHOWN_QUEUES_MAX) " queues with the largest lag." } }
+            h2 { "Queues" } (visit.table_with("queues", &queue_table, Some("Next message"), next_message))
+            @if queues.len() < group.queues.len() {
+                p.hint { "These are the first " (SHOWN_QUEUES_MAX) " queues." }
+            }
         }
     };
     Ok(View::new(SECTION, format!("Consumer group {name}"), content))
@@ -102,7 +114,8 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             (select_name("Broker", "broker", "all", &group.summary.brokers, None))
             (input("Queue", "queue").number().hint("Empty for all"))
         }))
-        (visit.form("Change the group's settings", ChangeGroup { group: name(), ..Default::default() }, &["group"], html! {
+        (visit.form("Change the consumer group",
+            ChangeGroup { group: name(), ..Default::default() }, &["group"], html! {
             (switch("Enabled", "enabled", group.summary.is_enabled))
             (switch("May broadcast", "may_broadcast", group.may_broadcast))
             (input("Max retries", "max_retries").number().hint("Empty for unchanged"))
@@ -112,10 +125,12 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             (input("Topic", "topic").required())
             (select("Mode", "mode", [("pop", "pop"), ("pull", "pull")], None))
         }))
-        (visit.form("Copy offsets from another group", CopyOffsets { source: name(), group: name(), topic: None }, &["group"], html! {
-            (input("Other group", "source").required()) (input("Topic", "topic").hint("Empty for all"))
+        (visit.form("Copy offsets from another consumer group",
+            CopyOffsets { source: name(), group: name(), topic: None }, &["group"], html! {
+            (input("Other consumer group", "source").required())
+            (input("Topic", "topic").hint("Empty for all"))
         }))
-        (visit.button("Delete the group", "", DeleteGroup { group: name(), broker: None }))
+        (visit.button("Delete the consumer group", "", DeleteGroup { group: name(), broker: None }))
     }
 }
 
@@ -136,7 +151,8 @@ pub(super) async fn in_flight(visit: &mut Visit, query: ListInFlight) -> Result<
         (group_tabs(visit, &group, "In flight"))
         p.hint { "The consumers have popped these messages and not acknowledged them. The oldest comes first." }
         div #list data-live {
-            (table_with("messages in flight", &list.table, visit.may(EndLease::default()).then_some("Actions"), controls))
+            (visit.table_with("messages in flight", &list.table,
+                visit.may(EndLease::default()).then_some("Actions"), controls))
             (list.pager())
         }
     };
@@ -162,7 +178,8 @@ pub(super) async fn dead_letters(visit: &mut Visit, query: ListDeadLetters) -> R
         positions,
         after: None,
     };
-    let may_resend = visit.may(resend(Vec::new())) && !list.page.items.is_empty();
+    let may_resend =
+        visit.may(resend(Vec::new())) && (!list.page.items.is_empty() || list.page.after.is_some());
     let controls = |at: usize| {
         let position = list.page.items[at].position();
         html! {
@@ -184,8 +201,8 @@ pub(super) async fn dead_letters(visit: &mut Visit, query: ListDeadLetters) -> R
                 @if query.containing.is_none() { (visit.button("Resend all", "", resend(Vec::new()))) }
             }
         }
-        (table_with("dead letters", &list.table, may_resend.then_some("Actions"), controls))
-        (list.pager())
+        @let heading = may_resend.then_some("Actions");
+        (list.results(visit.table_with("dead letters", &list.table, heading, controls)))
     };
     Ok(View::new(SECTION, format!("Dead letters of {}", group.name), content))
 }

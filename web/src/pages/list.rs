@@ -1,18 +1,20 @@
 //! One page of a list, with the links to the next page and to a CSV file.
 
 use maud::{Markup, html};
-use raftmq_api::table::Table;
-use raftmq_api::{Page, Problem, ProblemKind, Request, split_answer};
+use raftmq_api::table::{Cell, Table};
+use raftmq_api::{Page, Problem, ProblemKind, Request, page_size, split_answer};
 use serde::de::DeserializeOwned;
 
 use crate::layout::alert;
 use crate::visit::{Visit, url_of};
-use crate::widgets::table;
+use crate::widgets::cell;
 
 pub(super) struct List<T> {
     query: Request,
     pub(super) page: Page<T>,
     pub(super) table: Table,
+    /// The store time that an unfinished list of messages has reached.
+    reached_ms: Option<i64>,
 }
 
 impl<T: DeserializeOwned> List<T> {
@@ -21,7 +23,29 @@ impl<T: DeserializeOwned> List<T> {
         let answer = visit.execute(query.clone()).await?;
         let table =
             query.table_of(&answer)?.ok_or_else(|| ProblemKind::Failed.with("the query has no list"))?;
-        Ok(Self { query, page: split_answer(&answer)?.0, table })
+        Ok(Self { query, page: split_answer(&answer)?.0, table, reached_ms: answer["reached_ms"].as_i64() })
+    }
+
+    /// Renders the list's table and its pager. If a search has found less than a page so far, it says how far
+    /// it is, and the script goes on with it.
+    pub(super) fn results(&self, table: Markup) -> Markup {
+        let limit = self.query.parameters().get("limit").and_then(|limit| limit.as_u64()?.try_into().ok());
+        let size = page_size(limit).unwrap_or_default();
+        let is_unfinished = self.page.after.is_some() && self.page.items.len() < size;
+        html! {
+            div #results {
+                @if !is_unfinished || !self.page.items.is_empty() { (table) }
+                @if is_unfinished {
+                    p.notice.info #progress role="status" data-wanted=[self.reached_ms.map(|_| size)] {
+                        "The search goes on with the next page."
+                        @if let Some(ms) = self.reached_ms {
+                            " It has reached " (cell(&Cell::Time(ms), usize::MAX))
+                        }
+                    }
+                }
+                (self.pager())
+            }
+        }
     }
 
     pub(super) fn pager(&self) -> Markup {
@@ -46,10 +70,7 @@ pub(super) async fn list(
     query: impl Into<Request>,
 ) -> Result<Markup, Problem> {
     match List::<serde::de::IgnoredAny>::fetch(visit, query).await {
-        Ok(list) if list.page.items.is_empty() && list.page.after.is_some() => Ok(
-            html! { p.empty { "Nothing matches in this part. The search goes on with the next page." } (list.pager()) },
-        ),
-        Ok(list) => Ok(html! { (table(name, &list.table)) (list.pager()) }),
+        Ok(list) => Ok(list.results(visit.table(name, &list.table))),
         Err(problem)
             if matches!(
                 problem.kind,

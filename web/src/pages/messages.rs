@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use raftmq_api::table::Table;
-use raftmq_api::text::{format_bytes, hex_dump, indented_json, many_lines};
+use raftmq_api::text::{format_bytes, hex_dump, indented_json, many_lines, one_line};
 use raftmq_api::*;
 use raftmq_message::topic::DLQ_PREFIX;
 
@@ -10,11 +10,13 @@ use super::list::list;
 use super::topics::{send_form, topic_tabs};
 use crate::forms::{TIME_HINT, input, select_name};
 use crate::layout::View;
+use crate::tables::fixed_table;
 use crate::visit::{Visit, url_of};
-use crate::widgets::{facts, table, tabs};
+use crate::widgets::{facts, tabs};
 
 /// A page shows this many bytes of a body.
 const SHOWN_BYTES_MAX: usize = 64 << 10;
+const SHOWN_TIMELINES_MAX: usize = 3;
 
 pub(super) async fn browse(visit: &mut Visit, query: ListMessages) -> Result<View, Problem> {
     let name = query.topic.clone();
@@ -48,13 +50,32 @@ pub(super) async fn search(visit: &mut Visit, query: SearchMessages) -> Result<V
         }))
         @match query.clone() {
             SearchMessages { key: None, id: None, topic: None, .. } => p.empty { "Enter a key, a message id, or a topic with a time." },
-            SearchMessages { key: None, id: None, topic: Some(topic), since, until, .. } => {
-                (list(visit, "such messages", ListMessages { topic, from: since, until, ..Default::default() }).await?)
+            SearchMessages { key: None, id: None, topic: Some(topic), since, until, sort, .. } => {
+                @let query = ListMessages { topic, from: since, until, sort, ..Default::default() };
+                (list(visit, "such messages", query).await?)
             },
-            _ => (list(visit, "such messages", query).await?),
+            _ => {
+                (Box::pin(timelines(visit, query.clone())).await)
+                (list(visit, "such messages", query).await?)
+            },
         }
     };
     Ok(View::new("Messages", "Search for messages", content))
+}
+
+/// Shows the timelines of the newest messages that a search finds. The list below them reports any error.
+async fn timelines(visit: &mut Visit, query: SearchMessages) -> Markup {
+    let found =
+        visit.call(SearchMessages { sort: None, ..query }).await.map(|page| page.items).unwrap_or_default();
+    html! {
+        @for message in distinct_messages(&found).into_iter().take(SHOWN_TIMELINES_MAX) {
+            @if let Ok(details) = visit.call(message.query()).await {
+                h2 { "Timeline " bdi.long { (one_line(&message.topic)) " " (one_line(message.position())) } }
+                (fixed_table("events", &Table::of(&details.timeline)))
+            }
+        }
+        @if !found.is_empty() { h2 { "Messages and their copies" } }
+    }
 }
 
 pub(super) async fn message(visit: &mut Visit, get: GetMessage) -> Result<View, Problem> {
@@ -79,15 +100,20 @@ pub(super) async fn message(visit: &mut Visit, get: GetMessage) -> Result<View, 
             a href=(url_of(from_here)) { "Browse its queue from here" }
             a href={ (url) "?format=body" } { "Download the body" }
         }
+        h2 { "Timeline" }
+        (visit.table("events", &Table::of(&details.timeline)))
         h2 { "Body" }
         (body(&message.body, visit.body_view.as_deref(), &url))
         h2 { "Consumer groups" }
-        (table("consumer groups of this topic", &Table::of(&details.consumption)))
+        (visit.table("consumer groups of this topic", &Table::of(&details.consumption)))
         @if !details.consumption.is_empty() {
-            p.hint { "The state comes from the group's offset. Consumer, time and result are known only if the consumer sends traces." }
+            p.hint {
+                "The state comes from the consumer group's offset. "
+                "Consumer, time and result are known only if the consumer sends traces."
+            }
         }
         h2 { "Properties" }
-        (table("properties", &message.property_table()))
+        (visit.table("properties", &message.property_table()))
     };
     Ok(View::new("Messages", format!("Message {}", message.position()), content))
 }

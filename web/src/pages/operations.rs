@@ -11,7 +11,6 @@ use super::topics::topic_tabs;
 use crate::forms::{checkbox, input, select, select_name};
 use crate::layout::View;
 use crate::visit::Visit;
-use crate::widgets::{table, table_with};
 
 pub(super) async fn delayed(visit: &mut Visit, list: ListDelayed) -> Result<View, Problem> {
     let content = html! {
@@ -38,7 +37,8 @@ pub(super) async fn transactions(visit: &mut Visit, query: ListTransactions) -> 
     let content = html! {
         (visit.filter("Filter", html! { (input("Producer group", "group").value(&query.group)) }))
         div #list data-live {
-            (table_with("open transactions", &list.table, visit.may(EndTransaction::default()).then_some("Actions"), controls))
+            (visit.table_with("open transactions", &list.table,
+                visit.may(EndTransaction::default()).then_some("Actions"), controls))
             (list.pager())
         }
     };
@@ -47,7 +47,9 @@ pub(super) async fn transactions(visit: &mut Visit, query: ListTransactions) -> 
 
 pub(super) async fn clients(visit: &mut Visit, list: ListClients) -> Result<View, Problem> {
     let content = html! {
-        (visit.filter("Filter", html! { (input("Id, group or address contains", "search").value(&list.search)) }))
+        (visit.filter("Filter", html! {
+            (input("Id, client group or address contains", "search").value(&list.search))
+        }))
         (live_list(visit, "such clients", list).await?)
     };
     Ok(View::new("Clients", "Clients", content))
@@ -77,10 +79,10 @@ pub(super) async fn settings(visit: &mut Visit, query: ListSettings) -> Result<V
             }
         }
         h2 { "Brokers" }
-        (table("such settings of brokers", &Table::of(&of_brokers)))
+        (visit.table("such settings of brokers", &Table::of(&of_brokers)))
         h2 { "Node " (visit.session.node) }
         p.hint { "A node reads these settings when it starts, from its flags, its environment and its file." }
-        (table("such settings of this node", &Table::of(&of_node).without(&["Brokers"])))
+        (visit.table("such settings of this node", &Table::of(&of_node).without(&["Brokers"])))
         (list.pager())
     };
     Ok(View::new("Settings", "Settings", content))

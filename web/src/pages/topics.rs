@@ -8,10 +8,10 @@ use super::list::live_list;
 use crate::forms::{checkbox, input, select, select_name, switch};
 use crate::layout::View;
 use crate::visit::{Visit, url_of};
-use crate::widgets::{facts, table, table_with, tabs};
+use crate::widgets::{facts, tabs};
 
 const PERMISSIONS: [(&str, &str); 4] =
-    [("both", "read and write"), ("read", "read only"), ("write", "write only"), ("none", "none")];
+    [("both", "read and write"), ("read", "read only"), ("write", "write only"), ("none", "no access")];
 
 pub(super) async fn topics(visit: &mut Visit, list: ListTopics) -> Result<View, Problem> {
     let content = html! {
@@ -90,9 +90,11 @@ pub(super) async fn topic(visit: &mut Visit, get: GetTopic) -> Result<View, Prob
             (visit.button("Delete the topic", "", DeleteTopic { topic: name.clone(), broker: None }))
         }
         div #tables data-live {
-            h2 { "Consumer groups" } (table("consumer groups", &Table::of(&topic.groups)))
-            h2 { "Settings" } (table("settings", &Table::of(&topic.configs)))
-            h2 { "Queues" } (table_with("queues", &Table::of(&topic.queue_offsets), may_read.then_some("Messages"), browse))
+            h2 { "Consumer groups" } (visit.table("consumer groups", &Table::of(&topic.groups)))
+            h2 { "Settings" } (visit.table("settings", &Table::of(&topic.configs)))
+            h2 { "Queues" }
+            (visit.table_with("queues", &Table::of(&topic.queue_offsets),
+                may_read.then_some("Messages"), browse))
         }
     };
     Ok(View::new("Topics", format!("Topic {name}"), content))

@@ -16,12 +16,12 @@ fn encoded(text: &str) -> String {
 }
 
 /// Returns one field of all items of a list.
-fn column(items: &Value, field: &str) -> Value {
+pub(super) fn column(items: &Value, field: &str) -> Value {
     items.as_array().unwrap().iter().map(|item| item[field].clone()).collect()
 }
 
 /// Reads a list in pages of `limit` items. `path` has a query.
-fn all_items(shop: &Shop, path: &str, limit: u32) -> Vec<Value> {
+pub(super) fn all_items(shop: &Shop, path: &str, limit: u32) -> Vec<Value> {
     let (mut items, mut after) = (Vec::new(), String::new());
     loop {
         let page = shop.get(&format!("{path}&limit={limit}&after={}", encoded(&after)));
@@ -72,7 +72,9 @@ fn every_operation_answers_as_the_description_says() {
     };
     let none = || Value::Null;
     assert_eq!(call("GET /session", none(), 200)["role"], "own");
-    let overview = call("GET /overview", none(), 200);
+    // On a busy machine, the overview says that it has left the consumer groups out.
+    let mut overviews = (0..100).map(|_| call("GET /overview", none(), 200));
+    let overview = overviews.find(|overview| overview["warnings"].is_null()).unwrap();
     assert_eq!(column(&overview["brokers"], "name"), json!(["broker-a", "broker-b"]));
     assert!(
         overview["findings"]
@@ -328,7 +330,7 @@ fn queries_work_without_a_majority_and_say_so() {
     let findings = |shop: &Shop| shop.get("/overview")["findings"].to_string();
     shop.group.kill_node(others[0]).unwrap();
     wait_until("the absent node", || {
-        findings(&shop).contains(&format!("broker-a, broker-b: Node {} does not answer", others[0]))
+        findings(&shop).contains(&format!("broker-a, broker-b: Node {} is down", others[0]))
     });
     wait_until("an action", || {
         api(shop.address, "PATCH /groups/billing", &json!({ "max_retries": 3 })).status == 200

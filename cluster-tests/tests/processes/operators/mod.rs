@@ -6,10 +6,12 @@
 //! | `schema` | no tests: checks JSON against the OpenAPI description |
 //! | `commands` | the output of every command |
 //! | `http_api` | every operation, errors, pages of lists, failures of members |
+//! | `on_call` | timelines, the consumers of queues, sorted lists, the search in bodies |
 //! | `pages` | pages and forms without a browser |
 
 mod commands;
 mod http_api;
+mod on_call;
 mod pages;
 mod schema;
 mod shop;

@@ -30,7 +30,17 @@ fn every_linked_page_renders_and_keeps_users_text_as_text() {
                 .split(" href=\"")
                 .skip(1)
                 .map(|rest| rest.split('"').next().unwrap().replace("&amp;", "&"));
-            open.extend(links.filter(|link| link != "#main" && seen.insert(link.clone())));
+            // Each order is tried on one page, and leads no further.
+            let key =
+                |link: &str| link.split_once("sort=").map_or(link.to_owned(), |(_, by)| format!("/ui {by}"));
+            let links = links.filter(|link| link != "#main" && !url.contains("sort="));
+            open.extend(links.filter(|link| seen.insert(key(link))));
+            if !url.contains('?') {
+                let chinese =
+                    http(shop.address, &format!("GET {url}"), "Accept-Language: zh-CN\r\n", "").body;
+                assert_inert(&chinese);
+                assert!(chinese.contains(">消费者组</a>") && !chinese.contains("<script>"), "{url}");
+            }
         }
     }
     assert!(seen.iter().all(|link| link.starts_with("/ui")), "{seen:?}");

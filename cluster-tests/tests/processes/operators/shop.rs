@@ -63,10 +63,16 @@ impl Shop {
     pub(super) fn start() -> Self {
         let folder = Folder::new();
         std::fs::write(folder.path("key"), "a key that is long enough for secrets").unwrap();
-        let flags =
-            ["--acl-key-file", folder.path("key").to_str().unwrap(), "--transaction-timeout-ms", "3600000"]
-                .map(str::to_owned)
-                .into();
+        let flags = [
+            "--acl-key-file",
+            folder.path("key").to_str().unwrap(),
+            "--transaction-timeout-ms",
+            "3600000",
+            "--histogram-topics",
+            "Notes",
+        ]
+        .map(str::to_owned)
+        .into();
         let options = GroupOptions {
             segment_size: "1MiB".into(),
             more_groups: vec!["broker-b".into()],

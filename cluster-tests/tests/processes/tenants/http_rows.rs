@@ -70,6 +70,7 @@ impl Operation<'_> {
             ("id", _) => of_kind(Kind::MessageId),
             ("after", _) => of_kind(Kind::Cursor),
             ("broker", _) => vec![json!(BROKER)],
+            ("sort", _) => vec![json!("-topic")],
             ("from" | "to", _) => vec![json!("first")],
             ("positions", _) => vec![json!([format!("{BROKER}/0/0")])],
             ("properties", _) => {

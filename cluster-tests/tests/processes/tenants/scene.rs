@@ -68,7 +68,15 @@ fn holds_popped_retries(topic: &str) -> bool {
 
 /// Removes the parts of an answer that change with time alone.
 fn remove_volatile(value: &mut Value) {
-    const VOLATILE: [&str; 5] = ["lag_ms", "history", "findings", "has_producer", "stored_per_second"];
+    const VOLATILE: [&str; 7] = [
+        "lag_ms",
+        "history",
+        "findings",
+        "has_producer",
+        "stored_per_second",
+        "consumed_per_second",
+        "catch_up_ms",
+    ];
     match value {
         Value::Array(items) => items.iter_mut().for_each(remove_volatile),
         Value::Object(fields) => {

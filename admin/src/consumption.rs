@@ -1,0 +1,77 @@
+//! The consumers and the pace of a consumer group. Only the member that serves its pulls knows them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_ok};
+use raftmq_api::{GetGroup, Group, LagSample, Problem};
+use tokio::time::timeout;
+
+use crate::call::Call;
+use crate::fan_out::FanOut;
+use crate::merge::{Merge, combined};
+use crate::overview::other_addresses;
+
+/// An answer waits this long for the serving member, and otherwise calls its figures unknown.
+const PATIENCE: Duration = Duration::from_millis(150);
+/// The time to catch up comes from samples of these ages. Clients commit their offsets every 5 s.
+const TREND_AGES_MS: std::ops::Range<i64> = 5000..75_000;
+
+pub(crate) async fn group(fan_out: &FanOut<'_>, get: &GetGroup, now_ms: i64) -> Result<Group, Problem> {
+    let call = Call::of(get.clone());
+    let mut parts = fan_out.execute::<Group>(None, call.clone()).await?;
+    let lacking = parts.iter_mut().filter(|(_, part)| part.consumed_per_second.is_none());
+    let asked: Vec<_> = lacking.map(|(broker, part)| add_pulls(fan_out, &call, broker, part)).collect();
+    join_all(asked).await;
+    let parts = parts.into_iter().map(|(_, part)| part);
+    let group = combined(parts, |_| (), Group::absorb).pop().unwrap_or_default();
+    Ok(Group { catch_up_ms: catch_up_ms(&group.history, group.summary.lag, now_ms), ..group })
+}
+
+async fn add_pulls(fan_out: &FanOut<'_>, call: &Call, broker: &str, part: &mut Group) {
+    let mut queries = Vec::new();
+    for address in other_addresses(fan_out, broker) {
+        let answer = fan_out.brokers.query_at(&address, call);
+        queries.push(Box::pin(async move {
+            let result = answer.await.and_then(|answer| answer.result).ok();
+            let group = result.and_then(|group| serde_json::from_value::<Group>(group).ok());
+            group.filter(|own| own.consumed_per_second.is_some() && own.summary.brokers == [broker]).ok_or(())
+        }));
+    }
+    if queries.is_empty() {
+        return;
+    }
+    let Ok(Ok((served, _))) = timeout(PATIENCE, select_ok(queries)).await else { return };
+    part.consumed_per_second = served.consumed_per_second;
+    let queues: BTreeMap<_, _> = served.queues.iter().map(|own| ((&*own.topic, own.queue), own)).collect();
+    for queue in &mut part.queues {
+        if let Some(served) = queues.get(&(&*queue.topic, queue.queue)) {
+            queue.consumer.clone_from(&served.consumer);
+            queue.pulled_ms = served.pulled_ms;
+        }
+    }
+}
+
+/// Extends the fall of the lag since its recent peak. The two rates would not do, as a filter lowers the lag
+/// without a delivery.
+fn catch_up_ms(history: &[LagSample], lag: u64, now_ms: i64) -> Option<u64> {
+    if lag == 0 {
+        return Some(0);
+    }
+    let recent = history.iter().filter(|sample| TREND_AGES_MS.contains(&(now_ms - sample.time_ms)));
+    let peak = recent.max_by_key(|sample| sample.lag)?;
+    lag.saturating_mul(now_ms.abs_diff(peak.time_ms)).checked_div(peak.lag.saturating_sub(lag))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_falling_lag_has_a_time_to_catch_up() {
+        let samples = [(0, 9000), (60_000, 0), (75_000, 1000), (90_000, 1000), (105_000, 850)];
+        let history = samples.map(|(time_ms, lag)| LagSample { time_ms, lag });
+        let times = [0, 800, 1000, 1200].map(|lag| catch_up_ms(&history, lag, 110_000));
+        assert_eq!(times, [Some(0), Some(80_000), None, None]);
+    }
+}

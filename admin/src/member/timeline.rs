@@ -1,0 +1,197 @@
+//! Derives the timeline of a message from its copies in the log, so that consuming has nothing to record.
+
+use std::collections::BTreeMap;
+
+use raftmq_api::*;
+use raftmq_broker::pop::attempts_of;
+use raftmq_broker::retry_queues::{Pair, addressee, is_retry_queue, popped_topic};
+use raftmq_broker::state::{Recall, short_id};
+use raftmq_message::RecordView;
+use raftmq_message::id::OffsetMessageId;
+use raftmq_message::properties::names;
+use raftmq_message::topic::{DLQ_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, dlq_topic, retry_topic};
+use raftmq_store::LogSlice;
+
+use super::local::LocalMember;
+
+/// Once a timeline has this many events, those of further consumer groups are unknown.
+const EVENTS_MAX: usize = 1000;
+/// The search for copies gives up if a topic has this many messages with the same unique key.
+const COPY_CANDIDATES_MAX: usize = 1024;
+/// The search for the record that has waited for a delay level reads this many messages.
+const SCHEDULED_CANDIDATES_MAX: usize = 16;
+
+fn event(kind: EventKind, time_ms: Option<i64>) -> Event {
+    Event { kind, time_ms, ..Event::default() }
+}
+
+pub(crate) fn traced_event(trace: &Consumption) -> Event {
+    let kind = match trace.succeeded {
+        Some(true) => EventKind::ListenerSucceeded,
+        Some(false) => EventKind::ListenerFailed,
+        None => EventKind::Received,
+    };
+    Event {
+        group: Some(trace.group.clone()),
+        consumer: trace.consumer.clone(),
+        ..event(kind, trace.consumed_ms)
+    }
+}
+
+impl LocalMember {
+    /// Returns the events of a message, and then those of each consumer group.
+    pub(super) fn timeline(&self, message: &RecordView<'_>, groups: &[Consumption]) -> Vec<Event> {
+        let mut events = self.arrival_events(message);
+        for consumption in groups {
+            let known = (events.len() < EVENTS_MAX).then(|| self.group_events(message, consumption));
+            let own = known.flatten().unwrap_or_else(|| vec![event(EventKind::Unknown, None)]);
+            events.extend(own.into_iter().map(|one| Event { group: Some(consumption.group.clone()), ..one }));
+        }
+        events
+    }
+
+    fn arrival_events(&self, message: &RecordView<'_>) -> Vec<Event> {
+        let time = |name| message.property(name)?.parse::<i64>().ok();
+        let stored = self.stored_event(message);
+        match (message.topic(), time(names::TIMER_OUT_MS)) {
+            (SCHEDULE_TOPIC, _) => vec![stored, event(EventKind::Due, Some(self.level_due_ms(message)))],
+            (TIMER_TOPIC, Some(due_ms)) => {
+                let recall = Recall { due_ms, offset: message.queue_offset().cast_unsigned() };
+                match self.state().recalls.has(recall) {
+                    true => vec![stored, event(EventKind::Recalled, None)],
+                    false => vec![stored, event(EventKind::Due, Some(due_ms))],
+                }
+            }
+            (_, due_ms) => {
+                match time(names::TIMER_ENQUEUE_MS).zip(due_ms).or_else(|| self.level_wait(message)) {
+                    Some((sent_ms, due_ms)) if stored.kind == EventKind::Stored => {
+                        vec![
+                            event(EventKind::Scheduled, Some(sent_ms)),
+                            event(EventKind::Due, Some(due_ms)),
+                            stored,
+                        ]
+                    }
+                    _ => vec![stored],
+                }
+            }
+        }
+    }
+
+    /// Returns the beginning and the end of a delivered message's wait for its delay level.
+    fn level_wait(&self, message: &RecordView<'_>) -> Option<(i64, i64)> {
+        let id = message.property(names::UNIQ_KEY)?;
+        let before = (0, message.store_timestamp_ms());
+        let found = self.find(SCHEDULE_TOPIC, id, before, SCHEDULED_CANDIDATES_MAX).ok()?;
+        let scheduled = found.iter().filter_map(|slice| RecordView::parse(slice).ok()).rfind(|own| {
+            own.property(names::REAL_TOPIC) == Some(message.topic())
+                && own.born_timestamp_ms() == message.born_timestamp_ms()
+        })?;
+        Some((scheduled.store_timestamp_ms(), self.level_due_ms(&scheduled)))
+    }
+
+    fn level_due_ms(&self, scheduled: &RecordView<'_>) -> i64 {
+        let delay_ms = self.server.config().delay_levels.delay_ms(scheduled.queue_id().unsigned_abs() + 1);
+        scheduled.store_timestamp_ms().saturating_add(delay_ms)
+    }
+
+    /// Returns the event for which a record was stored.
+    fn stored_event(&self, record: &RecordView<'_>) -> Event {
+        let failures = record.reconsume_times().unsigned_abs();
+        let is_resent = failures == 0 && record.property(names::RESENT_FROM).is_some();
+        let is_sent_back = record.property(names::REAL_TOPIC).is_some_and(is_retry_queue);
+        let (kind, attempt) = match record.topic() {
+            SCHEDULE_TOPIC if is_sent_back => (EventKind::Failed, failures),
+            SCHEDULE_TOPIC | TIMER_TOPIC => (EventKind::Scheduled, 0),
+            topic if topic.starts_with(DLQ_PREFIX) => (EventKind::DeadLetter, failures),
+            _ if is_resent => (EventKind::Resent, 0),
+            topic if is_retry_queue(topic) => (EventKind::RetryDue, failures + 1),
+            _ => (EventKind::Stored, 0),
+        };
+        let message = Some(GetMessage {
+            topic: record.topic().to_owned(),
+            broker: self.name().to_owned(),
+            queue: record.queue_id().unsigned_abs(),
+            offset: record.queue_offset().unsigned_abs(),
+        });
+        let attempt = (attempt > 0).then_some(attempt);
+        Event { attempt, message, ..event(kind, Some(record.store_timestamp_ms())) }
+    }
+
+    /// Returns a consumer group's later copies of a message in the order of the log, or `None` if the index
+    /// cannot tell them.
+    fn copies_of(&self, group: &str, message: &RecordView<'_>) -> Option<Vec<LogSlice>> {
+        let key = message.property(names::UNIQ_KEY)?;
+        let physical_offset = message.physical_offset().cast_unsigned();
+        let own_id = OffsetMessageId { store_host: message.store_host(), physical_offset }.format();
+        // A client that sends a message back by itself names it by its unique key.
+        let origins = [message.property(names::ORIGIN_MESSAGE_ID).unwrap_or(own_id.as_str()), key];
+        let is_copy = |other: RecordView<'_>| {
+            let is_for_group = match other.topic() {
+                SCHEDULE_TOPIC => other.property(names::REAL_TOPIC) == Some(&retry_topic(group)),
+                _ => addressee(&other).is_none_or(|own| own == group),
+            };
+            is_for_group && other.property(names::ORIGIN_MESSAGE_ID).is_some_and(|id| origins.contains(&id))
+        };
+        let store = self.broker().replica.store();
+        let index = &self.broker().views.index;
+        let since = (message.store_timestamp_ms(), i64::MAX);
+        let popped = Pair { group, topic: popped_topic(group, message.topic()) }.queues(self.state());
+        let mut copies = BTreeMap::new();
+        for topic in popped.chain([retry_topic(group), dlq_topic(group), SCHEDULE_TOPIC.to_owned()]) {
+            let found = index.query_with_repair(store, (&topic, key), since, COPY_CANDIDATES_MAX).ok();
+            for at in found.filter(|found| found.len() < COPY_CANDIDATES_MAX)? {
+                let Some(record) = store.record_at(at).filter(|_| at > physical_offset) else { continue };
+                if RecordView::parse(&record).is_ok_and(|other| other.topic() == topic && is_copy(other)) {
+                    copies.insert(at, record.into_slice());
+                }
+            }
+        }
+        Some(copies.into_values().collect())
+    }
+
+    /// Returns `None` if the search for copies could not be completed.
+    fn group_events(&self, message: &RecordView<'_>, consumption: &Consumption) -> Option<Vec<Event>> {
+        let group = &consumption.group;
+        let slices = self.copies_of(group, message)?;
+        let copies: Vec<_> = slices.iter().filter_map(|slice| RecordView::parse(slice).ok()).collect();
+        let mut events: Vec<_> = copies.iter().map(|copy| self.stored_event(copy)).collect();
+        // A retry that is moved to the queue which its consumers read is still the same attempt.
+        let is_retry = |one: &Event| matches!(one.kind, EventKind::RetryDue | EventKind::Resent);
+        let topic_of = |one: &Event| one.message.as_ref().map(|message| message.topic.clone());
+        events.dedup_by(|next, one| {
+            is_retry(one)
+                && (one.kind, one.attempt) == (next.kind, next.attempt)
+                && topic_of(one) != topic_of(next)
+        });
+        let newest = copies.last().unwrap_or(message);
+        events.push(match consumption.state {
+            ConsumptionState::Dead => return Some(events),
+            ConsumptionState::InFlight => {
+                let lease = self.lease_event(group, message).or_else(|| self.lease_event(group, newest));
+                lease.unwrap_or(event(EventKind::InFlight, None))
+            }
+            ConsumptionState::Retrying if newest.topic() == SCHEDULE_TOPIC => Event {
+                attempt: Some(newest.reconsume_times().unsigned_abs() + 1),
+                ..event(EventKind::RetryDue, Some(self.level_due_ms(newest)))
+            },
+            ConsumptionState::Retrying | ConsumptionState::Waiting => event(EventKind::Waiting, None),
+            ConsumptionState::Consumed => event(EventKind::Consumed, None),
+            ConsumptionState::Filtered => event(EventKind::Filtered, None),
+            ConsumptionState::Unknown => event(EventKind::Unknown, None),
+        });
+        Some(events)
+    }
+
+    fn lease_event(&self, group: &str, record: &RecordView<'_>) -> Option<Event> {
+        let leases = self.state().pops.get(group, record.topic(), record.queue_id().unsigned_abs())?;
+        let terms = leases.get(record.queue_offset().unsigned_abs())?;
+        let consumers = self.broker().clients.consumer_ids(group);
+        Some(Event {
+            attempt: Some(
+                attempts_of(record, is_retry_queue(record.topic()), terms.deliveries).unsigned_abs(),
+            ),
+            consumer: consumers.into_iter().find(|id| Some(short_id(id)) == terms.owner),
+            ..event(EventKind::InFlight, Some(terms.popped_ms))
+        })
+    }
+}

@@ -1,0 +1,33 @@
+//! The connection that has last pulled each queue for a consumer group. Concurrent consumers divide the
+//! queues among themselves, so only their pulls tell which one has a queue.
+
+use parking_lot::Mutex;
+use raftmq_world::hash::{HashMap, hash_of};
+
+/// The table is emptied at this size, which takes 7 MiB. Consumers that still run enter it again.
+const QUEUES_MAX: usize = 200_000;
+
+#[derive(Clone, Copy, Debug)]
+pub struct LastPull {
+    pub connection: u64,
+    pub time_ms: i64,
+}
+
+/// The key is the hash of consumer group, topic and queue id.
+#[derive(Default)]
+pub(crate) struct Pullers(Mutex<HashMap<u64, LastPull>>);
+
+impl Pullers {
+    pub(crate) fn record(&self, queue: (&str, &str, u32), pull: LastPull) {
+        let key = hash_of(queue);
+        let mut pulls = self.0.lock();
+        if pulls.len() >= QUEUES_MAX {
+            pulls.clear();
+        }
+        pulls.insert(key, pull);
+    }
+
+    pub(crate) fn get(&self, queue: (&str, &str, u32)) -> Option<LastPull> {
+        self.0.lock().get(&hash_of(queue)).copied()
+    }
+}
