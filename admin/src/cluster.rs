@@ -104,6 +104,10 @@ impl Admin {
             }
             Request::SearchMessages(search) => json!(operation.search(search, caller).await?),
             Request::ListSettings(list) => json!(operation.settings(list, self.node()).await?),
+            Request::PreviewSetting(_) => {
+                let parts = operation.parts::<Expiry>().await?;
+                json!(Expiry { messages: parts.iter().map(|part| part.messages).sum() })
+            }
             Request::GetTopic(_) => json!(operation.merged::<Topic>().await?),
             Request::GetUser(_) => json!(operation.merged::<User>().await?),
             Request::GetGroup(get) => {

@@ -160,6 +160,7 @@ operations! {
     ListClients: GET "/clients", VIEW => Page<Client>;
     ListSettings: GET "/settings", VIEW => Page<Setting>;
     ChangeSetting: PUT "/settings/{key}", OPERATE => Done;
+    PreviewSetting: GET "/settings/{key}", OPERATE => Expiry;
     ListUsers: GET "/users", OWN => Page<User>;
     GetUser: GET "/users/{name}", OWN => User;
     PutUser: PUT "/users/{name}", OWN => Done;

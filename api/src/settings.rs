@@ -33,6 +33,40 @@ pub struct ChangeSetting {
     pub broker: Option<String>,
 }
 
+/// Count the messages that another value of retention_hours would let expire
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PreviewSetting {
+    pub key: String,
+    pub value: String,
+    /// Only on this broker. Default: on all
+    pub broker: Option<String>,
+}
+
+impl ChangeSetting {
+    /// Returns the query for the messages that this change lets expire, if it changes the retention time.
+    pub fn preview(&self) -> Option<PreviewSetting> {
+        let Self { key, value, broker } = self.clone();
+        matches!(&*key, "retention_hours" | "retention_ms" | "fileReservedTime").then_some(PreviewSetting {
+            key,
+            value,
+            broker,
+        })
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Expiry {
+    /// The messages that are older than a shorter retention time. They are deleted with their segments.
+    pub messages: u64,
+}
+
+impl Expiry {
+    pub fn summary(&self) -> String {
+        format!("This lets up to {} expire.", crate::text::counted(self.messages, "message"))
+    }
+}
+
 /// A value of a setting. Brokers with different values have one item each.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Setting {

@@ -125,6 +125,9 @@ impl Operator {
             }
             confirm(&effect)?;
         }
+        if let Request::ChangeSetting(change) = &request {
+            self.preview_expiry(change).await?;
+        }
         let answer = match &request {
             Request::ResendDeadLetters(resend) => json!(self.resend(resend).await?),
             _ => self.fetch(request.clone()).await?,
@@ -136,6 +139,21 @@ impl Operator {
             None => details::print(&request, &answer),
         }?;
         anyhow::ensure!(answer["first_failure"].is_null(), "some dead letters were not resent");
+        Ok(())
+    }
+
+    /// Says how many messages a setting lets expire. Only a person is asked, as scripts need no `--yes`.
+    pub(crate) async fn preview_expiry(&self, change: &ChangeSetting) -> anyhow::Result<()> {
+        let Some(preview) = change.preview() else { return Ok(()) };
+        // An earlier release has no preview, and the change itself reports any other failure.
+        let Ok(answer) = self.fetch(preview).await else { return Ok(()) };
+        let expiry: Expiry = split_answer(&answer)?.0;
+        let asks = !self.args.yes && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+        match expiry.messages {
+            0 => {}
+            _ if asks => confirm(&expiry.summary())?,
+            _ => note(&expiry.summary()),
+        }
         Ok(())
     }
 

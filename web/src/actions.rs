@@ -81,6 +81,14 @@ async fn confirm_or_execute(
             return Err(ProblemKind::Invalid.with("no dead letter is selected: tick at least one"));
         }
         Request::ResendDeadLetters(resend) if !resend.all => Box::pin(dead_letters(visit, resend)).await,
+        Request::ChangeSetting(change) => {
+            // The change itself reports an invalid value.
+            let expiry = match change.preview() {
+                Some(preview) => visit.call(preview).await.ok(),
+                None => None,
+            };
+            html! { @if let Some(expiry) = expiry { p.notice.warning { (expiry.summary()) } } }
+        }
         _ => html! {},
     };
     let content =

@@ -82,7 +82,7 @@ impl QueueScan {
 
 impl LocalMember {
     /// Returns the offset of the first message in a queue that was stored at a time or later.
-    fn offset_at(&self, topic: &str, queue: u32, time_ms: i64) -> Result<u64, Problem> {
+    pub(super) fn offset_at(&self, topic: &str, queue: u32, time_ms: i64) -> Result<u64, Problem> {
         self.broker().queues.offset_at_time(topic, queue, time_ms, Boundary::Lower).map_err(problem_of)
     }
 

@@ -8,6 +8,7 @@
 //! | `messages`, `dead_letters`, `timeline`, `traces` | stored messages |
 //! | `leases` | popped messages in flight, and request modes |
 //! | `pending` | delayed messages and transactions |
+//! | `retention` | the consequences of a retention time |
 //! | `report` | the member's state, its settings, leadership and membership |
 
 mod backlog;
@@ -20,6 +21,7 @@ mod messages;
 mod offsets;
 mod pending;
 mod report;
+mod retention;
 mod timeline;
 mod topics;
 mod traces;
@@ -74,6 +76,7 @@ impl LocalMember {
             Request::ListTransactions(list) => json_of(self.list_transactions(&list)),
             Request::ListClients(list) => json_of(self.list_clients(&list)),
             Request::ListSettings(_) => Ok(json!(self.settings())),
+            Request::PreviewSetting(change) => json_of(self.preview_setting(&change)),
             Request::ListUsers(list) => json_of(self.list_users(&list)),
             Request::GetUser(get) => json_of(self.user(&get.name)),
             Request::ListAudit(list) => json_of(self.audit_entries(&list)),

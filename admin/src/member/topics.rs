@@ -97,7 +97,7 @@ impl LocalMember {
         })
     }
 
-    pub(super) async fn create_topic(&self, new: CreateTopic) -> Result<(), Problem> {
+    pub(super) async fn create_topic(&self, new: CreateTopic) -> Result<Vec<String>, Problem> {
         let CreateTopic { topic, queues, permission, ordered, attributes, broker } = new;
         if self.state().topics.has(&topic) {
             return Err(ProblemKind::Exists
@@ -121,13 +121,13 @@ impl LocalMember {
         .await
     }
 
-    pub(super) async fn change_topic(&self, change: ChangeTopic) -> Result<(), Problem> {
+    pub(super) async fn change_topic(&self, change: ChangeTopic) -> Result<Vec<String>, Problem> {
         let before =
             self.server.topic_config(&change.topic).ok_or_else(|| not_found("topic", &change.topic))?;
         self.put_topic(before, change).await
     }
 
-    async fn put_topic(&self, before: WireConfig, change: ChangeTopic) -> Result<(), Problem> {
+    async fn put_topic(&self, before: WireConfig, change: ChangeTopic) -> Result<Vec<String>, Problem> {
         let count = |given: Option<u32>, before| {
             given.map_or(before, |count| i32::try_from(count).unwrap_or(i32::MAX))
         };
@@ -144,7 +144,8 @@ impl LocalMember {
             attributes: attribute_changes(&change.attributes)?,
             ..before
         };
-        self.server.put_topic(config).await.map_err(problem_of_refusal)
+        self.server.put_topic(config).await.map_err(problem_of_refusal)?;
+        Ok(Vec::from_iter(self.retention_note(&change.topic)))
     }
 
     pub(super) async fn delete_topic(&self, name: &str) -> Result<(), Problem> {

@@ -110,6 +110,14 @@ fn every_operation_answers_as_the_description_says() {
     assert_eq!(column(&call("GET /delayed-messages", none(), 200)["items"], "id"), json!(["D0", "A1"]));
     assert_eq!(column(&call("GET /groups/billing/retries", none(), 200)["items"], "level"), json!([18]));
 
+    // Three orders and two dead letters are older than a second.
+    wait_until("the preview", || shop.get("/settings/retention_ms?value=1000")["messages"] == 5);
+    assert_eq!(call("GET /settings/retention_hours?value=1", none(), 200)["messages"], 0);
+    let question = http(shop.address, "POST /ui/actions/ChangeSetting", "", "key=retention_ms&value=1000");
+    assert!(question.body.contains("up to 5 messages expire"), "{}", question.body);
+    let kept_longer = call("PATCH /topics/Orders", json!({ "attributes": ["retention.ms=604800000"] }), 200);
+    assert!(kept_longer.to_string().contains("no effect beyond the broker's 3d"), "{kept_longer}");
+
     call("PUT /groups/mail/modes/Orders", json!({ "mode": "pop" }), 200);
     assert_eq!(shop.get("/groups/mail")["popped_topics"], json!(["Orders"]));
     assert_eq!(call("GET /groups/mail/in-flight", none(), 200)["items"], json!([]));
