@@ -76,7 +76,7 @@ fn commands_print_what_the_transcript_says() {
         };
         let mut lines = run();
         // A follower shows a message a moment after the leader has acknowledged it.
-        let is_query = [" list", " show", " overview", " brokers", " in-flight"]
+        let is_query = [" list", " show", " overview", " brokers", " in-flight", " timeline"]
             .iter()
             .any(|verb| command.contains(verb));
         for _ in (0..50).take_while(|_| is_query) {
