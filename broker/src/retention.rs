@@ -325,7 +325,7 @@ impl Retention {
                 let expired = self.replica.state().expiry_offsets.log_expiry_offset();
                 let is_freeing = expired > self.replica.store().min_physical_offset();
                 // The free space is measured a moment after a deletion, so only a scan that frees nothing tells.
-                let until_leader_acts = !is_freeing && at == 0;
+                let until_leader_acts = !is_freeing && at == 0 && !self.has_space_to_carry(step);
                 hold = step.hold.clone().map(|own| RetentionHold { until_leader_acts, ..own });
                 break;
             }
@@ -351,11 +351,12 @@ impl Retention {
         let Mandate { term, .. } = mandate;
         let end = step.end;
         self.wait_for_freed_space().await;
-        // Copies of only a part would free nothing. The check allows for twice the bytes that it is given.
-        if step.cost > 0 && !self.replica.store().has_space_for(step.cost / 2) {
+        if !self.has_space_to_carry(step) {
             let why = format!("the disk has no space to carry {} bytes of pending messages", step.cost);
             return Err(LimitReached::Log(why).into());
         }
+        // Deliveries would take the space that this step and the next ones need.
+        self.replica.group().allow_term_entries_on_full_disk(false);
         let open = open.clone();
         let waiting = self.carrier.read(move |replica| pending::waiting(replica, &open, end)).await?;
         let recalled = self.carrier.carry(term, waiting).await?;
@@ -379,6 +380,11 @@ impl Retention {
         expired.map_err(|error| self.replica.store_error(&error))?;
         self.add_losses(losses);
         self.forget_recalls(term, recalled).await
+    }
+
+    /// Copies of only a part would free nothing. The store allows for twice the bytes that it is given.
+    fn has_space_to_carry(&self, step: &ExpiryStep) -> bool {
+        step.cost == 0 || self.replica.store().has_space_for(step.cost / 2)
     }
 
     /// While the disks are full, waits a moment for the deletion of the segments that have expired.

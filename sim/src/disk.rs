@@ -144,7 +144,7 @@ struct MachineState {
     faults: DiskFaults,
     /// The size of the disk. `None` if it never fills up by itself.
     size: Option<DiskSize>,
-    /// The blocks and inodes of the file system. Unlike `size`, which is only reported, they make writes fail.
+    /// The blocks and inodes. They make writes fail, whereas `size` is only reported.
     capacity: Option<Space>,
     /// The space that the files take; `None` if it has to be counted again.
     used: Option<Space>,
@@ -618,7 +618,7 @@ impl MachineState {
         &mut self.files
     }
 
-    /// Replaces all files. Those that keep their path and length keep their blocks, which a copy does not know.
+    /// Replaces all files. Those that keep their path and length keep their blocks, which a copy lacks.
     fn replace_files(&mut self, copy: &DiskCopy) {
         let before = std::mem::replace(self.files_mut(), entries_from_copy(copy));
         for (path, entry) in self.files.iter().filter(|_| self.capacity.is_some()) {

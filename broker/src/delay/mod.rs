@@ -80,7 +80,8 @@ impl DelayDelivery {
             replica,
             timers,
             redelivery: Redelivery { store_host },
-            bytes: SUBMIT_BATCH_BYTES.min(entry_bytes).saturating_sub(DELAY_PROGRESS_BYTES_MAX),
+            // A full follower has no space for an entry that fills a small segment.
+            bytes: SUBMIT_BATCH_BYTES.min(entry_bytes / 4).saturating_sub(DELAY_PROGRESS_BYTES_MAX),
             threads: env.threads.clone(),
             recall_lock: Arc::default(),
         };

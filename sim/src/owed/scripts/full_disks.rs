@@ -90,7 +90,7 @@ impl Plan {
         };
         let has_queues = kind != FaultKind::ManyMessages;
         let held_one_in = script.pick(if has_queues { &[10, 50] } else { &[1, 1, 2, 3, 10, 100] });
-        // Messages whose retries a limit refuses stay in flight, so they must not fill the disks by themselves.
+        // Messages whose retries a limit refuses stay in flight, so they must not fill the disks alone.
         let has_limit = !has_queues && held_one_in > 2 && script.one_in(2);
         Self {
             holds,
