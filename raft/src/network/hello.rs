@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use crate::api::RoleState;
 use crate::group_id::GroupId;
 use crate::network::name_claim::NameClaim;
+use crate::state::last_send::LastSend;
 use crate::state::member_identity::{MemberIdentity, node_of};
 use crate::tables::members::{MemberInfo, Members, too_old_reason};
 use crate::tables::table::FeatureLevel;
@@ -197,6 +198,7 @@ pub(crate) struct PeerRegistry {
     copies: Mutex<BTreeMap<NodeId, DirectoryCopy>>,
     /// This member's role, while it claims the broker name.
     active_role: Mutex<Option<watch::Receiver<RoleState>>>,
+    last_send: LastSend,
     clock: Arc<dyn Clock>,
 }
 
@@ -234,6 +236,7 @@ impl PeerRegistry {
             leader_contact: Mutex::default(),
             copies: Mutex::default(),
             active_role: Mutex::default(),
+            last_send: LastSend::default(),
             clock,
         };
         let hello = own.own_hello();
@@ -271,7 +274,7 @@ impl PeerRegistry {
             is_active: is_leading.is_some(),
             has_leader: is_leading == Some(true) || self.leader_silence() < LEADER_SILENCE_MAX,
             is_sole_member: self.progress().members.len() == 1,
-            last_message_ms: self.store.log().newest_timestamp_ms(),
+            last_message_ms: self.last_send.time_ms(&self.store),
             log_end: self.store.log().end(),
         })
     }

@@ -13,7 +13,7 @@ pub(crate) struct NameClaim {
     pub(crate) is_active: bool,
     pub(crate) has_leader: bool,
     pub(crate) is_sole_member: bool,
-    /// The store time of the last message, in ms since the epoch.
+    /// The store time of the last message that a client sent, in ms since the epoch.
     pub(crate) last_message_ms: i64,
     /// The physical offset at which the log ends.
     pub(crate) log_end: u64,
@@ -40,9 +40,11 @@ impl NameClaim {
         self.group.forced_ms().is_some_and(|forced_ms| self.last_message_ms <= forced_ms)
     }
 
-    /// Returns true if only the other group was put to use after this one was forced.
+    /// Returns true if clients have used only the other group, since either of them was forced.
     fn is_outlived_by(&self, earlier: &Self) -> bool {
-        self.is_sole_member && self.is_unused() && earlier.has_stored_since(self.group)
+        let is_used_attempt =
+            earlier.has_stored_since(earlier.group) && earlier.last_message_ms > self.last_message_ms;
+        self.is_sole_member && self.is_unused() && (earlier.has_stored_since(self.group) || is_used_attempt)
     }
 
     /// Returns true if this group has stored a message since `other` was forced.

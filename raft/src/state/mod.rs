@@ -2,6 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
+//! | `last_send` | the time of the last message from a client |
 //! | `member_identity` | the directory's Raft id, group and number of starts |
 //! | `vote_file` | this member's vote |
 //! | `state_machine` | application of committed entries, and checkpoints |
@@ -10,6 +11,7 @@
 //! | `clock_file` | corrections of this member's clock |
 
 pub(crate) mod clock_file;
+pub(crate) mod last_send;
 pub(crate) mod member_identity;
 pub(crate) mod peers_file;
 pub(crate) mod state_image;
