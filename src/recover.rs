@@ -18,7 +18,8 @@ use crate::output::print_line;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const EXPIRY_NOTICE: &str = "nothing will be deleted, even on a full disk. Check the retention \
-    with `raftmq settings list`, and then run `raftmq settings set expiry_paused false`";
+    of the group and of its topics, and then run `raftmq settings set expiry_paused false`. \
+    Start it only with this release or a later one, as earlier ones ignore the pause";
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct RecoverArgs {
@@ -33,6 +34,9 @@ pub(crate) struct RecoverArgs {
     /// an old group's member that the new group does not have
     #[arg(long, conflicts_with = "force_new_quorum", requires = "raft")]
     as_copy: bool,
+    /// Continue although the log is corrupt, and erase it from the first corrupt entry on
+    #[arg(long, requires = "force_new_quorum")]
+    truncate_corrupt_log: bool,
     /// The new address of this member for other members, if it has changed
     #[arg(long, value_name = "HOST:PORT", value_parser = raft_address)]
     raft: Option<String>,
@@ -149,7 +153,7 @@ async fn check_recovery(
         }
     }
     ensure!(
-        reachable <= voters / 2 || others.is_empty() && recovery.is_retired(),
+        reachable <= voters / 2 || others.is_empty() && (args.force_new_quorum || recovery.is_retired()),
         "{reachable} of {voters} voters are reachable, which is a majority: start this node, and no message is lost"
     );
     ensure!(
@@ -164,6 +168,11 @@ async fn check_recovery(
              those the one with the highest entry. Every message that others acknowledged after that entry is lost"
         );
     }
+    ensure!(
+        corrupt.is_none() || args.truncate_corrupt_log,
+        "this would erase the intact entries behind the corrupt one. Copy the directory with `cp -a`, so \
+         that `raftmq log messages` can still read them, and then add --truncate-corrupt-log"
+    );
     address()
 }
 

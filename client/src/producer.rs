@@ -143,6 +143,25 @@ impl Producer {
         self.send_one(message, Some(queue)).await
     }
 
+    /// Like [`Producer::send_to`], for a body as a broker has stored it. `stored_flags` is the record's
+    /// `sys_flag`, which says how the body is compressed. Only the broker limits its size.
+    pub async fn send_stored_to(
+        &self,
+        message: &Message,
+        stored_flags: i32,
+        queue: &MessageQueue,
+    ) -> Result<SendResult, SendError> {
+        let mut head = message.clone();
+        head.topic.clone_from(&queue.topic);
+        head.body.truncate(1);
+        let payload = SendPayload {
+            body: message.body.clone(),
+            sys_flag: stored_flags & (sys_flag::COMPRESSED | sys_flag::COMPRESSION_MASK),
+            ..self.encode_message(&head).map_err(not_sent_error)?
+        };
+        self.send_with_hooks(payload, std::slice::from_ref(message), Some(queue)).await
+    }
+
     async fn send_one(
         &self,
         message: &Message,

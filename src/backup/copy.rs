@@ -240,6 +240,10 @@ async fn finish(location: &Location, manifest: &Manifest) -> anyhow::Result<()> 
         bail!("{} was removed meanwhile: make only one backup at a time", location.name_of(&missing));
     }
     manifest.write(location, COMPLETE_FILE).await?;
+    if files.keys().any(|file| manifest.has_outlived(file)) {
+        let name = &manifest.broker_name;
+        print_line(format_args!("{name}: the segments that the group has deleted leave the backup too"))?;
+    }
     for file in files.keys().filter(|file| manifest.has_outlived(file) || *file == UNFINISHED_FILE) {
         location.remove(file).await?;
     }

@@ -36,7 +36,7 @@ pub(crate) struct Manifest {
     pub(crate) began_ms: i64,
     /// True if no leader has confirmed that, so that the backup may have less.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_unconfirmed: bool,
+    pub(crate) is_unconfirmed: bool,
     /// The physical offset at which the log begins.
     pub(super) start: u64,
     pub(super) parts: Vec<Part>,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use raftmq_api::text::counted;
 use raftmq_api::{ChangeTopic, CreateTopic, ProblemKind, Service, TopicPermission};
 use raftmq_broker::perm;
@@ -34,6 +35,15 @@ const QUEUES_AT_ONCE: usize = 64;
 /// The name servers have this long to learn of the topic.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(30);
 const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// These properties would make a message wait again.
+const WAITING_PROPERTIES: [&str; 6] = [
+    names::DELAY,
+    names::TRAN_MSG,
+    names::TIMER_DELAY_SEC,
+    names::TIMER_DELAY_MS,
+    names::TIMER_DELIVER_MS,
+    names::TIMER_DEL_UNIQKEY,
+];
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct TopicArgs {
@@ -61,6 +71,7 @@ type QueueCounts = BTreeMap<i32, u64>;
 struct Target {
     service: RemoteService,
     client: Client,
+    consumer: PullConsumer,
     broker: String,
     topic: String,
 }
@@ -80,10 +91,13 @@ pub(super) async fn run(
     let queues = incarnation.queues.max(settings.queues());
     let is_new = target.create(queues).await?;
     let present_queues = target.wait_for_route().await?;
-    let restored =
-        if args.append { QueueCounts::new() } else { target.count_restored(queues, messages()?).await? };
+    let restored = if args.append {
+        QueueCounts::new()
+    } else {
+        target.count_restored(queues.max(present_queues), messages()?).await?
+    };
     let skipped: u64 = restored.values().sum();
-    let keeps_settings = args.append && !is_new;
+    let keeps_settings = args.append && !is_new || present_queues > queues;
     if skipped < incarnation.messages {
         let queues = Some(queues.max(present_queues));
         let open = ChangeTopic { read_queues: queues, write_queues: queues, ..target.change() };
@@ -118,7 +132,8 @@ impl Target {
         let service = RemoteService::new(world.network.clone(), vec![args.addr.clone()]);
         let client = Client::new(ClientConfig { world, ..ClientConfig::new(&name_servers) });
         client.cluster_info().await.context("name the group's name servers with --namesrv")?;
-        Ok(Self { service, client, broker: broker.to_owned(), topic })
+        let consumer = PullConsumer::new(client.clone(), "TOOLS_CONSUMER")?;
+        Ok(Self { service, client, consumer, broker: broker.to_owned(), topic })
     }
 
     fn queue(&self, queue_id: i32) -> MessageQueue {
@@ -182,14 +197,12 @@ impl Target {
         queues: u32,
         mut messages: TopicMessages<'_>,
     ) -> anyhow::Result<QueueCounts> {
-        let consumer = PullConsumer::new(self.client.clone(), "TOOLS_CONSUMER")?;
         let mut counts = QueueCounts::new();
         for id in 0..queues.cast_signed() {
-            if let end @ 1.. = self.client.max_offset(&self.queue(id)).await? {
-                counts.insert(id, end.cast_unsigned());
-            }
+            counts.insert(id, self.client.max_offset(&self.queue(id)).await?.try_into()?);
         }
         let mut unchecked = counts.clone();
+        unchecked.retain(|_, count| *count > 0);
         while !unchecked.is_empty()
             && let Some(old) = messages.next().await?
         {
@@ -197,11 +210,7 @@ impl Target {
             *remaining -= 1;
             if *remaining == 0 {
                 let offset = counts[&old.queue_id].cast_signed() - 1;
-                let last = consumer.pull(&self.queue(old.queue_id), offset, PullOptions::default()).await?;
-                let is_same = |new: &MessageExt| {
-                    new.body == old.body && (old.message_id.is_none() || new.message_id == old.message_id)
-                };
-                if !last.messages.first().is_some_and(is_same) {
+                if !self.has_at(&old, offset).await? {
                     break;
                 }
                 unchecked.remove(&old.queue_id);
@@ -209,11 +218,24 @@ impl Target {
         }
         ensure!(
             unchecked.is_empty(),
-            "{} has other messages, so the restored ones would come behind newer ones. Restore --into \
-             another topic, or accept that order with --append",
+            "{} has other messages: from producers, delayed ones that fell due after the deletion, or ones \
+             that have expired. Restore --into another topic, or store all behind them with --append",
             self.topic
         );
         Ok(counts)
+    }
+
+    /// Returns true if the message's queue has a copy of it at this offset.
+    async fn has_at(&self, old: &MessageExt, offset: i64) -> anyhow::Result<bool> {
+        let queue = self.queue(old.queue_id);
+        let options = PullOptions { max_messages: 1, ..PullOptions::default() };
+        let pulled = self.consumer.pull(&queue, offset, options).await.with_context(|| {
+            format!("queue {} has messages already, which cannot be compared with the backup", old.queue_id)
+        })?;
+        Ok(pulled.messages.first().is_some_and(|new| {
+            (old.sys_flag & sys_flag::COMPRESSED != 0 || new.body == old.body)
+                && (old.message_id.is_none() || new.message_id == old.message_id)
+        }))
     }
 
     /// Sends all messages but the first `skipped` of each queue. A queue gets one message at a time.
@@ -224,8 +246,9 @@ impl Target {
         sent: &AtomicU64,
     ) -> anyhow::Result<()> {
         let producer = &Producer::new(self.client.clone(), "raftmq-restore")?;
+        let ends = &Mutex::new(skipped.clone());
         loop {
-            let mut round = BTreeMap::<i32, Vec<Message>>::new();
+            let mut round = BTreeMap::<i32, Vec<MessageExt>>::new();
             let mut bytes = 0;
             while bytes < ROUND_BYTES
                 && let Some(old) = messages.next().await?
@@ -235,14 +258,24 @@ impl Target {
                     continue;
                 }
                 bytes += size_of::<MessageExt>() + old.body.len() + old.properties.len();
-                round.entry(old.queue_id).or_default().push(self.copy_of(old)?);
+                round.entry(old.queue_id).or_default().push(old);
             }
             if round.is_empty() {
                 return Ok(());
             }
-            let send_queue = |(id, copies): (i32, Vec<Message>)| async move {
-                for copy in copies {
-                    producer.send_to(&copy, &self.queue(id)).await?;
+            let send_queue = |(id, copies): (i32, Vec<MessageExt>)| async move {
+                for old in copies {
+                    let stored =
+                        producer.send_stored_to(&self.copy_of(&old), old.sys_flag, &self.queue(id)).await?;
+                    let end = ends.lock().insert(id, stored.queue_offset.cast_unsigned() + 1);
+                    if let Some(expected) = end.map(u64::cast_signed).filter(|end| *end < stored.queue_offset)
+                    {
+                        ensure!(
+                            !self.has_at(&old, expected).await?,
+                            "a second run restores this topic, and queue {id} has a duplicate: let it end"
+                        );
+                        tracing::warn!("queue {id} has got other messages between the restored ones");
+                    }
                     sent.fetch_add(1, Ordering::Relaxed);
                 }
                 anyhow::Ok(())
@@ -252,21 +285,10 @@ impl Target {
     }
 
     /// Returns a message that is stored at once, as the delay or the transaction of the old one is over.
-    fn copy_of(&self, old: MessageExt) -> anyhow::Result<Message> {
-        ensure!(
-            old.sys_flag & sys_flag::COMPRESSED == 0,
-            "message {} of queue {} cannot be decompressed: restore the group with --as-copy to read it",
-            old.queue_offset,
-            old.queue_id
-        );
-        let waits = |name: &str| {
-            [names::DELAY, names::PGROUP].contains(&name)
-                || name.starts_with("TIMER_")
-                || name.starts_with("TRAN_")
-        };
-        let mut copy = Message::new(self.topic.as_str(), old.body);
+    fn copy_of(&self, old: &MessageExt) -> Message {
+        let mut copy = Message::new(self.topic.as_str(), old.body.clone());
         copy.flag = old.flag;
-        let kept = properties::iter(&old.properties).filter(|(name, _)| !waits(name));
-        Ok(kept.fold(copy, |copy, (name, value)| copy.with_property(name, value)))
+        let kept = properties::iter(&old.properties).filter(|(name, _)| !WAITING_PROPERTIES.contains(name));
+        kept.fold(copy, |copy, (name, value)| copy.with_property(name, value))
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftmq_api::text::{counted, quoted};
 use raftmq_broker::state::{Removal, Removals, State, Topic, TopicCommand, Topics};
 use raftmq_client::MessageExt;
-use raftmq_message::record::RecordIter;
+use raftmq_message::record::{RecordIter, RecordView};
 use raftmq_raft::{MessagePosition, Table, commands, snapshot_tables};
 use raftmq_store::{FRAME_HEADER_BYTES, FrameKind};
 
@@ -88,7 +88,10 @@ async fn next_entry(frames: &mut Frames<BackupLog>) -> anyhow::Result<Option<Fra
             Some(Found::Frame(frame)) if frame.is_entry() => return Ok(Some(frame)),
             Some(Found::Frame(_)) => {}
             Some(Found::Corruption(corruption)) => {
-                bail!("{}; `raftmq log verify` says what to do", corruption.description)
+                bail!(
+                    "{}; `raftmq log verify` names the entry to give to --before-entry",
+                    corruption.description
+                )
             }
             None => return Ok(None),
         }
@@ -120,7 +123,7 @@ fn records_of(frame: &Frame, name: &str) -> anyhow::Result<VecDeque<(u32, Bytes)
     Ok(found)
 }
 
-/// Reads the messages of an incarnation in the order of the log.
+/// Reads the messages of an incarnation in the order of the log. Compressed bodies stay compressed.
 pub(super) struct TopicMessages<'a> {
     frames: Frames<BackupLog>,
     name: &'a str,
@@ -141,9 +144,14 @@ impl<'a> TopicMessages<'a> {
                 self.remaining -= 1;
                 // The copy keeps a small message from holding a whole file of the backup in memory.
                 let record = Bytes::copy_from_slice(&record);
-                return Ok(
-                    MessageExt::decode_records(&record, &self.frames.source.manifest.broker_name)?.pop()
-                );
+                let stored = RecordView::parse(&record)?;
+                let body = record.slice_ref(stored.body());
+                let decoded = MessageExt::decode_records(&record, "")?.pop();
+                return Ok(decoded.map(|decoded| MessageExt {
+                    body,
+                    sys_flag: stored.sys_flag(),
+                    ..decoded
+                }));
             }
             let frame = next_entry(&mut self.frames).await?.context("the backup has changed meanwhile")?;
             self.records = records_of(&frame, self.name)?;

@@ -294,8 +294,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
     group!("no_forced_cleaning", SWITCH, "cleanFileForciblyEnable", |text| !switch(text)?).default("false")
         .means("Refuse new messages when the disk is full, instead of deleting old ones early. RocketMQ's setting says the opposite"),
     group!("expiry_paused", switch, "expiryPaused").default("false")
-        .means("Delete no message and no unused consumer group, even on a full disk. A restore or a forced \
-                recovery sets it"),
+        .means("Delete no message, open transaction or unused consumer group, even on a full disk. \
+                A restore or a forced recovery sets it"),
     group!("retain_unconsumed_hours", "HOURS", "unconsumedReservedTime", |text| number(text, 0..=HOURS_MAX)?).default("0")
         .means("The additional time for which messages are kept that a consumer group has not consumed, unless the log exceeds \
                 `retention_bytes` or a disk is too full"),

@@ -23,8 +23,8 @@ const DIRECTORY_REMEDY: &str = "If the group has other members, start this node:
     A node that is alone cannot repair its log. Restore a backup with `raftmq restore`; without one, save the readable messages with `raftmq log messages --json`.";
 const MEMBER_REMEDY: &str = "The member replaces a corrupt entry with another member's when it reads that entry, and checks its whole log after each start. \
     Restart it, and verify again. A member that is alone needs a backup.";
-const BACKUP_REMEDY: &str = "While the group runs, delete these files and run `raftmq backup` again. \
-    Otherwise `raftmq restore --before-entry` restores the log up to the first corrupt entry.";
+const BACKUP_REMEDY: &str = "Keep this backup, as it may have messages that the group has deleted, and make \
+    a new one in another place. `raftmq restore --before-entry` restores up to the first corrupt entry.";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LogArgs {
@@ -79,7 +79,9 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
     if let Some(place) = &args.backup {
         let log = BackupLog::open(place, args.broker.as_deref()).await?;
         let (manifest, extent) = (&log.manifest, log.extent());
-        let title = format!("the backup of {} from {}", manifest.broker_name, format_time(manifest.began_ms));
+        let doubt = if manifest.is_unconfirmed { " or earlier, as no leader confirmed it" } else { "" };
+        let title =
+            format!("the backup of {} from {}{doubt}", manifest.broker_name, format_time(manifest.began_ms));
         let corrupt_files = log.snapshot().await.err().iter().map(|error| format!("{error:#}")).collect();
         let facts =
             LogFacts { corrupt_files, ..LogFacts::of_committed(title, &manifest.broker_name, BACKUP_REMEDY) };

@@ -149,8 +149,10 @@ impl TransactionPlanner {
         limit: EntryLimit,
         (now, patience): (&ClockReading, Duration),
     ) -> TransactionPlan {
-        let (store_host, checks_max) =
-            (self.store_host, self.dynamic_config.current().transactions.checks_max);
+        let store_host = self.store_host;
+        let config = self.dynamic_config.current();
+        // After a restore, the producers that could answer may take long to return.
+        let checks_max = if config.retention.is_paused { u32::MAX } else { config.transactions.checks_max };
         let (records, decided, plan) = Default::default();
         let mut builder =
             PlanBuilder { replica, transaction_state, limit, store_host, records, count: 0, decided, plan };

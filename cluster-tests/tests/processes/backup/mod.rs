@@ -226,6 +226,7 @@ fn backup_without_a_leader_fails_and_its_restored_group_deletes_nothing_until_to
     wait_until("the lease to end", || site.group.status(leader).is_some_and(|status| !status.ready));
     site.folder.expect(&format!("backup copy {}", site.admin(leader)), 1, "no leader has answered");
     site.folder.expect("restore copy --dir old --as-copy --raft 127.0.0.1:1", 0, "older than its date");
+    site.folder.expect("log verify --backup copy", 0, "no leader confirmed it");
 
     site.lose_and_restore();
     site.manage("settings set retention_ms 1 --yes", "");
@@ -259,6 +260,31 @@ fn second_restore_stops_beside_the_first_and_can_be_chosen_later() {
         site.group.kill_node(serving).unwrap();
         site.group.run_recover_command(stopping, "--force-new-quorum").unwrap();
     }
+}
+
+#[test]
+fn restore_that_has_only_delivered_a_timer_yields_to_one_that_clients_used() {
+    let _shared = share_machine();
+    let mut site = Site::start();
+    site.client("send Orders later --delay 3s", "");
+    site.manage("backup copy", "is complete");
+    site.group.kill_all().unwrap();
+    for node in [1, 2] {
+        site.group.remove_node_dir(node).unwrap();
+        let dir = site.group.node(node).dir().display();
+        site.folder.expect(&format!("restore copy --id {node} --dir {dir}"), 0, "");
+        site.group.start_node(node).unwrap();
+        site.group.wait_ready(TIMEOUT).unwrap();
+        if node == 1 {
+            site.client("send Orders new", "");
+            site.group.kill_node(1).unwrap();
+        }
+    }
+    let deliveries = format!("log messages --topic Orders {}", site.admin(2));
+    wait_until("the delivery", || site.folder.run(&deliveries).1.contains("later"));
+    site.group.start_node(1).unwrap();
+    assert!(site.group.wait_for_exit(2, TIMEOUT).unwrap().contains("does not replace"));
+    assert_eq!(site.group.wait_ready(TIMEOUT).unwrap().node_id, 1);
 }
 
 fn sorted_lines(text: &str) -> Vec<&str> {
@@ -353,4 +379,28 @@ fn corrupt_entry_is_explained_and_backed_up_from_another_member() {
     let _flipped: Vec<_> = followers.iter().map(|node| flip(node.dir())).collect();
     site.manage("backup copy", "is complete");
     site.folder.expect("log verify --backup copy", 0, "100 messages");
+}
+
+#[test]
+fn recovery_erases_the_rest_of_a_corrupt_log_only_when_told() {
+    let _shared = share_machine();
+    let mut site = Site::start();
+    site.fill("Orders");
+    site.group.kill_all().unwrap();
+    let dir = site.group.node(1).dir();
+    let entries = site.folder.expect(&format!("log entries --json --dir {}", dir.display()), 0, "");
+    let entry = entries.lines().find(|line| line.contains(r#""kind":"messages""#)).unwrap();
+    let at = serde_json::from_str::<Value>(entry).unwrap()["physical_offset"].as_u64().unwrap() + 100;
+    let files = CommitLogFiles::open(dir).unwrap();
+    let (path, position) = files.position_of(at).unwrap();
+    FlippedByte::flip_in_file(path, position).unwrap();
+    // Without its queues the directory reads the whole log.
+    fs::remove_dir_all(dir.join("consumequeue")).unwrap();
+    let read =
+        || site.folder.run(&format!("log messages --dir {}", dir.display())).1.matches("Orders").count();
+    let readable = read();
+    let recover = format!("recover --force-new-quorum --dir {}", dir.display());
+    site.folder.expect(&recover, 1, "cp -a");
+    assert!(readable > 0 && read() == readable);
+    site.folder.expect(&format!("{recover} --truncate-corrupt-log"), 0, "only member");
 }

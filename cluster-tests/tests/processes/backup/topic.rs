@@ -23,6 +23,9 @@ fn deleted_topic_returns_with_its_queues_order_ids_and_settings() {
     let keyed = content(&site, "Orders");
     assert!(keyed.iter().all(|((_, offset), message)| message["body"].as_str() == Some(&offset.to_string())));
     site.manage("backup early", "is complete");
+    // The client compresses bodies of this size.
+    fs::write(site.folder.path("lines"), (0..20).map(|n| format!("{n:09000}\n")).collect::<String>())
+        .unwrap();
     site.client("send Orders --file lines", "");
     site.client("send Orders delayed --delay 1s", "");
     wait_until("the delayed message", || content(&site, "Orders").len() == 41);
@@ -44,6 +47,9 @@ fn deleted_topic_returns_with_its_queues_order_ids_and_settings() {
     refuses("--topic Orders --into Other", "has other messages");
     site.manage("restore copy --topic Orders --into Other --append", "with 41 messages");
     wait_until("the new queues", || content(&site, "Other").len() == 42);
+    site.manage("topic create Wide --queues 20", "");
+    site.client("send Wide newer --queue broker-a/19", "");
+    refuses("--topic Orders --into Wide", "has other messages");
     refuses("--topic Missing", "has no messages");
     site.manage("backup copy", "is complete");
     refuses("--topic Orders", "Choose one");
