@@ -17,6 +17,9 @@ use crate::output::print_line;
 /// The time limit for connecting to another member, and for querying it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The reason with which a node refuses to start in a directory until its restore is complete.
+pub(crate) const UNFINISHED: &str =
+    "`raftmq restore` has not finished this directory: restore into a new one";
 pub(crate) const EXPIRY_NOTICE: &str = "nothing will be deleted, even on a full disk. Check the retention \
     of the group and of its topics, and then run `raftmq settings set expiry_paused false`. \
     Start it only with this release or a later one, as earlier ones ignore the pause";
@@ -107,6 +110,7 @@ async fn check_recovery(
 ) -> anyhow::Result<String> {
     let Identity { node_id: node, broker_name: broker, .. } = identity;
     let recovery = ForcedRecovery::open(store.clone(), *node, world)?;
+    ensure!(!recovery.is_barred_with(UNFINISHED), UNFINISHED);
     let last = recovery.last_entry();
     print_line(format!("node {node} of {broker}, group {}", recovery.group()))?;
     print_line(format!("its log ends with entry {} of term {}", last.index, last.term))?;

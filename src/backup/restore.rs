@@ -17,10 +17,9 @@ use super::restore_topic::{self, TopicArgs};
 use super::source::BackupLog;
 use crate::log_reader::{Found, Frames};
 use crate::output::print_line;
-use crate::recover::{EXPIRY_NOTICE, accepts_connections, open_store, pause_expiry, raft_address};
-
-/// The reason with which a node refuses to start in the directory until the restore is complete.
-const UNFINISHED: &str = "`raftmq restore` has not finished this directory: restore into a new one";
+use crate::recover::{
+    EXPIRY_NOTICE, UNFINISHED, accepts_connections, open_store, pause_expiry, raft_address,
+};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreArgs {

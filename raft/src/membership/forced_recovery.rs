@@ -99,6 +99,11 @@ impl ForcedRecovery {
         self.store.possible_loss()
     }
 
+    /// Returns true if the directory was [barred](Self::bar_until_forced) with this reason.
+    pub fn is_barred_with(&self, reason: &str) -> bool {
+        self.member_identity.retirement_reason().is_ok_and(|own| own.as_deref() == Some(reason))
+    }
+
     /// Returns true if no member starts in this directory.
     pub fn is_retired(&self) -> bool {
         !matches!(self.member_identity.retirement_reason(), Ok(None))

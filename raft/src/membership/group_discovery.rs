@@ -76,7 +76,8 @@ const DISCOVERED_MEMBERS_MAX: usize = 32;
 /// The advice for a directory that has stopped for good.
 const RETIRED_REMEDY: &str = "Keep this directory, as it may have the only copy of some messages. Move it \
     aside and start the node again, so that it can join that group. docs/recovery.md shows how to read these \
-    messages, and how to go on with this directory instead";
+    messages, and how to go on with this directory instead. A folder groups/ in it belongs to other \
+    groups, and has to stay in its place";
 
 /// The reason why a directory has changed its Raft id.
 #[derive(Debug)]
@@ -287,10 +288,11 @@ impl GroupDiscovery {
         }
         let own = self.peer_registry.own_claim()?;
         let name = self.peer_registry.group_name();
-        // Members that run together cannot give up their group one by one.
+        // Members that run together cannot give up a used group one by one. A majority knows of its use.
         let is_fellow =
             |theirs: &Hello| theirs.group == Some(own.group) && theirs.id != self.peer_registry.id();
-        let may_yield = own.is_sole_member || !answers.iter().any(is_fellow);
+        let may_yield =
+            own.is_sole_member || own.is_unused() && !own.has_leader || !answers.iter().any(is_fellow);
         answers.iter().find_map(|theirs| {
             let group = theirs.group?;
             let event = if theirs.claim.map_or(group.is_later_than(own.group), |claim| claim.replaces(&own)) {

@@ -36,7 +36,7 @@ impl NameClaim {
     }
 
     /// Returns true if the group has stored no message since it was forced.
-    fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         self.group.forced_ms().is_some_and(|forced_ms| self.last_message_ms <= forced_ms)
     }
 

@@ -202,6 +202,7 @@ fn backup_follows_retention_and_reports_a_flipped_byte_in_any_file() {
     let last_part = files.keys().rfind(|path| path.extension().unwrap() == "log").unwrap();
     let (ports, dir) = (PortBlock::reserve().unwrap(), last_part.file_name().unwrap().display());
     site.folder.expect(&lone_node(&ports, &dir.to_string()), 1, "has not finished this directory");
+    site.folder.expect(&format!("recover --force-new-quorum --dir {dir}"), 1, "has not finished");
 
     // The next run replaces a file that was deleted.
     fs::remove_file(last_part).unwrap();
