@@ -122,9 +122,10 @@ class Server:
         if answer.body:
             self.commit(group, topic, queue, int(answer.fields["nextBeginOffset"]))
 
-    def send_back(self, group: str, message: Message, level: int) -> None:
+    def send_back(self, group: str, topic: str, message: Message, level: int) -> None:
         """The level -1 makes a dead letter."""
-        self.call(SEND_BACK, group=group, offset=message.position, delayLevel=level, maxReconsumeTimes=16)
+        self.call(SEND_BACK, group=group, offset=message.position, delayLevel=level, maxReconsumeTimes=16,
+                  originTopic=topic, originMsgId=message.properties["UNIQ_KEY"])
 
     def pop(self, group: str, topic: str, invisible_ms: int, acknowledges: bool) -> list[Message]:
         # With one message for each pop, the answer's fields are those of its receipt.

@@ -133,7 +133,7 @@ def retries(app: Application) -> Steps:
     choices = [-1] * 6 + list(range(1, 19)) if app.carries else list(range(1, 13))
     while failed < len(app.expected):
         for message in app.old.pull(app.name, app.name, now_ms() % QUEUES):
-            app.old.send_back(app.name, message, app.random.choice(choices))
+            app.old.send_back(app.name, app.name, message, app.random.choice(choices))
             failed += 1
     for _ in app.repeat(app.read):
         yield
