@@ -106,6 +106,11 @@ impl Cluster {
 
     /// Returns true if a group has members that broadcast. Brokers do not know their offsets.
     pub(crate) async fn is_broadcasting(&self, broker: &str, group: &str) -> anyhow::Result<bool> {
+        Ok(self.message_model(broker, group).await?.is_some_and(|model| model == "BROADCASTING"))
+    }
+
+    /// Returns how a group's members consume, or `None` if it has none.
+    pub(crate) async fn message_model(&self, broker: &str, group: &str) -> anyhow::Result<Option<String>> {
         #[derive(Default, Deserialize)]
         #[serde(rename_all = "camelCase", default)]
         struct Members {
@@ -114,7 +119,7 @@ impl Cluster {
         let request = command(request::GET_CONSUMER_CONNECTION_LIST, [("consumerGroup", group)]);
         // A group without members is refused.
         let members: Members = body_of(broker, self.call_broker(broker, request).await?).unwrap_or_default();
-        Ok(members.message_model == "BROADCASTING")
+        Ok(Some(members.message_model).filter(|model| !model.is_empty()))
     }
 
     /// Returns the request modes, or `None` if the broker cannot pop.

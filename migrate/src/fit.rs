@@ -8,10 +8,12 @@ use raftmq_remoting::codes::request;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use crate::brokers::{READ, WRITE};
 use crate::cluster::{body_of, command};
 use crate::findings::Findings;
 use crate::migration::{Migration, listed};
 use crate::profile::{Profile, QUEUES_MAX};
+use crate::topic_kind::TopicKind;
 
 /// Settings, each with the value that clients may rely on and the effect of losing it.
 const RELIED_ON: [(&str, &str, &str); 8] = [
@@ -51,7 +53,7 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
     let mut differ = |name: &str, effect: &str| {
         let remedy = if new.settings.contains_key(name) { "make them equal" } else { "stop using it" };
         // Every group of RaftMQ has all features on, so its settings do not show which are in use.
-        if old.is_raftmq() && !new.is_raftmq() {
+        if old.is_raftmq() && !new.is_raftmq() && name != "aclEnable" {
             findings.note(format!("{}, so {effect}", both(name)));
         } else {
             findings.differ(name, format!("{}, so {effect}; {remedy}", both(name)));
@@ -66,6 +68,10 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
     if old.level_delays_ms().is_some_and(|old| new.level_delays_ms().is_none_or(|new| !new.starts_with(&old)))
     {
         differ("messageDelayLevel", "delayed messages and retries will come at other times");
+    }
+    let needs_login = |side: &Profile| side.is_on("aclEnable") || side.is_on("authenticationEnabled");
+    if needs_login(new) && !needs_login(old) {
+        differ("aclEnable", "clients without a login will be refused");
     }
     const TYPE_CHECK: &str = "enableTopicMessageTypeCheck";
     if new.is_on(TYPE_CHECK) && !old.is_on(TYPE_CHECK) {
@@ -83,6 +89,9 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
             findings.note(format!("{}, so {effect} earlier", both(name)));
         }
     }
+    if old.is_on("transRocksDBEnable") {
+        findings.note(format!("`finish` cannot count the transactions that {} keeps in RocksDB", old.name));
+    }
     for (name, text) in old.blind_spots() {
         findings.note(format!("`finish` will need --waive {name}, as {text}"));
     }
@@ -91,6 +100,13 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
 impl Migration<'_> {
     /// Checks the move of the chosen topics that are not switched yet.
     pub(crate) async fn check_fit(&self, findings: &mut Findings) -> anyhow::Result<()> {
+        // The earlier ledger proves nothing, as the new broker may have been emptied since.
+        let carried = self.finished.as_ref().filter(|earlier| earlier.carried_since_ms.is_some());
+        if carried.is_some_and(|earlier| !earlier.from.is_disjoint(&self.record.from)) {
+            let text = "a finished migration has carried messages over, which another --carry would copy \
+                        again; stop the old brokers";
+            findings.differ("carried", text);
+        }
         let topics = self.topics_to_switch();
         if topics.is_empty() {
             return Ok(());
@@ -98,8 +114,13 @@ impl Migration<'_> {
         self.check_name_servers(findings).await?;
         for broker in &self.record.to {
             let new = self.cluster.profile(broker).await?;
+            // `start` sets the permission of a broker that refuses sends.
+            if new.number("brokerPermission").is_some_and(|bits| bits as i32 & (READ | WRITE) == WRITE) {
+                findings.refuse(format!("{broker} refuses consumers; set its brokerPermission to 6"));
+            }
             for old in &self.record.from {
                 compare_settings(&self.cluster.profile(old).await?, &new, findings);
+                self.compare_groups(old, broker, findings).await?;
                 self.check_features(old, &topics, findings).await?;
             }
             self.check_tables(&new, &topics, findings).await?;
@@ -129,6 +150,36 @@ impl Migration<'_> {
         Ok(())
     }
 
+    /// Compares the groups that both brokers have, as those keep their settings.
+    async fn compare_groups(&self, old: &str, new: &str, findings: &mut Findings) -> anyhow::Result<()> {
+        let existing = self.cluster.groups(new).await?;
+        for (name, before) in self.cluster.groups(old).await? {
+            let Some(after) = existing.get(&name).filter(|_| !self.record.ignored_groups.contains(&name))
+            else {
+                continue;
+            };
+            let losses = [
+                ("consumeEnable", before.consume_enable && !after.consume_enable),
+                (
+                    "consumeBroadcastEnable",
+                    before.consume_broadcast_enable && !after.consume_broadcast_enable,
+                ),
+                ("consumeMessageOrderly", before.consume_message_orderly && !after.consume_message_orderly),
+            ];
+            for (setting, _) in losses.into_iter().filter(|(_, is_lost)| *is_lost) {
+                findings
+                    .differ(setting, format!("{name} has {setting} on {old}, but not on {new}; turn it on"));
+            }
+            if before.retry_max_times != after.retry_max_times
+                || before.group_retry_policy != after.group_retry_policy
+            {
+                findings
+                    .note(format!("{name} keeps its settings for retries on {new}, which are not {old}'s"));
+            }
+        }
+        Ok(())
+    }
+
     async fn check_features(
         &self,
         old: &str,
@@ -142,7 +193,20 @@ impl Migration<'_> {
         }
         let mapped: StaticTopics = self.cluster.ask(old, command(request::GET_ALL_TOPIC_CONFIG, [])).await?;
         for name in topics.iter().filter(|name| mapped.topic_queue_mapping_detail_map.contains_key(*name)) {
-            findings.refuse(format!("the static topic {name} cannot be moved; name the others with --topic"));
+            findings.refuse(format!(
+                "the static topic {name} cannot be moved; name the others with --topic, and delete it \
+                 before `finish`"
+            ));
+        }
+        let is_reserved =
+            |name: &&String| matches!(self.kind_of(name), TopicKind::BuiltIn | TopicKind::Unknown);
+        for name in self.topics[old].keys().filter(is_reserved).filter(|_| self.options.topics.is_empty()) {
+            let readers = listed(&self.cluster.subscribers(old, name).await?);
+            if !readers.is_empty() {
+                let text =
+                    format!("{name} has a reserved name and is not moved; give {readers} another topic");
+                findings.differ(name, text);
+            }
         }
         let groups: SubscriptionGroupWrapper =
             self.cluster.ask(old, command(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG, [])).await?;
@@ -176,7 +240,12 @@ impl Migration<'_> {
             let groups = self.old_readers(name).await?;
             offset_count += groups.len() * usize::try_from(queues).unwrap_or(0);
             readers.extend(groups);
-            if present.is_some() {
+            if let Some(present) = present {
+                if present.write_queue_nums > queues {
+                    findings.refuse(format!(
+                        "{name} has more write queues than read queues on {broker}; make them equal"
+                    ));
+                }
                 continue;
             }
             topic_count += 1;

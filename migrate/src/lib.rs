@@ -46,6 +46,7 @@ use anyhow::{bail, ensure};
 use tokio::time::Instant;
 
 use crate::brokers::{READ, WRITE};
+use crate::cluster::NoAnswer;
 use crate::findings::Findings;
 use crate::migration::listed;
 pub use crate::migration::{Migration, Options};
@@ -138,7 +139,14 @@ impl Migration<'_> {
         self.ensure_is_running()?;
         let carries = self.options.carries;
         ensure!(!(carries && self.record.is_undone), "an undo carries nothing over: leave out --carry");
-        let mut account = self.check_finish(is_forced).await?;
+        let mut account = match self.check_finish(is_forced).await {
+            // Orderly consumers have to be released even if an old broker is lost.
+            Err(error) if is_forced && !carries && error.is::<NoAnswer>() => {
+                confirm(&format!("{error}. The migration ends without a count of what is left."))?;
+                return self.close(is_forced).await;
+            }
+            account => account?,
+        };
         let counted_at = Instant::now();
         confirm(&self.describe_finish(&account))?;
         if counted_at.elapsed() > ACCOUNT_AGE_MAX {
@@ -154,12 +162,12 @@ impl Migration<'_> {
         if !account.left_behind.is_empty() {
             self.say(format!("not copied, and lost with the old data: {}", listed(&account.left_behind)))?;
         }
-        self.close().await?;
+        self.close(is_forced).await?;
         let Some(due_ms) = account.first_duplicate_ms else { return Ok(()) };
         self.say(format!(
             "stop {} for good within {} s: each carried message that becomes due there arrives twice",
             listed(&self.record.from),
-            (due_ms.saturating_sub(self.now_ms()) / 1000 - 1).max(0)
+            self.seconds_until(due_ms)
         ))
     }
 
@@ -181,7 +189,8 @@ impl Migration<'_> {
             return "The record of the migration is closed.".to_owned();
         }
         let from = listed(&self.record.from);
-        let end = format!("{from} will refuse sends, and the migration cannot be undone afterwards.");
+        let end =
+            format!("{from} will be read-only in all routes, and the migration cannot be undone afterwards.");
         if !self.options.carries {
             return end;
         }
@@ -195,13 +204,17 @@ impl Migration<'_> {
         )
     }
 
-    async fn close(&mut self) -> anyhow::Result<()> {
+    async fn close(&mut self, is_forced: bool) -> anyhow::Result<()> {
         self.release_all().await?;
         self.restore_name_servers().await?;
         // A broker that the migration has turned away from may have other work.
         if !self.record.is_undone {
             for broker in &self.record.from {
-                if self.cluster.settings(broker).await?.contains_key("brokerPermission") {
+                let settings = match self.cluster.settings(broker).await {
+                    Err(error) if is_forced && error.is::<NoAnswer>() => continue,
+                    settings => settings?,
+                };
+                if settings.contains_key("brokerPermission") {
                     self.cluster.set_broker_permission(broker, READ).await?;
                 }
             }

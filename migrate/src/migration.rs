@@ -48,6 +48,8 @@ pub struct Migration<'a> {
     pub(crate) cluster: Cluster,
     pub(crate) options: Options,
     pub(crate) record: Record,
+    /// The earlier migration that the file has, if that is finished.
+    pub(crate) finished: Option<Record>,
     /// The topics of each broker of the migration, as they were last read or written.
     pub(crate) topics: BTreeMap<String, BTreeMap<String, TopicConfig>>,
     /// The time at which the held locks were last renewed.
@@ -80,15 +82,15 @@ impl<'a> Migration<'a> {
         world: &'a World,
         output: &'a dyn Fn(&str) -> std::io::Result<()>,
     ) -> anyhow::Result<Self> {
-        let mut record = Record::read(&*world.disk, &options.record)?
-            .filter(|record| !record.is_finished)
-            .unwrap_or_default();
+        let mut record = Record::read(&*world.disk, &options.record)?.unwrap_or_default();
+        let finished = record.is_finished.then(|| std::mem::take(&mut record));
         record.ignored_groups.extend(options.ignored_groups.clone());
         let cluster = Cluster::connect(options.name_servers.clone(), world).await?;
         let mut migration = Self {
             cluster,
             options,
             record,
+            finished,
             topics: BTreeMap::new(),
             renewed_at: None,
             ledger: Ledger::default(),
@@ -129,6 +131,11 @@ impl<'a> Migration<'a> {
         self.world.clock.now_ms()
     }
 
+    /// Returns the seconds in which RocketMQ may deliver a message, as it rounds due times down.
+    pub(crate) fn seconds_until(&self, due_ms: i64) -> i64 {
+        (due_ms.saturating_sub(self.now_ms()) / 1000 - 1).max(0)
+    }
+
     /// Returns true if every client has asked for routes since a time in ms since the epoch.
     pub(crate) fn is_settled(&self, since_ms: i64) -> bool {
         u128::try_from(self.now_ms().saturating_sub(since_ms))
@@ -137,6 +144,7 @@ impl<'a> Migration<'a> {
 
     pub(crate) fn ensure_is_running(&self) -> anyhow::Result<()> {
         let path = self.options.record.display();
+        ensure!(self.finished.is_none(), "{path} has no running migration: the last one is finished");
         ensure!(
             !self.record.from.is_empty(),
             "{path} has no running migration: --record names the file that `raftmq migrate start` has written"
@@ -151,7 +159,9 @@ impl<'a> Migration<'a> {
             let traces = self.cluster.settings(broker).await?.remove("msgTraceTopicName");
             self.named_topics.extend(traces.map(|topic| (topic, TopicKind::Traces)));
         }
-        for (name, cluster) in self.cluster.brokers() {
+        for (name, cluster) in
+            self.cluster.brokers().into_iter().filter(|(name, _)| self.record.from.contains(name))
+        {
             self.named_topics.insert(reply_topic(&cluster), TopicKind::Bookkeeping);
             self.named_topics.extend([name, cluster].map(|topic| (topic, TopicKind::BuiltIn)));
         }
@@ -159,6 +169,9 @@ impl<'a> Migration<'a> {
     }
 
     pub(crate) fn kind_of(&self, topic: &str) -> TopicKind {
+        if self.record.topics.contains_key(topic) {
+            return TopicKind::Application;
+        }
         self.named_topics.get(topic).copied().unwrap_or_else(|| TopicKind::of(topic))
     }
 

@@ -20,7 +20,7 @@ use crate::migration::Migration;
 use crate::popped::PopRecords;
 use crate::profile::{Profile, TIMERS_IN_ROCKSDB};
 use crate::queues::{length, queue};
-use crate::topic_kind::REVIVE_PREFIX;
+use crate::topic_kind::{REVIVE_PREFIX, TopicKind};
 
 /// The group under which RocketMQ records how far it has checked half messages.
 const TRANSACTION_CHECKER: &str = "CID_RMQ_SYS_TRANS";
@@ -30,6 +30,8 @@ const REVIVER: &str = "CID_RMQ_SYS_REVIVE_GROUP";
 const QUICK_SCAN_RECORDS_MAX: u64 = 100_000;
 /// At most this many messages of one kind are listed. Each takes some 200 bytes.
 pub(crate) const LISTED_MESSAGES_MAX: usize = 10_000_000;
+/// A carried message leaves room for the properties that the new broker adds.
+const CARRIED_PROPERTY_BYTES_MAX: usize = raftmq_message::record::PROPERTIES_LEN_MAX - 256;
 /// The property that counts how often RocketMQ has stored a timer again.
 pub(crate) const TIMER_ROLL_TIMES: &str = "TIMER_ROLL_TIMES";
 
@@ -50,6 +52,9 @@ pub(crate) struct Pending {
     pub(crate) delayed: MessageList,
     /// The number of delayed messages that are not listed in `delayed`.
     pub(crate) unlisted: u64,
+    /// The number of further ones for each topic that no broker of the migration has.
+    pub(crate) for_deleted_topics: BTreeMap<String, u64>,
+    pub(crate) is_of_raftmq: bool,
     pub(crate) knows_delayed: bool,
     pub(crate) pops: PopRecords,
     pub(crate) knows_pops: bool,
@@ -58,6 +63,9 @@ pub(crate) struct Pending {
     /// The number of equal messages in each round of RocketMQ's timer wheel.
     copies: BTreeMap<(Fingerprint, u32), u64>,
     listed: BTreeSet<Fingerprint>,
+    existing_topics: BTreeSet<String>,
+    /// The new broker's limit.
+    body_bytes_max: Option<i64>,
 }
 
 impl Pending {
@@ -69,11 +77,20 @@ impl Pending {
         let copies = self.copies.entry((content, round)).or_default();
         let fingerprint = content.numbered(*copies);
         *copies += 1;
-        if self.listed.insert(fingerprint) {
+        let topic = destination(record).0;
+        let is_too_large = record.properties().len() > CARRIED_PROPERTY_BYTES_MAX
+            || self.body_bytes_max.is_some_and(|max| record.body().len() as i64 > max);
+        if !self.listed.insert(fingerprint) {
+            return Ok(());
+        } else if TopicKind::of(topic) == TopicKind::Application && !self.existing_topics.contains(topic) {
+            *self.for_deleted_topics.entry(topic.to_owned()).or_default() += 1;
+        } else if is_too_large {
+            self.unlisted += 1;
+        } else {
             let message = ListedMessage { offset: record.queue_offset(), fingerprint, due_ms: Some(due_ms) };
             self.delayed.entry(queue.clone()).or_default().push(message);
         }
-        if round == 0 && !destination(record).0.starts_with(RETRY_PREFIX) {
+        if round == 0 && !topic.starts_with(RETRY_PREFIX) {
             self.last_sent_ms = self.last_sent_ms.max(Some(record.store_timestamp_ms()));
         }
         Ok(())
@@ -89,7 +106,17 @@ impl Migration<'_> {
     pub(crate) async fn pending(&self, broker: &str, findings: &mut Findings) -> anyhow::Result<Pending> {
         let old = &self.cluster.profile(broker).await?;
         let half = findings.counted(TRANS_HALF_TOPIC, self.half_messages(old).await)?;
-        let mut pending = Pending { half, ..Pending::default() };
+        // The topic of the half messages in RocksDB blocks as an unknown one.
+        let half = half.filter(|half| *half > 0 || !old.is_on("transRocksDBEnable"));
+        let mut pending = Pending {
+            half,
+            is_of_raftmq: old.is_raftmq(),
+            existing_topics: self.topics.values().flat_map(BTreeMap::keys).cloned().collect(),
+            ..Pending::default()
+        };
+        if let Some(new) = self.record.to.first() {
+            pending.body_bytes_max = self.cluster.profile(new).await?.number("maxMessageSize");
+        }
         let levels = findings.counted(SCHEDULE_TOPIC, self.add_levels(old, &mut pending).await)?;
         let timers = findings.counted(TIMER_TOPIC, self.add_timers(old, &mut pending).await)?;
         pending.knows_delayed = levels.is_some() && timers.is_some();
@@ -134,7 +161,11 @@ impl Migration<'_> {
                     let list = |record: &RecordView<'_>| {
                         pending.list(&queue, record, record.store_timestamp_ms().saturating_add(*delay_ms))
                     };
-                    self.cluster.scan(&queue, next..ends.max_offset, list).await?;
+                    if let Err(error) = self.cluster.scan(&queue, next..ends.max_offset, list).await {
+                        // A waiver must not give up messages that the offsets show.
+                        pending.unlisted += length(next..ends.max_offset);
+                        return Err(error);
+                    }
                 }
                 _ => pending.unlisted += length(next..ends.max_offset),
             }
@@ -159,7 +190,13 @@ impl Migration<'_> {
             pending.unlisted += now.counter("timerCongestNum")? + now.counter("timerOffsetBehind")?;
             return Ok(ends.max_offset);
         }
-        self.scan_timers(old, &queue, pending).await
+        let scanned = self.scan_timers(old, &queue, pending).await;
+        if scanned.is_err()
+            && let Ok(count) = old.counter("timerCongestNum")
+        {
+            pending.unlisted += count;
+        }
+        scanned
     }
 
     async fn scan_timers(

@@ -8,6 +8,7 @@ use futures_util::future::try_join_all;
 use raftmq_message::{RecordIter, RecordView};
 use raftmq_remoting::body::{ConsumeStats, MessageQueue, TopicOffset, TopicStatsTable};
 use raftmq_remoting::codes::{request, response};
+use serde::Deserialize;
 
 use crate::cluster::{Cluster, body_of, command, successful};
 
@@ -58,6 +59,26 @@ impl Cluster {
                 _ => return Ok(ends),
             }
         }
+    }
+
+    /// Returns the number of queues that each topic has had at least, going by the offsets of all groups.
+    /// This only widens the search, as RaftMQ does not tell that table and a large one fits into no answer.
+    pub(crate) async fn committed_queues(&self, broker: &str) -> BTreeMap<String, i32> {
+        #[derive(Default, Deserialize)]
+        #[serde(rename_all = "camelCase", default)]
+        struct AllOffsets {
+            offset_table: BTreeMap<String, BTreeMap<i64, i64>>,
+        }
+        let all: AllOffsets =
+            self.ask(broker, command(request::GET_ALL_CONSUMER_OFFSET, [])).await.unwrap_or_default();
+        let mut counts = BTreeMap::new();
+        for (key, offsets) in all.offset_table {
+            let Some((topic, _group)) = key.split_once('@') else { continue };
+            let last = offsets.range(0..i64::from(QUEUES_MAX)).next_back().map_or(0, |(id, _)| *id as i32);
+            let count = counts.entry(topic.to_owned()).or_insert(0);
+            *count = (last + 1).max(*count);
+        }
+        counts
     }
 
     pub(crate) async fn ends_of(&self, queue: MessageQueue) -> anyhow::Result<TopicOffset> {

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use raftmq_message::RecordView;
-use raftmq_message::topic::group_of_retry_topic;
+use raftmq_message::topic::{group_of_retry_topic, validate_topic};
 use raftmq_remoting::body::{MessageQueue, TopicOffset};
 
 use crate::brokers::READ;
@@ -49,6 +49,14 @@ impl Migration<'_> {
             idle_groups: BTreeSet::new(),
             unread: Vec::new(),
         };
+        // A group that an earlier command has ignored counts again when it runs.
+        for group in &self.record.ignored_groups - &self.options.ignored_groups {
+            for broker in &self.record.from {
+                if self.cluster.message_model(broker, &group).await?.is_some() {
+                    self.record.ignored_groups.remove(&group);
+                }
+            }
+        }
         self.check_switches(&mut account.findings);
         for broker in self.record.from.iter().filter(|_| !self.record.is_undone) {
             account.idle_groups.extend(self.cluster.groups(broker).await?.into_keys());
@@ -109,7 +117,8 @@ impl Migration<'_> {
 
     async fn count_broker(&mut self, broker: &str, account: &mut Account) -> anyhow::Result<()> {
         let groups: BTreeSet<_> = self.cluster.groups(broker).await?.into_keys().collect();
-        let before = self.topic_ends(broker, &mut account.findings).await?;
+        let committed = self.cluster.committed_queues(broker).await;
+        let before = self.topic_ends(broker, &committed, &mut account.findings).await?;
         let mut backlog = Some(0);
         let mut retries = Some(0);
         for (name, ends) in &before {
@@ -118,6 +127,7 @@ impl Migration<'_> {
                 let counted = self.count_topic(broker, name, ends, &groups, account).await;
                 count = account.findings.counted(name, counted)?;
             }
+            account.left_behind.extend(count.is_none().then(|| name.clone()));
             let sum = if self.kind_of(name) == TopicKind::Retries { &mut retries } else { &mut backlog };
             *sum = sum.zip(count).map(|(sum, count)| sum + count);
         }
@@ -141,7 +151,7 @@ impl Migration<'_> {
         let total = |ends: &Option<Ends>| -> u64 {
             ends.iter().flatten().map(|(_, ends)| length(0..ends.max_offset)).sum()
         };
-        for (name, ends) in self.topic_ends(broker, findings).await? {
+        for (name, ends) in self.topic_ends(broker, &committed, findings).await? {
             let can_grow = matches!(self.kind_of(&name), TopicKind::Traces | TopicKind::Unknown);
             if !can_grow && total(&ends) > before.get(&name).map_or(0, total) {
                 findings
@@ -155,12 +165,14 @@ impl Migration<'_> {
     async fn topic_ends(
         &self,
         broker: &str,
+        committed: &BTreeMap<String, i32>,
         findings: &mut Findings,
     ) -> anyhow::Result<BTreeMap<String, Option<Ends>>> {
         let mut all = BTreeMap::new();
         for (name, config) in &self.topics[broker] {
             let kind = self.kind_of(name);
             let count = config.read_queue_nums.max(config.write_queue_nums);
+            let count = committed.get(name).map_or(count, |committed| count.max(*committed));
             // A broker that the migration has turned away from goes on with its own topics.
             let topic = self.record.topics.get(name);
             let stays = topic.map_or(self.record.is_undone, |topic| topic.after.is_writable_on(broker));
@@ -231,6 +243,9 @@ impl Migration<'_> {
         let readers = match kind {
             TopicKind::Traces | TopicKind::Unknown => BTreeSet::new(),
             TopicKind::Retries => self.retry_owners(broker, name, groups).await?,
+            TopicKind::DeadLetters => {
+                &self.cluster.subscribers(broker, name).await? - &self.record.ignored_groups
+            }
             _ => self.cluster.subscribers(broker, name).await?,
         };
         if readers.is_empty() {
@@ -249,6 +264,7 @@ impl Migration<'_> {
             let text = format!("{group} has a backlog of {backlog} in {name} on {broker}");
             if self.record.ignored_groups.contains(&group) {
                 findings.note(text + ", which is ignored");
+                account.left_behind.insert(name.to_owned());
                 continue;
             } else if self.cluster.is_broadcasting(broker, &group).await? {
                 let text = format!(
@@ -308,9 +324,10 @@ impl Migration<'_> {
         match self.kind_of(name) {
             _ if stored == 0 => return Ok(()),
             TopicKind::DeadLetters => {
-                let is_listed = self.lists_messages();
+                let is_listed = self.lists_messages() && validate_topic(name).is_ok();
                 let left = if is_listed {
-                    self.list_dead_letters(broker, name, ends, account).await?
+                    let left = self.list_dead_letters(broker, name, ends, account).await;
+                    left.with_context(|| format!("read its {stored} dead letters"))?
                 } else {
                     stored
                 };
@@ -388,32 +405,43 @@ impl Migration<'_> {
         let findings = &mut account.findings;
         let mut delayed = pending.unlisted;
         let mut copied = 0;
+        let mut last_due_ms = None;
         for (queue, messages) in pending.delayed {
             let (carried, others): (Vec<_>, Vec<_>) =
                 messages.into_iter().partition(|message| self.ledger.carried.contains(&message.fingerprint));
             let due_times = carried.iter().filter_map(|message| message.due_ms);
             account.first_duplicate_ms = due_times.chain(account.first_duplicate_ms).min();
+            last_due_ms = others.iter().filter_map(|message| message.due_ms).chain(last_due_ms).max();
             copied += carried.len();
             delayed += others.len() as u64;
             account.to_carry.insert(queue, others);
         }
-        if copied > 0 {
+        if let Some(due_ms) = account.first_duplicate_ms.filter(|_| copied > 0) {
             findings.note(format!(
-                "{copied} delayed messages of {broker} are carried over, and arrive twice if it runs when \
-                 they are due"
+                "{copied} delayed messages of {broker} are carried over; each arrives twice if {broker} \
+                 runs when it is due, the next in {} s",
+                self.seconds_until(due_ms)
             ));
         }
-        if self.lists_messages() && pending.unlisted > 0 {
+        for (topic, count) in &pending.for_deleted_topics {
+            let text = format!("{broker} has {count} delayed messages for the deleted topic {topic}");
+            findings.unknown(topic, text + "; check that nobody needs them");
+        }
+        let not_due = format!("{broker} has delayed messages or retries that are not due");
+        if self.record.is_undone && delayed > 0 {
+            findings.unknown("delayed", not_due + "; check that they are for its own topics");
+        } else if pending.is_of_raftmq && delayed > 0 {
+            findings.wait(not_due + "; `raftmq delay list` shows them");
+        } else if self.lists_messages() && pending.unlisted > 0 {
             findings.wait(format!(
-                "{broker} has {} delayed messages that cannot be carried over: only RocketMQ's timers and \
-                 its first 18 levels can",
+                "{broker} has {} delayed messages that cannot be carried over, as they are unreadable or \
+                 too large, or have a level above 18",
                 pending.unlisted
             ));
         } else if delayed > 0 {
-            findings.wait_for_delayed(format!(
-                "{broker} has delayed messages or retries that are not due; `finish --carry` copies \
-                 RocketMQ's"
-            ));
+            let last = last_due_ms.map(|ms| format!(", one for {} s", self.seconds_until(ms)));
+            let last = last.unwrap_or_default();
+            findings.wait_for_delayed(format!("{not_due}{last}; `finish --carry` copies them"));
         }
         if pending.last_sent_ms.is_some_and(|ms| !self.is_settled(ms)) {
             findings.wait(format!("{broker} was sent a delayed message {}", self.recently()));

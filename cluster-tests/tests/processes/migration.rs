@@ -38,6 +38,14 @@ impl Site {
         group.wait_feature_level(TIMEOUT).unwrap();
         let site = Self { group, folder: Folder::new(), runtime: Runtime::new().unwrap() };
         wait_until("both groups", || site.folder.run(&site.command("migrate plan --to broker-b")).0 == 0);
+        // A new group allows long delays once it has reached its feature level, and the plan compares that.
+        for broker in [OLD, NEW] {
+            wait_until("the longest delay", || {
+                let settings =
+                    site.call(broker, Command::request(request::GET_BROKER_CONFIG, Default::default()));
+                String::from_utf8_lossy(&settings.body).contains("timerMaxDelaySec=31622400")
+            });
+        }
         let header = CreateTopicHeader::from(&TopicConfig {
             topic_name: "Orders".to_owned(),
             read_queue_nums: 3,
@@ -217,7 +225,12 @@ fn undo_restores_the_routes_and_keeps_the_order() {
     assert!(undo.wait().unwrap().success());
     assert!(site.lock(request::LOCK_BATCH_MQ, OLD));
     site.expect("migrate start --yes", 1, "this migration is undone");
-    site.expect("migrate finish --yes", 0, "the migration is undone");
+    let delayed = Message::new("Orders", "later").with_delay_time_ms(3_600_000);
+    site.with_client(async |client| {
+        Producer::new(client, "shop").unwrap().send_to(&delayed, &queue(NEW)).await.unwrap()
+    });
+    wait_until("the count", || site.expect("migrate status", 0, "").contains("--waive delayed"));
+    site.expect("migrate finish --yes --waive delayed", 0, "the migration is undone");
     let settings = site.call_name_server(request::GET_NAMESRV_CONFIG, &[]);
     assert!(String::from_utf8_lossy(&settings.body).contains("orderMessageEnable=false"));
 }

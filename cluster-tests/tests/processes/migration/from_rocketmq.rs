@@ -99,6 +99,14 @@ impl Site {
         })
     }
 
+    fn create_lopsided_topic(&self) {
+        let topic = "topic=Lopsided defaultTopic=TBW102 readQueueNums=1 writeQueueNums=2 perm=6 order=false \
+                     topicFilterType=SINGLE_TAG";
+        wait_until("a topic", || {
+            self.call(request::UPDATE_AND_CREATE_TOPIC, topic, "").code == response::SUCCESS
+        });
+    }
+
     fn configure(&self, settings: &'static str) {
         wait_until(settings, || {
             self.call(request::UPDATE_BROKER_CONFIG, "", settings).code == response::SUCCESS
@@ -143,6 +151,11 @@ fn finish_counts_the_messages_that_statistics_omit() {
     site.migrate("finish", 1, &["billing has a backlog of 4 in Orders on old, and cannot read queue 30"]);
     site.old().offsets.extend(queues.map(|id| (("Orders", "billing", id), 1)));
 
+    site.old().store("Orders", 90, "x", "");
+    site.old().offsets.insert(("Orders", "billing", 90), 0);
+    site.migrate("finish", 1, &["cannot read queue 90"]);
+    site.old().offsets.insert(("Orders", "billing", 90), 1);
+
     for topic in ["%RETRY%billing_Orders", "%RETRY%billing+Orders"] {
         site.old().store(topic, 0, "x", "");
         site.migrate("finish", 1, &[&format!("waiting: billing has a backlog of 1 in {topic}")]);
@@ -179,6 +192,7 @@ fn each_unknown_blocks_finish_until_it_is_waived() {
         site.old().store(topic, 0, "x", "");
     }
     site.old().put_group("newcomer");
+    site.old().settings.insert("transRocksDBEnable", "true");
     site.old().settings.insert("popConsumerKVServiceEnable", "true");
     site.old().counters.insert("brokerVersionDesc", "V6_0_0");
     site.migrate("start", 0, &["`finish` will need --waive popConsumerKVServiceEnable"]);
@@ -196,8 +210,11 @@ fn each_unknown_blocks_finish_until_it_is_waived() {
         let others: Vec<_> = names.into_iter().filter(|other| *other != name).collect();
         site.migrate(&format!("finish --waive {}", others.join(",")), 1, &[&format!("add --waive {name}")]);
     }
-    let expected =
-        ["delayed unknown", "may read any topic: newcomer", "lost with the old data: %DLQ%billing"];
+    let expected = [
+        "delayed unknown, half messages unknown",
+        "may read any topic: newcomer",
+        "lost with the old data: %DLQ%billing",
+    ];
     site.migrate(&format!("finish --waive {}", names.join(",")), 0, &expected);
 }
 
@@ -208,18 +225,34 @@ fn plan_names_every_problem_and_start_copies_request_modes() {
     let long = "g".repeat(121);
     site.old().put_group(&long);
     site.old().put_topic("Wide", 2000, 2000);
-    site.old().put_topic("a.b", 1, 1);
+    for topic in ["a.b", "new", "RMQ_SYS_audit"] {
+        site.old().put_topic(topic, 1, 1);
+        site.old().offsets.insert((topic, "billing", 0), 0);
+    }
     site.old().put_topic("Orders", 4, 2).attributes.insert("cleanup.policy".into(), "COMPACTION".into());
     site.old().modes["Orders"]["billing"] =
         json!({"topic": "Orders", "consumerGroup": "billing", "mode": "POP"});
     let limits =
         [("timerMaxDelaySec", "99999999"), ("maxMessageSize", "8388608"), ("messageDelayLevel", "1d")];
     site.old().settings.extend(limits);
-    site.configure("maxSubscriptionGroupCount=1");
+    site.old().put_topic("Lopsided", 1, 1);
+    site.create_lopsided_topic();
+    site.old().put_group("off");
+    site.call(
+        request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
+        "",
+        r#"{"groupName":"off","consumeEnable":false}"#,
+    );
+    site.configure("maxSubscriptionGroupCount=1\nbrokerPermission=2");
     let problems = [
         "more than 120 characters",
         "Wide needs 2000 queues",
         "new refuses a.b",
+        "new refuses consumers",
+        "Lopsided has more write queues",
+        "--waive consumeEnable",
+        "topic new: ",
+        "--waive RMQ_SYS_audit",
         "--waive cleanup.policy",
         "--waive timerMaxDelaySec",
         "--waive maxMessageSize",
@@ -230,8 +263,8 @@ fn plan_names_every_problem_and_start_copies_request_modes() {
     site.migrate("start", 1, &problems);
     assert!(!site.folder.path("migration.json").exists());
 
-    site.configure("maxSubscriptionGroupCount=100");
-    let waived = "cleanup.policy,timerMaxDelaySec,maxMessageSize,messageDelayLevel";
+    site.configure("maxSubscriptionGroupCount=100\nbrokerPermission=6");
+    let waived = "consumeEnable,cleanup.policy,timerMaxDelaySec,maxMessageSize,messageDelayLevel";
     site.migrate(
         &format!("start --topic Orders --ignore-group {long} --waive {waived}"),
         0,
@@ -240,6 +273,29 @@ fn plan_names_every_problem_and_start_copies_request_modes() {
     let modes = site.call(request::GET_ALL_MESSAGE_REQUEST_MODE, "", "");
     let modes: serde_json::Value = serde_json::from_slice(&modes.body).unwrap();
     assert_eq!(modes["messageRequestModeMap"]["Orders"]["billing"]["mode"], "POP");
+}
+
+#[test]
+fn plan_refuses_a_broker_that_needs_a_login_which_clients_lack() {
+    let _shared = share_machine();
+    let site = Site::start();
+    site.create_lopsided_topic();
+    site.old().settings.insert("aclEnable", "true");
+    site.migrate("plan --to old", 1, &["without a login will be refused", "--waive aclEnable"]);
+}
+
+#[test]
+fn ignored_group_counts_again_when_it_runs() {
+    let _shared = share_machine();
+    let site = Site::start();
+    site.old().store("Orders", 0, "x", "");
+    site.migrate("start --ignore-group billing", 0, &[]);
+    site.migrate("status", 0, &["nothing is left"]);
+    site.old().message_model = "BROADCASTING";
+    site.migrate("finish", 1, &["billing broadcasts"]);
+    site.old().message_model = "CLUSTERING";
+    site.migrate("finish", 1, &["waiting: billing has a backlog of 1"]);
+    site.migrate("finish --ignore-group billing", 0, &["lost with the old data: Orders"]);
 }
 
 #[test]
@@ -265,21 +321,25 @@ fn carrying_resumes_and_copies_each_pending_message_once() {
     assert_eq!(site.stored(TIMER_TOPIC, &[]), [""; 0]);
 
     site.old().offsets.insert(("Orders", "billing", 0), 1);
+    site.old().store(TIMER_TOPIC, 0, "orphan", &timer.replace("Orders", "Deleted"));
+    site.migrate("finish --carry", 1, &["1 delayed messages for the deleted topic Deleted"]);
+    assert_eq!(site.stored(TIMER_TOPIC, &[]), [""; 0]);
+
+    site.old().offsets.insert(("%DLQ%billing", "peek", 0), 1);
+    let finish = "finish --carry --waive Deleted --ignore-group peek";
     site.configure("maxMessageSize=4096");
-    site.migrate(
-        "finish --carry",
-        1,
-        &["4 messages are carried over", "1 messages for %DLQ%billing are not"],
-    );
+    site.migrate(finish, 1, &["4 messages are carried over", "1 messages for %DLQ%billing are not"]);
     // The old broker stores a carried timer again, and delivers it.
     site.old().store(TIMER_TOPIC, 0, "twin", &format!("{timer} TIMER_ROLL_TIMES=1"));
     site.old().store("Orders", 3, "twin", &timer);
     site.configure("maxMessageSize=8192");
-    site.migrate("finish --carry", 0, &["5 messages are carried over", "stop old for good within"]);
+    site.migrate(finish, 0, &["5 messages are carried over", "stop old for good within"]);
     let timers =
         ["twin Orders 1", "twin Orders 1", "retry %RETRY%billing 0"].map(|text| format!("{text} {due_ms}"));
     assert_eq!(site.stored(TIMER_TOPIC, &["REAL_TOPIC", "REAL_QID", "TIMER_OUT_MS"]), timers);
     assert_eq!(site.stored("%DLQ%billing", &["RETRY_TOPIC"]), ["small Orders", "large Orders"]);
+    site.migrate("status", 1, &["is finished"]);
+    site.migrate("start", 1, &["--waive carried"]);
 }
 
 #[test]
@@ -292,11 +352,7 @@ fn existing_group_leaves_the_route_to_a_broker_of_its_name() {
     site.start_node("");
     wait_until("the warning", || site.folder.read("output").contains("another system has this broker name"));
     // A change of a topic is registered before it is answered.
-    let topic = "topic=T defaultTopic=TBW102 readQueueNums=1 writeQueueNums=1 perm=6 order=false \
-                 topicFilterType=SINGLE_TAG";
-    wait_until("a topic", || {
-        site.call(request::UPDATE_AND_CREATE_TOPIC, topic, "").code == response::SUCCESS
-    });
+    site.create_lopsided_topic();
     site.migrate("plan", 1, &["a --broker-name that no old broker has"]);
     assert_eq!(site.old().brokers["new"], holder);
 }

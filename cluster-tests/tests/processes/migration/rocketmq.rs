@@ -16,6 +16,8 @@ pub(super) struct RocketMq {
     pub(super) counters: BTreeMap<&'static str, &'static str>,
     pub(super) topics: BTreeMap<String, TopicConfig>,
     pub(super) groups: BTreeMap<String, Value>,
+    /// The way in which all groups consume; empty while they have no members.
+    pub(super) message_model: &'static str,
     pub(super) modes: Value,
     /// Offsets by topic, group and queue.
     pub(super) offsets: BTreeMap<(&'static str, &'static str, i32), i64>,
@@ -142,6 +144,14 @@ impl RocketMq {
                 done()
             }
             request::GET_TOPIC_STATS_INFO => done().with_body(self.topic_stats(topic)),
+            request::GET_ALL_CONSUMER_OFFSET => {
+                let mut table = json!({});
+                for ((topic, group, id), offset) in &self.offsets {
+                    table[format!("{topic}@{group}")][id.to_string()] = json!(offset);
+                }
+                body(json!({"offsetTable": table}))
+            }
+            request::GET_CONSUMER_CONNECTION_LIST => body(json!({"messageModel": self.message_model})),
             request::GET_MIN_OFFSET => header("offset", 0),
             request::GET_MAX_OFFSET => header("offset", self.queue(topic, number("queueId")).len()),
             request::QUERY_TOPIC_CONSUME_BY_WHO => {
