@@ -99,7 +99,11 @@ def other_subscription(app: Application) -> Steps:
     app.fill()
     app.old.subscribe(app.name, "Other")
     yield from app.hesitate()
-    yield from app.repeat(app.read)
+    for _ in app.repeat(app.read):
+        # RocketMQ closes a member's connection after two minutes without a heartbeat.
+        if app.old in app.brokers:
+            app.old.subscribe(app.name, "Other")
+        yield
 
 
 def never_committed(app: Application) -> Steps:
