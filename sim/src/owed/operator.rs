@@ -291,7 +291,7 @@ pub(super) async fn set(session: &mut Session, key: String, value: String, via: 
     let is_set = if via == Via::Remoting
         && !["permission", "retention_ms", "retention_hours"].contains(&key.as_str())
     {
-        let listed = session.api(ListSettings { search: Some(key.clone()), changed: false }).await?;
+        let listed = session.api(ListSettings { search: Some(key.clone()), ..Default::default() }).await?;
         let setting = listed.into_iter().flat_map(|page| page.items).find(|setting| setting.key == key);
         let name = setting.and_then(|setting| setting.rocketmq_name).context("a setting is not listed")?;
         session
