@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `operations` | the table of all operations: method, path, permission and result |
 //! | `cluster`, `topics`, `messages`, `groups`, `leases`, `pending`, `clients`, `settings`, `users` | parameters and results |
-//! | `timeline` | the events of a message |
+//! | `timeline` | the messages of one timeline |
 //! | `effects` | the sentence that says what an action does |
 //! | `fields` | conversions between operations and paths, query strings and forms |
 //! | `openapi` | the OpenAPI description |

@@ -10,12 +10,12 @@ use crate::cluster::{Broker, Disk, Member, MemberState, Rejection, Severity};
 use crate::groups::{Group, GroupSummary, QueueProgress, QueueReset, Subscription};
 use crate::leases::InFlightMessage;
 use crate::messages::{Consumption, ConsumptionState, GetMessage, Message, MessageDetails};
+use crate::messages::{Event, EventKind};
 use crate::pending::{DelayedMessage, Transaction};
 use crate::settings::Setting;
 use crate::table::Cell::{self, Bytes, Count, Duration, Id, Rate, State, Time};
 use crate::table::{Link, Row, Table};
 use crate::text::{format_bytes, format_number, name_of, shortened};
-use crate::timeline::{Event, EventKind};
 use crate::topics::{Queue, TopicConfig, TopicConsumer, TopicSummary};
 use crate::users::{AuditEntry, User};
 

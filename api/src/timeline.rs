@@ -1,58 +1,11 @@
-//! The events in the life of a message.
+//! Tells which results of a search belong to one timeline.
 
 use std::collections::BTreeSet;
 
 use raftmq_message::properties::names;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use crate::messages::{GetMessage, Message};
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
-pub struct Event {
-    /// Null for a present state whose beginning is not recorded.
-    pub time_ms: Option<i64>,
-    pub kind: EventKind,
-    /// The consumer group.
-    pub group: Option<String>,
-    /// The number of the delivery, from 1 on. A resend starts the count again.
-    pub attempt: Option<u32>,
-    /// The consumer's id or host, if a lease or a trace records it.
-    pub consumer: Option<String>,
-    /// The message or copy that was stored at this time.
-    pub message: Option<GetMessage>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum EventKind {
-    /// The message was stored for a later delivery.
-    Scheduled,
-    /// The delay ends.
-    Due,
-    Recalled,
-    /// The message entered its queue.
-    #[default]
-    Stored,
-    /// A consumer has popped the message, and still has it.
-    InFlight,
-    /// A trace records that a listener got the message, and no result.
-    Received,
-    ListenerSucceeded,
-    ListenerFailed,
-    /// A consumer sent the message back.
-    Failed,
-    /// The consumer group can get the message again from this time on.
-    RetryDue,
-    DeadLetter,
-    Resent,
-    Consumed,
-    Filtered,
-    Waiting,
-    /// Events of this consumer group may be missing.
-    Unknown,
-}
+use crate::messages::Message;
 
 impl Message {
     /// Returns true for a retry or a dead letter.

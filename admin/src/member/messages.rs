@@ -12,7 +12,6 @@ use raftmq_broker::Error;
 use raftmq_broker::filter::Filter;
 use raftmq_broker::limits::QUERY_BYTES_MAX;
 use raftmq_broker::message_search::KeyQuery;
-use raftmq_broker::owed::{Fate, fate_of};
 use raftmq_broker::whole_queue::{WholeQueue, record_at};
 use raftmq_client::MessageExt;
 use raftmq_message::id::OffsetMessageId;
@@ -26,7 +25,7 @@ use crate::call::Found;
 use crate::cursor::{Cursor, Direction};
 
 const LISTED_BODY_BYTES_MAX: usize = 1024;
-const BODY_BYTES_MAX: usize = 4 << 20;
+pub(super) const BODY_BYTES_MAX: usize = 4 << 20;
 /// A page ends after this much work, even if a filter has left it empty. A unit is about 4 ns, as in [`Filter::matches`].
 pub(super) const PAGE_WORK_MAX: usize = 10_000_000;
 /// The work of reading a record, and that of copying and decompressing a byte of a body.
@@ -327,37 +326,5 @@ impl LocalMember {
             .message_at(offset)
             .map_err(unreadable)?
             .ok_or_else(missing)
-    }
-
-    pub(super) fn message(&self, get: &GetMessage) -> Result<MessageDetails, Problem> {
-        let topic = &self.existing_topic(&get.topic)?.name;
-        let record = self.record(topic, get.queue, get.offset)?;
-        let consumption = |group: String| {
-            let filter =
-                self.broker().clients.topic_filter(&group, topic).and_then(|known| known.subscription);
-            let fate = raftmq_message::RecordView::parse(&record).ok().and_then(|message| {
-                fate_of(&self.broker().replica, &self.broker().views.index, &group, &message)
-            });
-            let state = match fate {
-                Some(Fate::InFlight) => ConsumptionState::InFlight,
-                Some(Fate::Retrying) => ConsumptionState::Retrying,
-                Some(Fate::Dead) => ConsumptionState::Dead,
-                _ if filter.is_some_and(|(_, filter)| {
-                    filter.is_ok_and(|filter| !filter.matches(&record, &mut 0))
-                }) =>
-                {
-                    ConsumptionState::Filtered
-                }
-                _ if self.is_broadcasting(&group) => ConsumptionState::Unknown,
-                Some(Fate::Passed) => ConsumptionState::Consumed,
-                Some(Fate::Ready) => ConsumptionState::Waiting,
-                None => ConsumptionState::Unknown,
-            };
-            Consumption { group, state, ..Consumption::default() }
-        };
-        let consumption: Vec<_> = self.groups_of_topic(topic).into_iter().map(consumption).collect();
-        let view = raftmq_message::RecordView::parse(&record);
-        let timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
-        Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption, timeline })
     }
 }

@@ -5,7 +5,7 @@
 //! | `local` | the member, and the errors that all parts share |
 //! | `topics`, `groups`, `clients`, `users` | lists, details and changes |
 //! | `backlog`, `offsets` | unconsumed messages; resets |
-//! | `messages`, `dead_letters`, `timeline`, `traces` | stored messages |
+//! | `messages`, `message_details`, `dead_letters`, `timeline`, `traces` | stored messages |
 //! | `leases` | popped messages in flight, and request modes |
 //! | `pending` | delayed messages and transactions |
 //! | `retention` | the consequences of a retention time |
@@ -17,6 +17,7 @@ mod dead_letters;
 mod groups;
 mod leases;
 mod local;
+mod message_details;
 mod messages;
 mod offsets;
 mod pending;

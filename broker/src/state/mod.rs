@@ -66,13 +66,13 @@ pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress}
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use kv::{KvCommand, KvConfigTable};
-pub use leases::{Lease, LeaseTerms, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id};
+pub use leases::{
+    Lease, LeaseTerms, POP_FEATURE_LEVEL, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id,
+};
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
 pub use offsets::{AppliedReset, OffsetCommand, OffsetCommit, Offsets, OffsetsImage, PendingReset};
-pub use pops::{
-    POP_FEATURE_LEVEL, PopCommand, PopQueue, PopQueueImage, Pops, RETRIES_FEATURE_LEVEL, Receipt,
-};
+pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, RETRIES_FEATURE_LEVEL, Receipt};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
 pub use removals::{Removal, Removals};

@@ -16,11 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::by_queue::QueueMap;
 use super::carried::Carried;
-use super::leases::{Lease, LeaseTerms, QueueLeases};
+use super::leases::{Lease, LeaseTerms, POP_FEATURE_LEVEL, QueueLeases};
 use super::offsets::{OffsetCommit, Offsets};
 
-/// The feature level of pop consumption, request modes and recalls.
-pub const POP_FEATURE_LEVEL: FeatureLevel = 6;
 /// The feature level of spare names for retry queues, of retry cutoffs, and of commits that end leases.
 pub const RETRIES_FEATURE_LEVEL: FeatureLevel = 7;
 

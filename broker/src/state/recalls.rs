@@ -10,7 +10,7 @@ use raftmq_store::StoreError;
 use serde::{Deserialize, Serialize};
 
 use super::delay::DelayTable;
-use super::pops::POP_FEATURE_LEVEL;
+use super::leases::POP_FEATURE_LEVEL;
 
 const MINUTE_MS: i64 = 60_000;
 /// A recall is remembered for this many minutes after its message was due, so that a repeated request gets the same answer.

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::leases::POP_FEATURE_LEVEL;
 use super::named::{Named, NamedCommand, NamedTable};
-use super::pops::POP_FEATURE_LEVEL;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestMode {

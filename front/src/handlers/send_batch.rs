@@ -399,7 +399,7 @@ mod tests {
         let (replies, in_flight_guard) = (vec![reply], Some(context.open_sends.begin()));
         let mut pending_sends = PendingSends {
             context: own,
-            body_sizes: context.broker.traffic.histograms.body_sizes(&records),
+            body_sizes: context.broker.traffic.histograms.body_sizes(&[]),
             channel,
             replies,
             keys,

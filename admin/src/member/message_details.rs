@@ -1,0 +1,41 @@
+//! Shows one message with its consumer groups and its timeline.
+
+use raftmq_api::*;
+use raftmq_broker::owed::{Fate, fate_of};
+
+use super::local::LocalMember;
+use super::messages::BODY_BYTES_MAX;
+
+impl LocalMember {
+    pub(super) fn message(&self, get: &GetMessage) -> Result<MessageDetails, Problem> {
+        let topic = &self.existing_topic(&get.topic)?.name;
+        let record = self.record(topic, get.queue, get.offset)?;
+        let consumption = |group: String| {
+            let filter =
+                self.broker().clients.topic_filter(&group, topic).and_then(|known| known.subscription);
+            let fate = raftmq_message::RecordView::parse(&record).ok().and_then(|message| {
+                fate_of(&self.broker().replica, &self.broker().views.index, &group, &message)
+            });
+            let state = match fate {
+                Some(Fate::InFlight) => ConsumptionState::InFlight,
+                Some(Fate::Retrying) => ConsumptionState::Retrying,
+                Some(Fate::Dead) => ConsumptionState::Dead,
+                _ if filter.is_some_and(|(_, filter)| {
+                    filter.is_ok_and(|filter| !filter.matches(&record, &mut 0))
+                }) =>
+                {
+                    ConsumptionState::Filtered
+                }
+                _ if self.is_broadcasting(&group) => ConsumptionState::Unknown,
+                Some(Fate::Passed) => ConsumptionState::Consumed,
+                Some(Fate::Ready) => ConsumptionState::Waiting,
+                None => ConsumptionState::Unknown,
+            };
+            Consumption { group, state, ..Consumption::default() }
+        };
+        let consumption: Vec<_> = self.groups_of_topic(topic).into_iter().map(consumption).collect();
+        let view = raftmq_message::RecordView::parse(&record);
+        let timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
+        Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption, timeline })
+    }
+}
