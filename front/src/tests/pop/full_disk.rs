@@ -122,6 +122,8 @@ async fn space_for_pending_messages_counts_as_used_and_takes_their_retries() {
     assert!(u64::from(store.disk_used_percent()) > 100 * log_bytes / (log_bytes + (3 << 20)) + 5);
     client.call_ok(held[0].release()).await;
     assert_eq!(bodies(&client.pop(pop_of(1)).await), ["a"]);
-    assert!(!store.has_space_to_deliver(2 << 20) && store.has_space_for(2 << 20));
+    let refused = (0..).step_by(4096).find(|bytes| !store.has_space_to_deliver(*bytes)).unwrap();
+    // Both checks allow for twice their bytes, so this leaves a segment for parcels.
+    assert!(store.has_space_for(refused + (512 << 10)));
     stop_members(vec![member]).await;
 }
