@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use raftmq_bench::BenchArgs;
 
-use crate::admin::client::AdminArgs;
+use crate::admin_command::AdminArgs;
 use crate::backup::copy::BackupArgs;
 use crate::backup::restore::RestoreArgs;
 use crate::commands::examples::with_examples;
 use crate::commands::nouns::Noun;
 use crate::config::{BrokerArgs, SettingFlags, Sources};
 use crate::config_command::ConfigAction;
+use crate::context_command::ContextArgs;
 use crate::doctor::DoctorArgs;
 use crate::init::InitArgs;
 use crate::log_command::LogArgs;
@@ -26,6 +27,20 @@ use crate::security::cert_command::CertArgs;
 use crate::send::SendArgs;
 use crate::trial::{ClusterArgs, DevArgs};
 use crate::user_command::UserArgs;
+
+/// The top-level help lists the commands by these tasks.
+const COMMANDS_BY_TASK: [(&str, &str); 10] = [
+    ("Try it out", "dev, cluster, send, receive, bench"),
+    ("Choose a cluster", "context"),
+    ("Topics and messages", "topic, message, delay, transaction"),
+    ("Consumers", "group, offset, dlq, client"),
+    ("Operate a cluster", "cluster, member, settings, user"),
+    ("Set up a host", "init, config, cert, completion"),
+    ("Run a node", "broker, supervise, namesrv"),
+    ("Examine a node", "doctor, admin, log"),
+    ("Protect data", "backup, restore, recover"),
+    ("Move from RocketMQ", "migrate"),
+];
 
 /// A message broker for Apache RocketMQ clients whose commit log is a Raft log
 #[derive(Parser, Debug)]
@@ -43,7 +58,11 @@ impl Cli {
 
     /// Returns the definition of the command line, with examples in its help.
     pub(crate) fn with_examples() -> clap::Command {
-        with_examples(Self::command(), "")
+        let tasks = COMMANDS_BY_TASK.map(|(task, commands)| format!("  {task:<22}{commands}\n")).concat();
+        with_examples(Self::command(), "").help_template(format!(
+            "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{tasks}\n\
+             `raftmq COMMAND --help` explains a command, with examples.\n\n{{options}}"
+        ))
     }
 
     /// Returns the settings of a broker from its flags alone, without the environment or a file.
@@ -73,6 +92,8 @@ pub(crate) enum RoleArgs {
     /// Check, show and explain settings, change those of a running group, or import users
     #[command(subcommand)]
     Config(ConfigAction),
+    /// Name clusters, and select the one that commands talk to
+    Context(ContextArgs),
     /// Check this host and its node, or write a bug report
     Doctor(DoctorArgs),
     #[command(flatten)]
@@ -169,7 +190,8 @@ mod tests {
     use crate::commands::examples::TASKS;
     use crate::commands::operator::EXIT_STATUSES;
 
-    const DOCUMENTED: [&str; 13] = [
+    const DOCUMENTED: [&str; 14] = [
+        "context",
         "cluster",
         "member",
         "topic",
@@ -191,6 +213,16 @@ mod tests {
     }
 
     #[test]
+    fn help_fits_a_screen_and_names_every_command() {
+        let help = Cli::with_examples().render_long_help().to_string();
+        assert!(help.lines().count() <= 24 && help.lines().all(|line| line.len() <= 80), "{help}");
+        let listed: Vec<_> = COMMANDS_BY_TASK.iter().flat_map(|(_, names)| names.split(", ")).collect();
+        for command in Cli::command().get_subcommands() {
+            assert_eq!(listed.contains(&command.get_name()), !command.is_hide_set(), "{command}");
+        }
+    }
+
+    #[test]
     fn examples_are_valid_commands() {
         for (_, line, _) in TASKS {
             let parts = line.split('\'').enumerate();
@@ -206,7 +238,7 @@ mod tests {
     /// Writes a command's help as Markdown, without the flags that all commands share.
     fn reference(command: &clap::Command, path: &str) -> String {
         let is_own = |flag: &&clap::Arg| {
-            !["help", "version", "addr", "json", "csv", "yes"].contains(&flag.get_id().as_str())
+            !["help", "version", "addr", "context", "json", "csv", "yes"].contains(&flag.get_id().as_str())
         };
         let flags = command.get_arguments().filter(is_own).filter(|flag| !flag.is_hide_set());
         let rows: String = flags

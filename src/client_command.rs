@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::anyhow;
 use clap::Args;
+use raftmq_api::{Problem, ProblemKind};
 use raftmq_client::{Client, ClientConfig, ClientError};
 use raftmq_world::World;
 use tokio::time::{Instant, sleep};
 
-pub(crate) const DEFAULT_NAME_SERVER: &str = "127.0.0.1:9876";
+use crate::target::TargetArgs;
+
 /// A command waits this long for a route, because the leader of a new group first has to register its topics with the name
 /// servers.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -18,9 +19,11 @@ const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The name servers through which a command finds the brokers.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NameServerArgs {
-    /// Name servers as host:port;host:port
-    #[arg(long, value_name = "LIST", default_value = DEFAULT_NAME_SERVER)]
-    namesrv: String,
+    /// Name servers as host:port;host:port. Default: those of the cluster that `raftmq context show` names
+    #[arg(long, value_name = "LIST")]
+    namesrv: Option<String>,
+    #[command(flatten)]
+    target: TargetArgs,
 }
 
 impl NameServerArgs {
@@ -30,31 +33,44 @@ impl NameServerArgs {
     /// # Errors
     /// Fails at once if no name server answers, and after a few seconds if they return no route.
     pub(crate) async fn connect(&self, world: World, topic: &str) -> anyhow::Result<Client> {
-        let client = Client::new(ClientConfig { world, ..ClientConfig::new(&self.namesrv) });
-        client.cluster_info().await.map_err(|error| self.explain(error))?;
+        let (name_servers, world) = self.target.for_client(self.namesrv.as_deref(), &world).await?;
+        let client = Client::new(ClientConfig { world, ..ClientConfig::new(&name_servers) });
+        client.cluster_info().await.map_err(explain)?;
         let deadline = Instant::now() + ROUTE_TIMEOUT;
         while let Err(error) = client.routes().get_for_sending(topic).await {
             if Instant::now() >= deadline {
-                return Err(self.explain(error));
+                return Err(explain(error).into());
             }
             sleep(ROUTE_POLL_INTERVAL).await;
         }
         Ok(client)
     }
+}
 
-    /// Adds advice for the user to an error of the client.
-    pub(crate) fn explain(&self, error: ClientError) -> anyhow::Error {
-        match &error {
-            ClientError::NoRoute { topic, .. } => anyhow!(
-                "there is no topic {topic} at {}; its first message creates it, unless the brokers have \
-                 autoCreateTopicEnable off",
-                self.namesrv
-            ),
-            ClientError::NameServer { .. } => anyhow!(
-                "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv HOST:PORT; \
-                 a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
-            ),
-            _ => error.into(),
-        }
+/// Returns the class of a client's error. docs/clients.md explains the response codes.
+pub(crate) fn kind_of(error: &ClientError) -> ProblemKind {
+    match error {
+        ClientError::Invalid(_) | ClientError::Refused { code: 13 | 23 | 29, .. } => ProblemKind::Invalid,
+        ClientError::NoRoute { .. } | ClientError::Refused { code: 17 | 26, .. } => ProblemKind::NotFound,
+        ClientError::Refused { code: 16, .. } => ProblemKind::Forbidden,
+        ClientError::Refused { code: 2 | 14, .. } => ProblemKind::Unavailable,
+        ClientError::Refused { .. } => ProblemKind::Refused,
+        ClientError::Malformed { .. } | ClientError::OffsetFile { .. } => ProblemKind::Failed,
+        _ => ProblemKind::Unavailable,
     }
+}
+
+/// Adds advice for the user to an error of the client.
+pub(crate) fn explain(error: ClientError) -> Problem {
+    kind_of(&error).with(match &error {
+        ClientError::NoRoute { topic, .. } => format!(
+            "there is no topic {topic}; its first message creates it, unless the brokers have \
+             autoCreateTopicEnable off"
+        ),
+        ClientError::NameServer { .. } => format!(
+            "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv HOST:PORT; \
+             a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
+        ),
+        _ => crate::causes::with_causes(&error.into()),
+    })
 }

@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use raftmq_access::decode_text;
+use raftmq_api::{ChangeSetting, Request};
 use raftmq_store::Identity;
 use raftmq_world::World;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::admin::group_client::AdminClient;
+use crate::commands::operator::{CommonArgs, Operator, print_json};
 use crate::config::file::read_text;
 use crate::config::import::Import;
 use crate::config::settings::{SETTINGS, Scope, Setting};
@@ -19,7 +21,8 @@ use crate::config::{
 };
 use crate::member_config::{MemberConfig, read_secret};
 use crate::output::print_line;
-use crate::security::{Security, command_world, read_initial_users, world_of_node};
+use crate::security::{Security, read_initial_users, world_of_node};
+use crate::target::TargetArgs;
 use crate::user_command::{GroupSelection, import_users};
 
 /// The actions of `raftmq config`.
@@ -28,7 +31,13 @@ pub(crate) enum ConfigAction {
     /// Check a node's settings and, if it runs, compare them with those of its groups
     ///
     /// The exit status is 0 if all is well, 1 if a group has other values, and 2 if the settings are invalid.
-    Check(SettingFlags),
+    Check {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        flags: SettingFlags,
+    },
     /// Print all settings of a node as a file, with the origin of each value
     Show(SettingFlags),
     /// Describe one setting, or list all
@@ -66,10 +75,12 @@ pub(crate) struct SetArgs {
     key: String,
     /// The new value
     value: String,
-    /// A member's admin API
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
-    addr: String,
-    /// The broker name of one of the node's groups. Default: all of them
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Do not ask at a terminal
+    #[arg(long, short, global = true)]
+    yes: bool,
+    /// Only this broker group. Default: all of the cluster
     #[arg(long, value_name = "NAME")]
     broker: Option<String>,
 }
@@ -77,14 +88,15 @@ pub(crate) struct SetArgs {
 pub(crate) async fn run(action: &ConfigAction, world: &World) -> anyhow::Result<()> {
     let resolve = |flags: &SettingFlags| Sources::read(flags.clone(), true)?.resolve();
     match action {
-        ConfigAction::Check(flags) => check(&resolve(flags)?, world).await,
+        ConfigAction::Check { json: true, flags } => check_as_json(resolve(flags), world).await,
+        ConfigAction::Check { flags, .. } => check(&resolve(flags)?, world).await,
         ConfigAction::Show(flags) => Ok(print_line(show(&resolve(flags)?))?),
         ConfigAction::Explain { key: None } => Ok(print_line(document::overview())?),
         ConfigAction::Explain { key: Some(key) } => {
             let of_rocketmq = SETTINGS.iter().find(|setting| !key.is_empty() && setting.rocketmq == key);
             Ok(print_line(document::explain(of_rocketmq.map_or_else(|| find(key), Ok)?))?)
         }
-        ConfigAction::Set(args) => set(args, &command_world(world)?).await,
+        ConfigAction::Set(args) => set(args, world).await,
         ConfigAction::Import(args) => import(args, world).await,
     }
 }
@@ -156,6 +168,23 @@ async fn check(config: &Config, world: &World) -> anyhow::Result<()> {
     }
 }
 
+/// Prints the result of [`check`]. `differences` is null if no running group was compared.
+async fn check_as_json(config: Result<Config, ConfigError>, world: &World) -> anyhow::Result<()> {
+    let config = config.and_then(|config| check_start(&config.args, world).map(|()| config));
+    let differences = match &config {
+        Ok(config) => group_differences(config, world).await.ok(),
+        Err(_) => None,
+    };
+    let errors = config.as_ref().err().map_or(&[][..], |error| &error.0);
+    let overridden = config.iter().flat_map(|config| &config.overridden);
+    let overridden = overridden.map(|(old, new)| format!("{old} does not apply, as {new} takes precedence"));
+    let warnings: Vec<_> = overridden.chain(unknown_variables()).collect();
+    print_json(&json!({ "errors": errors, "warnings": warnings, "differences": differences }))?;
+    config?;
+    ensure!(differences.is_none_or(|all| all.is_empty()), "the group has other values than these settings");
+    Ok(())
+}
+
 /// Asks the node for the settings of its groups, and describes each one that differs from a value that the operator has given.
 ///
 /// # Errors
@@ -189,15 +218,18 @@ pub(crate) async fn group_differences(config: &Config, world: &World) -> anyhow:
 async fn set(args: &SetArgs, world: &World) -> anyhow::Result<()> {
     let given =
         Assignment { setting: find(&args.key)?, value: args.value.clone().into(), origin: Origin::Flag };
-    let value = given.group_value().map_err(ConfigError::from)?;
-    let node = AdminClient { network: &*world.network, addr: args.addr.clone(), broker: args.broker.clone() };
-    for (name, group) in node.groups().await? {
-        let change = json!({ "name": value.name, "value": value.value });
-        group
-            .send_to_leader("/settings", &change)
-            .await
-            .with_context(|| format!("change the setting of {name}"))?;
-        print_line(format_args!("{name} has {} = {}", given.setting.key, given.toml_value()))?;
+    given.group_value().map_err(ConfigError::from)?;
+    let common = CommonArgs { target: args.target.clone(), yes: args.yes, ..CommonArgs::default() };
+    let operator = Operator::new(&common, world)?;
+    let key = given.setting.key;
+    let request = Request::from(ChangeSetting {
+        key: key.into(),
+        value: args.value.clone(),
+        broker: args.broker.clone(),
+    });
+    let done = operator.change_patiently(&request).await?;
+    for name in done.context("the brokers are of an earlier release: upgrade them, or use mqadmin")?.brokers {
+        print_line(format_args!("{name} has {key} = {}", given.toml_value()))?;
     }
     Ok(())
 }
@@ -228,7 +260,7 @@ async fn import(args: &ImportArgs, world: &World) -> anyhow::Result<()> {
     let files = files.collect::<anyhow::Result<Vec<_>>>()?;
     if let Some((acl, text)) = files.iter().find(|(path, text)| is_acl_file(path, text)) {
         ensure!(files.len() == 1, "import {} by itself, once the group runs", acl.display());
-        return import_users((acl, text), args.dry_run, &args.groups, &command_world(world)?).await;
+        return import_users((acl, text), args.dry_run, &args.groups, world).await;
     }
     let import = Import::of_files(&files)?;
     import.report().try_for_each(print_line)?;

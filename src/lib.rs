@@ -11,7 +11,8 @@
 //! | `kv` | the KV configuration of a node's name server |
 //! | `join` | fetches the settings of a group that this node joins |
 //! | `occupied` | waits until an earlier process has released addresses and directories |
-//! | `admin` | the HTTP admin API, and the commands that use it |
+//! | `admin`, `admin_command` | the HTTP admin API; the command that prints one node's answers |
+//! | `target`, `contexts`, `context_command` | the cluster that a command talks to; named clusters |
 //! | `commands` | the commands for topics, groups, messages and the other objects of a cluster |
 //! | `send`, `receive` | the commands that send a message and print a topic's messages |
 //! | `client_command` | connects these two commands to the brokers |
@@ -42,6 +43,7 @@
 )]
 
 mod admin;
+mod admin_command;
 mod backup;
 mod causes;
 mod cli;
@@ -49,6 +51,8 @@ mod client_command;
 mod commands;
 mod config;
 mod config_command;
+mod context_command;
+mod contexts;
 mod doctor;
 #[cfg(test)]
 mod generated_pages;
@@ -77,6 +81,7 @@ mod security;
 mod send;
 mod signals;
 mod supervise;
+mod target;
 mod trial;
 mod user_command;
 mod watchdog;

@@ -1,31 +1,40 @@
-//! `raftmq member`: lists and changes the members of a group. It asks any member for the leader, and then talks to the leader.
+//! `raftmq member`: lists and changes the members of a group.
 
 use std::time::Duration;
 
 use clap::Subcommand;
 use raftmq_api::text::name_of;
-use raftmq_api::{Broker, GetBroker, Member, MemberState, split_answer};
+use raftmq_api::{
+    Broker, GetBroker, Member, MemberRole, MemberState, ProblemKind, Request, SetMember, TransferLeadership,
+    split_answer,
+};
 use raftmq_world::{Network, World};
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::admin::group_client::{AdminClient, ClusterResponse, MemberEntry};
 use crate::commands::operator::{CommonArgs, Operator, print_json};
+use crate::commands::remote::EARLIER_RELEASE;
 use crate::commands::terminal::note;
 use crate::output::print_line;
+use crate::target::TargetArgs;
 
 /// The interval at which the progress of a change is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The wait for a change ends if the group has had no leader for this long.
+const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 /// A learner with at most this many missing entries counts as caught up, because under load some entries are always in transit.
 const LEARNER_LAG_MAX: u64 = 100;
 
 /// The arguments of `raftmq member`.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct MemberArgs {
-    /// A member's admin API
-    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
-    addr: String,
-    /// The broker name of one of the node's groups. Default: the first one
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Do not ask at a terminal
+    #[arg(long, short, global = true)]
+    yes: bool,
+    /// The name of a broker group. Default: the node's first one
     #[arg(long, global = true, value_name = "NAME")]
     broker: Option<String>,
     /// Make the change even if the remaining members could not store messages, and return before it is complete
@@ -79,75 +88,159 @@ pub async fn set_role(
 
 /// Executes `raftmq member`, and prints the progress of a change until it is complete.
 pub(crate) async fn run(args: &MemberArgs, world: &World) -> anyhow::Result<()> {
-    let client =
-        AdminClient { network: &*world.network, addr: args.addr.clone(), broker: args.broker.clone() };
-    let set_role_body = |role: &str| json!({ "seat": role, "force": args.force });
-    let (path, json) = match args.action {
-        MemberAction::List => return list(args, &client, world).await,
-        MemberAction::Add { node, learner: true } | MemberAction::Demote { node } => {
-            (format!("/members/{node}"), set_role_body("learner"))
-        }
-        MemberAction::Add { node, .. } | MemberAction::Promote { node } => {
-            (format!("/members/{node}"), set_role_body("voter"))
-        }
-        MemberAction::Remove { node } => (format!("/members/{node}"), set_role_body("nothing")),
-        MemberAction::Replace { node, by } => {
-            (format!("/members/{by}"), json!({ "seat": "voter", "replaces": node }))
-        }
-        MemberAction::Transfer { node } => ("/leader".to_owned(), json!({ "node": node })),
+    let common = CommonArgs { target: args.target.clone(), yes: args.yes, ..CommonArgs::default() };
+    let operator = Operator::new(&common, world)?;
+    let client = operator.node(args.broker.clone()).await?;
+    let own = operator.node(None).await?.fetch_cluster(&client.addr).await?;
+    let group = Group { operator: &operator, client, broker: args.broker.clone().unwrap_or(own.broker_name) };
+    let Some(request) = args.action.request(group.broker.clone(), args.force) else {
+        return group.print(args.json).await;
     };
-    client.send_to_leader(&path, &json).await?;
-    if args.force {
-        return if args.json { list(args, &client, world).await } else { Ok(()) };
+    let leaving = match args.action {
+        MemberAction::Remove { node } | MemberAction::Replace { node, .. } => Some(node),
+        _ => None,
+    };
+    if let MemberAction::Remove { node } = args.action {
+        group.check_known(node).await?;
     }
-    let mut last_status = String::new();
-    loop {
-        let (cluster, _) = client.leader().await?;
-        let Some(status) = args.action.pending_status(&cluster) else {
-            return if args.json {
-                list(args, &client, world).await
-            } else {
-                print_members(&cluster.members)
-            };
-        };
-        if status != last_status {
-            if args.json {
-                note(&status)
-            } else {
-                print_line(&status)?
-            }
-            last_status = status;
+    if leaving.is_some() || matches!(args.action, MemberAction::Demote { .. }) {
+        operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
+    }
+    if operator.change_patiently(&request).await?.is_none() {
+        group.change_at_leader(request).await?;
+    }
+    if args.force {
+        return if args.json { group.print(true).await } else { Ok(()) };
+    }
+    let done = async {
+        group.wait_for(&args.action, args.json).await?;
+        group.print(args.json).await
+    };
+    match done.await {
+        Err(_) if leaving == Some(own.node_id) => {
+            note(&format!("node {} leaves and answers no more: ask another for the members", own.node_id));
+            if args.json { print_json(&json!({ "name": group.broker })) } else { Ok(()) }
         }
-        sleep(POLL_INTERVAL).await;
+        done => done,
     }
 }
 
-/// Prints the members, also while there is no leader.
-async fn list(args: &MemberArgs, client: &AdminClient<'_>, world: &World) -> anyhow::Result<()> {
-    let broker = client.fetch_cluster(&args.addr).await?.broker_name;
-    let operator =
-        Operator::new(&CommonArgs { addr: vec![args.addr.clone()], ..CommonArgs::default() }, world);
-    let entry = |member: Member| MemberEntry {
-        id: member.node,
-        raft: member.raft_address,
-        admin: member.http_address,
-        role: name_of(&member.state),
-        voter: member.votes,
-        online: Some(member.state != MemberState::Absent),
-        lag: member.lag,
-        ..MemberEntry::default()
-    };
-    match operator.fetch(GetBroker { broker }).await {
-        answer if args.json => print_json(&answer?),
-        Ok(answer) => print_members(
-            &split_answer::<Broker>(&answer)?.0.members.into_iter().map(entry).collect::<Vec<_>>(),
-        ),
-        // A node of an earlier release has only the paths of single members.
-        Err(_) => print_members(&client.leader().await?.0.members),
+/// The group whose members a command lists or changes.
+struct Group<'a> {
+    operator: &'a Operator,
+    client: AdminClient<'a>,
+    broker: String,
+}
+
+impl Group<'_> {
+    /// Returns `None` if the node is of a release that has only the paths of single members.
+    async fn fetch(&self) -> anyhow::Result<Option<Broker>> {
+        match self.operator.fetch(GetBroker { broker: self.broker.clone() }).await {
+            Err(problem) if problem.detail.contains(EARLIER_RELEASE) => Ok(None),
+            answer => Ok(Some(split_answer(&answer?)?.0)),
+        }
+    }
+
+    /// Returns the members, also while there is no leader.
+    async fn state(&self) -> anyhow::Result<ClusterResponse> {
+        let Some(broker) = self.fetch().await? else { return Ok(self.client.own_leader().await?.0) };
+        let entry = |member: Member| MemberEntry {
+            id: member.node,
+            raft: member.raft_address,
+            admin: member.http_address,
+            role: name_of(&member.state),
+            voter: member.votes,
+            online: Some(member.state != MemberState::Absent),
+            lag: member.lag,
+            ..MemberEntry::default()
+        };
+        let members = broker.members.into_iter().map(entry).collect();
+        Ok(ClusterResponse { leader_id: broker.leader, members, ..ClusterResponse::default() })
+    }
+
+    /// Fails unless a node is a member or is about to become one.
+    async fn check_known(&self, node: u64) -> anyhow::Result<()> {
+        let Some(broker) = self.fetch().await?.filter(|broker| broker.leader.is_some()) else {
+            return Ok(());
+        };
+        let is_expected = broker.pending_changes.iter().any(|own| own.starts_with(&format!("Node {node} ")));
+        if is_expected || broker.members.iter().any(|member| member.node == node) {
+            return Ok(());
+        }
+        let problem = format!("node {node} is no member of {}: see `raftmq member list`", self.broker);
+        Err(ProblemKind::NotFound.with(problem).into())
+    }
+
+    /// Makes a change in the way that every release knows.
+    async fn change_at_leader(&self, request: Request) -> anyhow::Result<()> {
+        let Request::SetMember(SetMember { node, role, replaces, force, .. }) = request else {
+            let node = &request.parameters()["node"];
+            return self.client.send_to_leader("/leader", &json!({ "node": node })).await;
+        };
+        let seat = if role == MemberRole::Removed { "nothing".to_owned() } else { name_of(&role) };
+        let body = json!({ "seat": seat, "replaces": replaces, "force": force });
+        self.client.send_to_leader(&format!("/members/{node}"), &body).await
+    }
+
+    async fn wait_for(&self, action: &MemberAction, is_json: bool) -> anyhow::Result<()> {
+        let mut last_status = String::new();
+        let mut led_at = Instant::now();
+        loop {
+            let state = self.state().await?;
+            match action.pending_status(&state) {
+                _ if state.leader_id.is_none() && led_at.elapsed() > LEADERLESS_MAX => {
+                    let problem = format!("the change is accepted, but {} has no leader now", self.broker);
+                    return Err(ProblemKind::OutcomeUnknown.with(problem).into());
+                }
+                _ if state.leader_id.is_none() => {}
+                None => return Ok(()),
+                Some(status) => {
+                    led_at = Instant::now();
+                    if status != last_status {
+                        if is_json {
+                            note(&status)
+                        } else {
+                            print_line(&status)?
+                        }
+                        last_status = status;
+                    }
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn print(&self, is_json: bool) -> anyhow::Result<()> {
+        if is_json {
+            return print_json(&self.operator.fetch(GetBroker { broker: self.broker.clone() }).await?);
+        }
+        print_members(&self.state().await?.members)
     }
 }
 
 impl MemberAction {
+    fn request(&self, broker: String, force: bool) -> Option<Request> {
+        let set = |node: u64, role: MemberRole| SetMember {
+            broker: broker.clone(),
+            node,
+            role,
+            replaces: None,
+            force,
+        };
+        Some(match *self {
+            Self::List => return None,
+            Self::Add { node, learner: true } | Self::Demote { node } => {
+                set(node, MemberRole::Learner).into()
+            }
+            Self::Add { node, .. } | Self::Promote { node } => set(node, MemberRole::Voter).into(),
+            Self::Remove { node } => set(node, MemberRole::Removed).into(),
+            Self::Replace { node, by } => {
+                SetMember { replaces: Some(node), force: false, ..set(by, MemberRole::Voter) }.into()
+            }
+            Self::Transfer { node } => TransferLeadership { broker, node }.into(),
+        })
+    }
+
     /// Describes the remaining work of a membership change, or returns `None` if the change is complete.
     fn pending_status(&self, cluster: &ClusterResponse) -> Option<String> {
         let learner_status = |node: u64| match cluster.member(node) {

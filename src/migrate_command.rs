@@ -9,9 +9,9 @@ use raftmq_client::parse_name_servers;
 use raftmq_migrate::{Migration, Options};
 use raftmq_world::World;
 
-use crate::client_command::DEFAULT_NAME_SERVER;
 use crate::commands::terminal::confirm;
 use crate::output::print_line;
+use crate::target::TargetArgs;
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum MigrateAction {
@@ -46,8 +46,10 @@ pub(crate) enum MigrateAction {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CommonArgs {
     /// All name servers of the cluster, as host:port;host:port
-    #[arg(long, visible_alias = "namesrv", value_name = "NAMESRV", default_value = DEFAULT_NAME_SERVER)]
-    from: String,
+    #[arg(long, visible_alias = "namesrv", value_name = "NAMESRV")]
+    from: Option<String>,
+    #[command(flatten)]
+    target: TargetArgs,
     /// The file that remembers the migration
     #[arg(long, value_name = "FILE", default_value = "migration.json")]
     record: PathBuf,
@@ -96,7 +98,7 @@ pub(crate) struct PlanArgs {
 impl CommonArgs {
     fn options(&self) -> Options {
         Options {
-            name_servers: parse_name_servers(&self.from),
+            name_servers: Vec::new(),
             record: self.record.clone(),
             old_brokers: [].into(),
             new_broker: None,
@@ -112,6 +114,14 @@ impl CommonArgs {
 
     fn confirm(&self, effect: &str) -> anyhow::Result<()> {
         if self.yes { Ok(print_line(one_line(effect))?) } else { confirm(effect) }
+    }
+}
+
+impl MoveArgs {
+    /// Returns these flags, with the addresses if they name no cluster.
+    pub(crate) fn or_addresses(&self, addresses: &[String]) -> Self {
+        let common = CommonArgs { target: self.common.target.or_addresses(addresses), ..self.common.clone() };
+        Self { common, ..self.clone() }
     }
 }
 
@@ -137,8 +147,16 @@ pub(crate) async fn run(action: &MigrateAction, world: &World) -> anyhow::Result
         MigrateAction::Status(common) => common.options(),
         MigrateAction::Finish { common, carry, .. } => Options { carries: *carry, ..common.options() },
     };
+    let common = match action {
+        MigrateAction::Plan(args) | MigrateAction::Start(args) => &args.how.common,
+        MigrateAction::Status(common)
+        | MigrateAction::Undo { common, .. }
+        | MigrateAction::Finish { common, .. } => common,
+    };
+    let (name_servers, world) = common.target.for_client(common.from.as_deref(), world).await?;
+    let options = Options { name_servers: parse_name_servers(&name_servers), ..options };
     let print = |line: &str| print_line(one_line(line));
-    let mut migration = Migration::open(options, world, &print).await?;
+    let mut migration = Migration::open(options, &world, &print).await?;
     match action {
         MigrateAction::Plan(_) => migration.plan().await,
         MigrateAction::Start(args) => {

@@ -17,7 +17,6 @@ use raftmq_tls::PeerKind;
 use raftmq_world::World;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::admin;
 use crate::causes::with_causes;
 use crate::cli::{Cli, NamesrvArgs, RoleArgs};
 use crate::commands::nouns;
@@ -36,7 +35,8 @@ use crate::signals::{STOP_TIMEOUT, Signals, stop_time};
 use crate::supervise;
 use crate::watchdog::{NETWORK_THREAD, SupervisorNotifier};
 use crate::{
-    backup, config_command, doctor, init, log_command, member_command, migrate_command, trial, user_command,
+    admin_command, backup, client_command, config_command, context_command, doctor, init, log_command,
+    member_command, migrate_command, trial, user_command,
 };
 
 /// The exit status for invalid settings. It is that of invalid flags, after which systemd does not restart a node.
@@ -55,8 +55,12 @@ pub fn run(cli: &Cli) -> ExitCode {
         // The write fails if nobody reads standard error any more. That must not cause a panic.
         let _ = writeln!(std::io::stderr(), "raftmq: {}", many_lines(with_causes(&error)));
     }
-    if let Some(problem) = error.downcast_ref::<Problem>() {
-        return ExitCode::from(exit_status(problem));
+    let kind = error.downcast_ref::<Problem>().map(|problem| problem.kind);
+    let kind = kind.or_else(|| error.downcast_ref().map(client_command::kind_of));
+    // The status of a node tells its supervisor whether to start it again.
+    let is_node = matches!(cli.role, RoleArgs::Broker(_) | RoleArgs::Supervise(_) | RoleArgs::Dev(_));
+    if let Some(kind) = kind.filter(|_| !is_node) {
+        return ExitCode::from(exit_status(kind));
     }
     if error.is::<ConfigError>() { ExitCode::from(INVALID_SETTINGS_STATUS) } else { ExitCode::FAILURE }
 }
@@ -91,12 +95,13 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
         RoleArgs::Cluster(args) => run_command(trial::run_cluster_command(args, &world)),
         RoleArgs::Init(args) => init::run(args, world.clock.now_ms()),
         RoleArgs::Config(action) => run_command(config_command::run(action, &world)),
+        RoleArgs::Context(args) => context_command::run(args, &world),
         RoleArgs::Doctor(args) => run_command(doctor::run(args, &world)),
         RoleArgs::Namesrv(args) => run_namesrv(args),
-        RoleArgs::Admin(args) => run_command(admin::client::run(args, &*logged_in()?.network)),
-        RoleArgs::Member(args) => run_command(member_command::run(args, &logged_in()?)),
-        RoleArgs::User(args) => run_command(user_command::run(args, &logged_in()?)),
-        RoleArgs::Noun(noun) => run_command(nouns::run((**noun).clone(), logged_in()?)),
+        RoleArgs::Admin(args) => run_command(admin_command::run(args, &world)),
+        RoleArgs::Member(args) => run_command(member_command::run(args, &world)),
+        RoleArgs::User(args) => run_command(user_command::run(args, &world)),
+        RoleArgs::Noun(noun) => run_command(nouns::run((**noun).clone(), world.clone())),
         RoleArgs::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::with_examples(), "raftmq", &mut script);
@@ -106,12 +111,12 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
         RoleArgs::Recover(args) => {
             create_runtime(Some(1))?.block_on(recover::recover(args, &world, &logged_in()?))
         }
-        RoleArgs::Migrate(action) => run_command(migrate_command::run(action, &logged_in()?)),
-        RoleArgs::Backup(args) => run_command(backup::copy::run(args, &logged_in()?)),
+        RoleArgs::Migrate(action) => run_command(migrate_command::run(action, &world)),
+        RoleArgs::Backup(args) => run_command(backup::copy::run(args, &world)),
         RoleArgs::Restore(args) => run_command(backup::restore::run(args, &world)),
-        RoleArgs::Log(args) => run_command(log_command::run(args, &logged_in()?)),
-        RoleArgs::Send(args) => run_command(send::run(args, logged_in()?)),
-        RoleArgs::Receive(args) => run_command(receive::run(args, logged_in()?)),
+        RoleArgs::Log(args) => run_command(log_command::run(args, &world)),
+        RoleArgs::Send(args) => run_command(send::run(args, world.clone())),
+        RoleArgs::Receive(args) => run_command(receive::run(args, world.clone())),
         RoleArgs::Bench(args) => run_bench(args, &logged_in()?),
         RoleArgs::NullServer(args) => raftmq_bench::run_null_server(args.listen, &world),
     }

@@ -1,4 +1,4 @@
-//! `raftmq user` and `raftmq config import`: manage the users of a node's groups through its admin API.
+//! `raftmq user` and `raftmq config import`: manage the users of a cluster.
 
 use std::io::{BufRead, Read};
 use std::path::Path;
@@ -6,7 +6,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use raftmq_access::{check_secret, check_user_name, read_acl_file};
-use raftmq_api::{GetUser, ListAudit, ListUsers, PutUser, UserRole, percent_encoded};
+use raftmq_api::{
+    DeleteUser, GetUser, ListAudit, ListUsers, ProblemKind, PutUser, Request, UserRole, percent_encoded,
+};
 use raftmq_world::{Credentials, World};
 use serde_json::{Value, json};
 
@@ -16,14 +18,17 @@ use crate::commands::operator::{CommonArgs, Operator, print_json};
 use crate::commands::terminal::note;
 use crate::output::print_line;
 use crate::secret_file::new_password;
+use crate::target::TargetArgs;
 
 /// The groups whose users a command manages.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GroupSelection {
-    /// A member's admin API
-    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
-    addr: String,
-    /// The broker name of one of the node's groups. Default: all of them
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Do not ask at a terminal
+    #[arg(long, short, global = true)]
+    yes: bool,
+    /// Only this broker group, which has to be on the node. Default: all of the cluster
     #[arg(long, global = true, value_name = "NAME")]
     broker: Option<String>,
 }
@@ -94,15 +99,34 @@ struct UserValues {
 }
 
 impl GroupSelection {
-    async fn clients<'a>(&self, world: &'a World) -> anyhow::Result<Vec<(String, AdminClient<'a>)>> {
-        AdminClient { network: &*world.network, addr: self.addr.clone(), broker: self.broker.clone() }
-            .groups()
-            .await
+    fn operator(&self, json: bool, world: &World) -> anyhow::Result<Operator> {
+        Operator::new(&CommonArgs { target: self.target.clone(), json, csv: false, yes: self.yes }, world)
+    }
+
+    async fn clients<'a>(&self, operator: &'a Operator) -> anyhow::Result<Vec<(String, AdminClient<'a>)>> {
+        operator.node(self.broker.clone()).await?.groups().await
+    }
+
+    /// Changes a user in the whole cluster. Returns false if the node's groups have to be changed one by one.
+    async fn change_all(&self, operator: &Operator, request: Request) -> anyhow::Result<bool> {
+        if self.broker.is_some() {
+            return Ok(false);
+        }
+        let Some(done) = operator.change_patiently(&request).await? else { return Ok(false) };
+        let consequences = done.message.strip_prefix(&request.outcome(&done.brokers.join(", ")));
+        consequences.filter(|text| !text.is_empty()).inspect(|text| note(&format!("warning:{text}")));
+        Ok(true)
     }
 
     /// Sends a change to the leader of each group. The node's first group comes last, as its users decide about the login.
-    async fn change(&self, world: &World, method: &str, path: &str, body: &Value) -> anyhow::Result<()> {
-        for (name, group) in self.clients(world).await?.into_iter().rev() {
+    async fn change(
+        &self,
+        operator: &Operator,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> anyhow::Result<()> {
+        for (name, group) in self.clients(operator).await?.into_iter().rev() {
             let answer = group
                 .request_leader(method, path, body)
                 .await
@@ -117,28 +141,28 @@ impl GroupSelection {
 }
 
 fn path_of(name: &str) -> anyhow::Result<String> {
-    check_user_name(name).map_err(anyhow::Error::msg)?;
+    check_user_name(name).map_err(|why| ProblemKind::Invalid.with(why))?;
     Ok(format!("/users/{}", percent_encoded(name)))
 }
 
 pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
-    let operator = || {
-        Operator::new(
-            &CommonArgs { addr: vec![args.groups.addr.clone()], json: args.json, ..CommonArgs::default() },
-            world,
-        )
-    };
+    let operator = args.groups.operator(args.json, world)?;
     let report = |name: &str, token: Option<String>, outcome: &str| match args.json {
         true => print_json(&json!({ "name": name, "token": token })),
         false => Ok(print_line(token.unwrap_or(format!("the user {name} is {outcome}")))?),
     };
     let (values, needs_secret, request) = match &args.action {
-        UserAction::List if args.json => return operator().run(ListUsers::default()).await,
-        UserAction::Show(get) => return operator().run(get.clone()).await,
-        UserAction::Audit(list) => return operator().run(list.clone()).await,
-        UserAction::List => return list(&args.groups, world).await,
+        UserAction::List if args.json => return operator.run(ListUsers::default()).await,
+        UserAction::Show(get) => return operator.run(get.clone()).await,
+        UserAction::Audit(list) => return operator.run(list.clone()).await,
+        UserAction::List => return list(&args.groups, &operator).await,
         UserAction::Remove { name } => {
-            args.groups.change(world, "DELETE", &path_of(name)?, &json!({})).await?;
+            let path = path_of(name)?;
+            let request = Request::from(DeleteUser { name: name.clone() });
+            operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
+            if !args.groups.change_all(&operator, request).await? {
+                args.groups.change(&operator, "DELETE", &path, &json!({})).await?;
+            }
             return report(name, None, "deleted");
         }
         UserAction::Add(values) => (values, true, PutUser { create: true, ..PutUser::default() }),
@@ -151,7 +175,10 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
     let generated = (needs_secret && !secret_from_stdin).then(new_password).transpose()?;
     let secret = if secret_from_stdin { Some(read_secret()?) } else { generated.clone() };
     let request = PutUser { secret, role, allow, deny, requests_per_second, bytes_per_second, ..request };
-    args.groups.change(world, "POST", &path_of(&name)?, &json!(request)).await?;
+    let path = path_of(&name)?;
+    if !args.groups.change_all(&operator, PutUser { name: name.clone(), ..request.clone() }.into()).await? {
+        args.groups.change(&operator, "POST", &path, &json!(request)).await?;
+    }
     report(&name, generated.map(|secret| Credentials::new(&name, secret).to_token()), "stored")
 }
 
@@ -159,12 +186,12 @@ fn read_secret() -> anyhow::Result<String> {
     let mut line = String::new();
     std::io::stdin().lock().take(4096).read_line(&mut line).context("read the secret from standard input")?;
     let secret = line.trim_end_matches(['\r', '\n']);
-    check_secret(secret).map_err(anyhow::Error::msg)?;
+    check_secret(secret).map_err(|why| ProblemKind::Invalid.with(why))?;
     Ok(secret.to_owned())
 }
 
-async fn list(groups: &GroupSelection, world: &World) -> anyhow::Result<()> {
-    for (name, group) in groups.clients(world).await? {
+async fn list(groups: &GroupSelection, operator: &Operator) -> anyhow::Result<()> {
+    for (name, group) in groups.clients(operator).await? {
         let UserList { items, trusted_addresses } = group.fetch(&group.addr, "/users").await?;
         print_line(format_args!("{name} has {} users", items.len()))?;
         if !trusted_addresses.is_empty() {
@@ -216,6 +243,6 @@ pub(crate) async fn import_users(
         note("An import replaces all rules of the users that exist already, also their denials.");
         return Ok(print_line(format_args!("{} users would be imported", acl.accounts.len()))?);
     }
-    groups.change(world, "POST", "/users", &json!({ "plain_acl": text })).await?;
+    groups.change(&groups.operator(false, world)?, "POST", "/users", &json!({ "plain_acl": text })).await?;
     Ok(print_line(format_args!("{} users are imported", acl.accounts.len()))?)
 }

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use bytes::Bytes;
-use raftmq_api::percent_encoded;
+use raftmq_api::{Problem, ProblemKind, percent_encoded};
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_raft::FeatureLevel;
 use raftmq_world::Network;
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep};
 
-use super::client::{connect, exchange_bytes, send_request};
+use super::client::{exchange, problem_of, send_request};
 
 /// The longest time that a group may have no leader before the command fails.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,6 +86,22 @@ impl ClusterResponse {
         behind.map(|member| format!("node {}", member.id)).collect()
     }
 
+    /// Fails if the node that has answered at `addr` gives itself another address. A mapped port or a proxy
+    /// is in between then, and the addresses that it reports may lead to another cluster from here.
+    pub(crate) fn check_reached_directly(&self, addr: &str, remedy: &str) -> Result<(), Problem> {
+        let own = self.member(self.node_id).and_then(MemberEntry::admin_address).unwrap_or_default();
+        let (own_host, own_port) = own.rsplit_once(':').unwrap_or_default();
+        let (host, port) = addr.rsplit_once(':').unwrap_or_default();
+        let is_local = |host: &str| host.starts_with("127.") || ["localhost", "[::1]"].contains(&host);
+        let has_same_place = !is_local(own_host) || is_local(host) || self.members.len() == 1;
+        if port == own_port && has_same_place {
+            return Ok(());
+        }
+        Err(ProblemKind::Invalid.with(format!(
+            "the node at {addr} calls itself {own:?}, so its addresses may not hold here: {remedy}"
+        )))
+    }
+
     pub(crate) fn member(&self, node: u64) -> Option<&MemberEntry> {
         self.members.iter().find(|member| member.id == node)
     }
@@ -126,14 +142,13 @@ impl AdminClient<'_> {
             (200, body) => {
                 serde_json::from_str(&body).with_context(|| format!("parse the answer of {addr} to {path}"))
             }
-            (status, body) => bail!("{addr} answered {status}: {}", body.trim()),
+            (status, body) => Err(problem_of(addr, status, &body).into()),
         }
     }
 
     /// Returns the status and the body of an answer that need not be text.
     pub(crate) async fn get_bytes(&self, addr: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
-        let stream = connect(self.network, addr).await?;
-        exchange_bytes(stream, self.network, ("GET", addr, &self.path_of_group(path)), "").await
+        Ok(exchange(self.network, ("GET", addr, &self.path_of_group(path)), "").await?)
     }
 
     pub(crate) async fn fetch_cluster(&self, addr: &str) -> anyhow::Result<ClusterResponse> {
@@ -182,9 +197,26 @@ impl AdminClient<'_> {
     /// Returns the group's state according to its leader, and the address of the leader's admin API. Waits for a leader if there
     /// is none.
     pub(crate) async fn leader(&self) -> anyhow::Result<(ClusterResponse, String)> {
+        self.find_leader(false).await
+    }
+
+    /// Like [`Self::leader`], for a command, which may run outside the network of the nodes.
+    pub(crate) async fn own_leader(&self) -> anyhow::Result<(ClusterResponse, String)> {
+        self.find_leader(true).await
+    }
+
+    async fn find_leader(&self, may_be_outside: bool) -> anyhow::Result<(ClusterResponse, String)> {
         let began = Instant::now();
         loop {
             let reported = self.fetch_cluster(&self.addr).await?;
+            match reported.leader_id.filter(|_| may_be_outside) {
+                Some(leader) if leader == reported.node_id => return Ok((reported, self.addr.clone())),
+                Some(leader) => {
+                    let remedy = format!("give the address of node {leader}, which leads");
+                    reported.check_reached_directly(&self.addr, &remedy)?;
+                }
+                None => {}
+            }
             let leader = reported.leader_id.and_then(|leader| reported.member(leader)?.admin_address());
             let at_leader = match &leader {
                 Some(admin) => self.fetch_cluster(admin).await.ok(),
@@ -198,7 +230,9 @@ impl AdminClient<'_> {
             }
             if began.elapsed() > ELECTION_TIMEOUT {
                 let reason = reported.waits.map(|why| format!(": {why}")).unwrap_or_default();
-                bail!("{} has known no leader for {} s{reason}", self.addr, ELECTION_TIMEOUT.as_secs());
+                let seconds = ELECTION_TIMEOUT.as_secs();
+                let problem = format!("{} has known no leader for {seconds} s{reason}", self.addr);
+                return Err(ProblemKind::Unavailable.with(problem).into());
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -219,11 +253,11 @@ impl AdminClient<'_> {
     ) -> anyhow::Result<String> {
         let (began, json) = (Instant::now(), json.to_string());
         loop {
-            let (_, leader) = self.leader().await?;
+            let (_, leader) = self.own_leader().await?;
             match self.send_request(method, &leader, path, &json).await? {
                 (200, body) => return Ok(body),
                 (503, _) if began.elapsed() < ELECTION_TIMEOUT => sleep(POLL_INTERVAL).await,
-                (status, body) => bail!("{leader} answered {status}: {}", body.trim()),
+                (status, body) => return Err(problem_of(&leader, status, &body).into()),
             }
         }
     }

@@ -12,7 +12,7 @@
 //! | `listener` | limits the number and the lifetime of connections |
 //! | `shares` | shares connections and turns for requests among callers |
 //! | `paths` | tells probes from other requests |
-//! | `client` | `raftmq admin`, and the HTTP client that it needs |
+//! | `client` | the HTTP client of commands |
 //! | `group_client` | finds a group's leader for commands |
 //!
 //! | path | answer |

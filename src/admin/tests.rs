@@ -444,8 +444,9 @@ async fn only_probes_and_scrapes_pass_under_a_foreign_host_name() {
     let admin = TestServer::start().await;
     let network = World::system().network;
     let is_refused = async |host: &str, path: &str| {
-        let stream = client::connect(&*network, &admin.addr).await.unwrap();
-        client::exchange(stream, &*network, ("GET", host, path), "").await.unwrap().0 == 403
+        let stream = network.connect(&admin.addr).await.unwrap();
+        let request = axum::http::Request::get(path).header("host", host).body("".into()).unwrap();
+        client::ask(stream, request).await.unwrap().0 == 403
     };
     let (_, list) = admin.get("/").await;
     let listed = list["items"].as_array().unwrap().iter().map(|item| item["path"].as_str().unwrap());
@@ -468,7 +469,7 @@ async fn stalled_connections_keep_neither_probes_nor_operators_out() {
         "POST /leader HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n{",
     ] {
         for _ in 0..70 {
-            let mut stream = client::connect(&*network, &admin.addr).await.unwrap();
+            let mut stream = network.connect(&admin.addr).await.unwrap();
             stream.write_all(start.as_bytes()).await.unwrap();
             stalled.push(stream);
         }

@@ -20,6 +20,7 @@ use crate::config::values::size;
 use crate::log_reader::members::{Expired, MembersLog, describe};
 use crate::log_reader::{Extent, Found, Frame, Frames};
 use crate::output::print_line;
+use crate::target::TargetArgs;
 
 /// A part ends with the first frame that reaches this length, or with its segment.
 const PART_BYTES: usize = 16 << 20;
@@ -39,9 +40,8 @@ pub(crate) struct BackupArgs {
     /// A directory, or s3://BUCKET/PREFIX. If it has a backup of the same group, only what is new is copied
     #[arg(value_name = "PLACE")]
     place: String,
-    /// A member's admin API
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
-    addr: String,
+    #[command(flatten)]
+    target: TargetArgs,
     /// The broker name of one of the node's groups. Default: all of them
     #[arg(long, value_name = "NAME")]
     broker: Option<String>,
@@ -56,7 +56,8 @@ pub(crate) async fn run(args: &BackupArgs, world: &World) -> anyhow::Result<()> 
         "--rate {} is too slow: expected 0 or at least 64KiB",
         args.rate
     );
-    let node = AdminClient { network: &*world.network, addr: args.addr.clone(), broker: args.broker.clone() };
+    let target = args.target.resolve(world)?;
+    let node = target.node(args.broker.clone()).await?;
     let groups = node.groups().await?;
     let root = Location::open(&args.place, true)?;
     // The failure of one group does not keep the others from being backed up.

@@ -54,7 +54,7 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
         print_line("no leader answered the last run of this backup, so it may be older than its date")?;
     }
     let Some(path) = &args.dir else {
-        let world = crate::security::command_world(world)?;
+        let world = world.clone();
         return Box::pin(restore_topic::run(&args.topic, &backup, args.before_entry, world)).await;
     };
     let node = u64::from(args.id);

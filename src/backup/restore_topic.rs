@@ -23,10 +23,10 @@ use tokio::time::{Instant, sleep};
 
 use super::source::BackupLog;
 use super::topic_history::{self, TopicMessages};
-use crate::admin::group_client::AdminClient;
 use crate::commands::remote::RemoteService;
 use crate::commands::terminal::with_progress;
 use crate::output::print_line;
+use crate::target::TargetArgs;
 
 /// Messages of about this size are read, and then sent to their queues at the same time.
 const ROUND_BYTES: usize = 16 << 20;
@@ -56,9 +56,8 @@ pub(super) struct TopicArgs {
     /// With --topic: store all messages behind those that the topic has now
     #[arg(long, conflicts_with = "dir")]
     append: bool,
-    /// With --topic: the admin API of a member of the running group
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081", conflicts_with = "dir")]
-    addr: String,
+    #[command(flatten)]
+    target: TargetArgs,
     /// With --topic: name servers as host:port;host:port. Default: those of that member
     #[arg(long, value_name = "LIST", conflicts_with = "dir")]
     namesrv: Option<String>,
@@ -126,10 +125,10 @@ impl Target {
             !is_system_topic(&topic) && !topic.starts_with(RETRY_PREFIX),
             "the broker writes {topic} itself: name another topic with --into"
         );
-        let admin = AdminClient { network: &*world.network, addr: args.addr.clone(), broker: None };
-        let cluster = admin.fetch_cluster(&args.addr).await.context("--addr has to name a running member")?;
-        let name_servers = args.namesrv.clone().unwrap_or(cluster.name_servers.join(";"));
-        let service = RemoteService::new(world.network.clone(), vec![args.addr.clone()]);
+        let target = args.target.resolve(&world)?;
+        let (name_servers, _) = args.target.for_client(args.namesrv.as_deref(), &world).await?;
+        let world = target.world;
+        let service = RemoteService::new(world.network.clone(), target.addresses);
         let client = Client::new(ClientConfig { world, ..ClientConfig::new(&name_servers) });
         client.cluster_info().await.context("name the group's name servers with --namesrv")?;
         let consumer = PullConsumer::new(client.clone(), "TOOLS_CONSUMER")?;

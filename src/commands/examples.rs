@@ -123,6 +123,12 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("Verify a backup", "log verify --backup /var/backups/raftmq", ""),
     ("List the entries of a member's log", "log entries --from 1000 --limit 20", ""),
     ("Save the messages of a stopped member", "log messages --dir /var/lib/raftmq --topic Orders --json", ""),
+    ("Name a cluster", "context add prod --addr mq1:8081,mq2:8081,mq3:8081", ""),
+    ("Use it for all commands", "context select prod", ""),
+    ("See which cluster commands use", "context show", ""),
+    ("List the named clusters", "context list", ""),
+    ("Use no named cluster", "context unselect", ""),
+    ("Forget a named cluster", "context remove prod", ""),
     ("Complete commands in Bash", "completion bash", ""),
 ];
 

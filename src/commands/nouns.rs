@@ -34,13 +34,13 @@ pub(crate) struct Flags<T: Args> {
 
 impl<T: Args + Operation> Flags<T> {
     /// `addresses` are used if the flags name none.
-    fn operator(&self, addresses: &[String], world: &World) -> Operator {
-        let addr = if self.common.addr.is_empty() { addresses.to_vec() } else { self.common.addr.clone() };
-        Operator::new(&CommonArgs { addr, ..self.common.clone() }, world)
+    fn operator(&self, addresses: &[String], world: &World) -> anyhow::Result<Operator> {
+        let target = self.common.target.or_addresses(addresses);
+        Operator::new(&CommonArgs { target, ..self.common.clone() }, world)
     }
 
     async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
-        self.operator(addresses, world).run(self.operation.clone()).await
+        self.operator(addresses, world)?.run(self.operation.clone()).await
     }
 }
 
@@ -253,7 +253,7 @@ impl ClusterVerb {
         match self {
             Self::Overview { check: false, flags } => flags.run(addresses, world).await,
             Self::Overview { flags, .. } => {
-                check_overview(flags.operator(addresses, world), flags.common.json).await
+                check_overview(flags.operator(addresses, world)?, flags.common.json).await
             }
             Self::Brokers(flags) => flags.run(addresses, world).await,
             Self::StepDown(flags) => flags.run(addresses, world).await,
@@ -304,7 +304,7 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
             },
         ),
         Noun::Offset(With { verb, common }) => match verb {
-            OffsetVerb::Show { group } => return show_offsets(group, Operator::new(&common, &world)).await,
+            OffsetVerb::Show { group } => return show_offsets(group, Operator::new(&common, &world)?).await,
             OffsetVerb::Reset { mut reset, queue } => {
                 reset.queue = queue.select(&mut reset.broker)?;
                 (common, reset.into())
@@ -336,7 +336,7 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
         Noun::Settings(With { verb: SettingsVerb::List(list), common }) => (common, list.into()),
         Noun::Settings(With { verb: SettingsVerb::Set(change), common }) => (common, change.into()),
     };
-    Operator::new(&common, &world).run(request).await
+    Operator::new(&common, &world)?.run(request).await
 }
 
 async fn check_overview(operator: Operator, is_json: bool) -> anyhow::Result<()> {
@@ -349,7 +349,7 @@ async fn check_overview(operator: Operator, is_json: bool) -> anyhow::Result<()>
 }
 
 async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::Result<()> {
-    let operator = flags.operator(&[], world);
+    let operator = flags.operator(&[], world)?;
     // Each retry is a result too, and the message itself is the oldest.
     let search = SearchMessages { limit: Some(PAGE_ITEMS_MAX), ..flags.operation };
     let search = Request::from(search).with_absolute_times(world.clock.now_ms(), local_to_utc_ms);
@@ -392,7 +392,7 @@ async fn run_message(verb: MessageVerb, world: World) -> anyhow::Result<()> {
         MessageVerb::Search(flags) => flags.run(&[], &world).await,
         MessageVerb::Show { topic, position, body, common } => {
             let (operator, (broker, queue, offset)) =
-                (Operator::new(&common, &world), parse_position(&position)?);
+                (Operator::new(&common, &world)?, parse_position(&position)?);
             let get = GetMessage { topic, broker: broker.to_owned(), queue, offset };
             if body { operator.print_body(get).await } else { operator.run(get).await }
         }

@@ -1,6 +1,7 @@
 //! Executes an operation for a command, and prints its result in the requested form.
 
 use std::io::{IsTerminal, Write};
+use std::time::Duration;
 
 use clap::Args;
 use raftmq_api::table::Table;
@@ -8,14 +9,18 @@ use raftmq_api::text::{many_lines, safe_json};
 use raftmq_api::*;
 use raftmq_world::World;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use super::details;
-use super::remote::RemoteService;
+use super::remote::{EARLIER_RELEASE, RemoteService};
 use super::terminal::{confirm, list_status, local_to_utc_ms, note, print_table, with_progress};
+use crate::admin::group_client::AdminClient;
 use crate::output::print_line;
+use crate::target::{Target, TargetArgs};
 
-const DEFAULT_ADDRESS: &str = "127.0.0.1:8081";
-const ADDRESS_VARIABLE: &str = "RAFTMQ_CLIENT_ADDR";
+/// A patient change is repeated for this long while it finds no leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A list of messages has this many items unless `--limit` says otherwise. Other lists are complete.
 const MESSAGES_DEFAULT: usize = 20;
 
@@ -41,17 +46,16 @@ pub(crate) const EXIT_STATUSES: [(u8, &[ProblemKind], &str); 6] = [
     ),
 ];
 
-pub(crate) fn exit_status(problem: &Problem) -> u8 {
-    EXIT_STATUSES.iter().find(|(_, kinds, _)| kinds.contains(&problem.kind)).map_or(1, |(status, ..)| *status)
+pub(crate) fn exit_status(kind: ProblemKind) -> u8 {
+    EXIT_STATUSES.iter().find(|(_, kinds, _)| kinds.contains(&kind)).map_or(1, |(status, ..)| *status)
 }
 
 // The flags that all these commands share.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Common options")]
 pub(crate) struct CommonArgs {
-    /// The HTTP addresses of nodes; the first that answers is used. Default: RAFTMQ_CLIENT_ADDR, or 127.0.0.1:8081
-    #[arg(long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',')]
-    pub(crate) addr: Vec<String>,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
     /// Print JSON, as the HTTP API answers
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -65,6 +69,7 @@ pub(crate) struct CommonArgs {
 
 pub(crate) struct Operator {
     service: RemoteService,
+    target: Target,
     args: CommonArgs,
     now_ms: i64,
 }
@@ -74,21 +79,59 @@ pub(crate) fn print_json(value: &Value) -> anyhow::Result<()> {
 }
 
 impl Operator {
-    pub(crate) fn new(args: &CommonArgs, world: &World) -> Self {
-        let variable = std::env::var(ADDRESS_VARIABLE).unwrap_or_default();
-        let given = if args.addr.is_empty() { variable } else { args.addr.join(",") };
-        let without_scheme = |address: &str| {
-            address.rsplit("://").next().unwrap_or_default().trim().trim_end_matches('/').to_owned()
-        };
-        let mut addresses: Vec<_> =
-            given.split([',', ';']).map(without_scheme).filter(|address| !address.is_empty()).collect();
-        if addresses.is_empty() {
-            addresses.push(DEFAULT_ADDRESS.to_owned());
-        }
-        Self {
-            service: RemoteService::new(world.network.clone(), addresses),
-            args: args.clone(),
-            now_ms: world.clock.now_ms(),
+    pub(crate) fn new(args: &CommonArgs, world: &World) -> anyhow::Result<Self> {
+        let target = args.target.resolve(world)?;
+        let service = RemoteService::new(target.world.network.clone(), target.addresses.clone());
+        Ok(Self { service, target, args: args.clone(), now_ms: world.clock.now_ms() })
+    }
+
+    /// Returns a client for the paths of the node that executes the operations.
+    pub(crate) async fn node(&self, broker: Option<String>) -> Result<AdminClient<'_>, Problem> {
+        let addr = self.service.address().await?.clone();
+        Ok(AdminClient { network: &*self.target.world.network, addr, broker })
+    }
+
+    /// Asks whether to go on, and names the cluster.
+    async fn confirm(&self, effect: &str) -> anyhow::Result<()> {
+        let node = self.node(None).await?;
+        let cluster = node.fetch_cluster(&node.addr).await?.cluster;
+        note(&format!("This changes the cluster {cluster} at {}, from {}.", node.addr, self.target.origin));
+        confirm(effect)
+    }
+
+    /// Asks only a person, for the commands that scripts have always run without `--yes`.
+    pub(crate) async fn confirm_at_terminal(&self, effect: &str) -> anyhow::Result<()> {
+        let is_watched = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+        if is_watched && !self.args.yes { self.confirm(effect).await } else { Ok(()) }
+    }
+
+    /// Executes an action, and waits for a leader if there is none. Returns `None` if a node is of a release
+    /// without this operation, so that the caller has to use the paths of single groups.
+    pub(crate) async fn change_patiently(&self, request: &Request) -> Result<Option<Done>, Problem> {
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        loop {
+            match self.fetch(request.clone()).await {
+                Ok(answer) => return Ok(Some(split_answer(&answer)?.0)),
+                Err(problem) if problem.detail.contains(EARLIER_RELEASE) => {
+                    // RocketMQ's brokers are in the cluster during a migration, and refuse every operation.
+                    let Some((others, done)) = problem.detail.split_once("; the change is made on ") else {
+                        return Ok(None);
+                    };
+                    if !others.split("; ").all(|failure| failure.contains(EARLIER_RELEASE)) {
+                        return Err(problem);
+                    }
+                    note(&format!("warning: {others}"));
+                    let brokers = done.split(", ").map(str::to_owned).collect();
+                    return Ok(Some(Done { message: request.outcome(done), brokers }));
+                }
+                Err(problem) => {
+                    let may_pass = problem.kind == ProblemKind::Unavailable && Instant::now() < deadline;
+                    if !may_pass || problem.detail.starts_with("connect to") {
+                        return Err(problem);
+                    }
+                }
+            }
+            sleep(ELECTION_POLL_INTERVAL).await;
         }
     }
 
@@ -123,7 +166,7 @@ impl Operator {
                 let preview = self.fetch(ResetOffsets { preview: true, ..reset.clone() }).await?;
                 details::print_reset(&split_answer(&preview)?.0, true)?;
             }
-            confirm(&effect)?;
+            self.confirm(&effect).await?;
         }
         if let Request::ChangeSetting(change) = &request {
             self.preview_expiry(change).await?;

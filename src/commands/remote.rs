@@ -4,18 +4,41 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select_ok};
-use raftmq_api::text::quoted;
-use raftmq_api::{GetSession, HttpRequest, Problem, ProblemKind, Request, Service};
+use raftmq_api::{HttpRequest, Problem, ProblemKind, Request, Service};
 use raftmq_world::Network;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
-use crate::admin::client::{connect, exchange};
-use crate::causes::with_causes;
+use crate::admin::client::{exchange, problem_of};
 
 /// The next address is tried too if the one before has not answered in this time.
 const NEXT_NODE_DELAY: Duration = Duration::from_millis(50);
+
+/// The errors that say so end a request that a node has not understood.
+pub(crate) const EARLIER_RELEASE: &str = "an earlier release";
+
+fn with_remedy(Problem { kind, detail }: Problem) -> Problem {
+    let remedy = "; start a node, or name others with --addr HOST:PORT,HOST:PORT";
+    Problem { kind, detail: if detail.starts_with("connect to") { detail + remedy } else { detail } }
+}
+
+/// Returns the first node that serves. An action must go to a single node, so the choice is made with a query.
+pub(crate) async fn first_answering(network: &dyn Network, addresses: &[String]) -> Result<String, Problem> {
+    if let [only] = addresses {
+        return Ok(only.clone());
+    }
+    let probes = addresses.iter().zip(0..).map(|(address, turn)| {
+        Box::pin(async move {
+            sleep(NEXT_NODE_DELAY * turn).await;
+            match exchange(network, ("GET", address, "/api/v1/session"), "").await.map_err(with_remedy)? {
+                (502..=504, body) => Err(problem_of(address, 503, &String::from_utf8_lossy(&body))),
+                _ => Ok(address.clone()),
+            }
+        })
+    });
+    Ok(select_ok(probes).await?.0)
+}
 
 pub(crate) struct RemoteService {
     network: Arc<dyn Network>,
@@ -25,41 +48,28 @@ pub(crate) struct RemoteService {
 
 impl RemoteService {
     pub(crate) fn new(network: Arc<dyn Network>, addresses: Vec<String>) -> Self {
-        let only = addresses.first().filter(|_| addresses.len() == 1).cloned();
-        Self { network, addresses, chosen: OnceCell::new_with(only) }
+        Self { network, addresses, chosen: OnceCell::new() }
     }
 
-    /// Returns the first node that answers. An action must go to a single node, so the choice is made with a query.
-    async fn choose(&self) -> Result<String, Problem> {
-        let probes = self.addresses.iter().zip(0..).map(|(address, turn)| {
-            Box::pin(async move {
-                sleep(NEXT_NODE_DELAY * turn).await;
-                match self.send(address, GetSession {}.into()).await {
-                    Err(problem) if problem.kind == ProblemKind::Unavailable => Err(problem),
-                    answer => Ok(answer.map(|_| address.clone())),
-                }
-            })
-        });
-        select_ok(probes).await?.0
+    pub(super) async fn address(&self) -> Result<&String, Problem> {
+        self.chosen.get_or_try_init(|| first_answering(&*self.network, &self.addresses)).await
     }
 
     async fn send(&self, address: &str, request: Request) -> Result<Value, Problem> {
         let HttpRequest { method, target, body } = request.to_http();
-        let stream = connect(&*self.network, address).await.map_err(|error| {
-            let remedy = "start a node, or name others with --addr HOST:PORT,HOST:PORT";
-            ProblemKind::Unavailable.with(format!("{}; {remedy}", with_causes(&error)))
+        let answer = exchange(&*self.network, (method, address, &target), &body).await;
+        let (status, body) = answer.map_err(|problem| match problem.kind {
+            ProblemKind::OutcomeUnknown if request.effect().is_none() => {
+                ProblemKind::Unavailable.with(problem)
+            }
+            _ => with_remedy(problem),
         })?;
-        let unanswered =
-            if request.effect().is_some() { ProblemKind::OutcomeUnknown } else { ProblemKind::Unavailable };
-        let answer = exchange(stream, &*self.network, (method, address, &target), &body).await;
-        let (status, body) = answer.map_err(|error| unanswered.with(with_causes(&error)))?;
-        match (status, serde_json::from_str::<Value>(&body)) {
+        let problem = || problem_of(address, status, &String::from_utf8_lossy(&body));
+        match (status, serde_json::from_slice::<Value>(&body)) {
             (200, Ok(answer)) => Ok(answer),
-            _ => Err(serde_json::from_str(&body).unwrap_or_else(|_| {
-                let cause = format!("{address} has answered {status} {}", quoted(body.trim()));
-                ProblemKind::Failed
-                    .with(format!("{cause}; a node of an earlier release does not have this command"))
-            })),
+            (404 | 405, _) if serde_json::from_slice::<Problem>(&body).is_err() => Err(ProblemKind::Failed
+                .with(format!("{}; a node of {EARLIER_RELEASE} does not have this command", problem()))),
+            _ => Err(problem()),
         }
     }
 }
@@ -74,7 +84,7 @@ impl Service for RemoteService {
             {
                 return Err(ProblemKind::Invalid.with(format!("the {name} is empty")));
             }
-            self.send(self.chosen.get_or_try_init(|| self.choose()).await?, request).await
+            self.send(self.address().await?, request).await
         })
     }
 

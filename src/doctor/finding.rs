@@ -2,7 +2,8 @@
 
 use std::fmt::{self, Display};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
 pub(super) enum Verdict {
     Ok,
     /// The node works, but not as well as it could.
@@ -12,7 +13,7 @@ pub(super) enum Verdict {
 }
 
 /// The result of one check. The text of a warning or failure ends with the remedy.
-#[derive(Debug)]
+#[derive(Debug, serde::Serialize)]
 pub(super) struct Finding {
     pub(super) verdict: Verdict,
     subject: &'static str,

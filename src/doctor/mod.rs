@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use raftmq_world::World;
 
+use crate::commands::operator::print_json;
 use crate::config::{Config, ConfigError, SettingFlags, Sources};
 use crate::config_command::check_start;
 use crate::output::print_line;
@@ -33,6 +34,9 @@ pub(crate) struct DoctorArgs {
     /// Add the end of this log file to the report
     #[arg(long, value_name = "FILE", requires = "report")]
     log_file: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     settings: SettingFlags,
 }
@@ -49,9 +53,15 @@ pub(crate) async fn run(args: &DoctorArgs, world: &World) -> anyhow::Result<()> 
     findings.extend(host::disk(&config.args, world));
     findings.extend(node::check(&config, world).await);
     let text = findings.iter().map(Finding::to_string).collect::<Vec<_>>().join("\n");
-    print_line(&text)?;
+    if args.json {
+        print_json(&serde_json::json!({ "items": findings }))?
+    } else {
+        print_line(&text)?
+    }
     if let Some(path) = &args.report {
         report::write(path, &config, &text, args.log_file.as_deref(), world).await?;
+    }
+    if let Some(path) = args.report.as_ref().filter(|_| !args.json) {
         print_line(format_args!(
             "\nwrote {}; it names your hosts, topics and groups, so read it before you share it",
             path.display()

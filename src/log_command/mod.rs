@@ -10,12 +10,12 @@ use clap::{Args, Subcommand};
 use raftmq_api::time::format_time;
 use raftmq_world::World;
 
-use crate::admin::group_client::AdminClient;
 use crate::backup::source::BackupLog;
 use crate::log_reader::directory::DirectoryLog;
 use crate::log_reader::members::{MembersLog, describe};
 use crate::log_reader::{Extent, Frames, LogSource};
 use crate::receive::is_output_closed;
+use crate::target::TargetArgs;
 use print::{EntriesArgs, MessagesArgs};
 use verify::LogFacts;
 
@@ -33,9 +33,8 @@ pub(crate) struct LogArgs {
     /// The data directory of a stopped member. For additional groups of a node it is groups/NAME in the node's directory
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
-    /// The admin API of a running member. Default: 127.0.0.1:8081
-    #[arg(long, global = true, value_name = "HOST:PORT")]
-    addr: Option<String>,
+    #[command(flatten)]
+    target: TargetArgs,
     /// A backup: a directory, or s3://BUCKET/PREFIX
     #[arg(long, global = true, value_name = "PLACE")]
     backup: Option<String>,
@@ -55,7 +54,7 @@ enum LogAction {
 }
 
 pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
-    let sources = [args.dir.is_some(), args.addr.is_some(), args.backup.is_some()];
+    let sources = [args.dir.is_some(), args.target.is_named(), args.backup.is_some()];
     ensure!(
         sources.iter().filter(|is_given| **is_given).count() <= 1,
         "name only one of --dir, --addr and --backup"
@@ -87,8 +86,9 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
             LogFacts { corrupt_files, ..LogFacts::of_committed(title, &manifest.broker_name, BACKUP_REMEDY) };
         return act(&args.action, log, extent, facts).await;
     }
-    let addr = args.addr.clone().unwrap_or("127.0.0.1:8081".to_owned());
-    let client = AdminClient { network: &*world.network, addr: addr.clone(), broker: args.broker.clone() };
+    let target = args.target.resolve(world)?;
+    let client = target.node(args.broker.clone()).await?;
+    let addr = client.addr.clone();
     let view = describe(&client, &addr).await?;
     let facts =
         LogFacts::of_committed(format!("{} at {addr}", view.broker_name), &view.broker_name, MEMBER_REMEDY);

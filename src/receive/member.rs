@@ -9,6 +9,7 @@ use raftmq_client::{
 };
 use tokio::time::Instant;
 
+use super::pipe::OutputPipe;
 use super::print::MessagePrinter;
 
 /// The maximum number of messages per pull, as in the pull consumer of the official clients.
@@ -53,9 +54,22 @@ impl<'a> GroupReader<'a> {
         follow: bool,
     ) -> anyhow::Result<()> {
         let joined_at = Instant::now();
+        let mut pipe = OutputPipe::new();
         loop {
             for message in self.consumer.poll(POLL_TIMEOUT).await? {
-                self.printer.print(&message)?;
+                let printed = self.printer.print(&message);
+                if printed.is_ok() || self.printer.has_reached_limit() {
+                    pipe.wait_until_read().await?;
+                    let broker_name = message.broker_name.to_string();
+                    let queue =
+                        MessageQueue { topic: self.topic.into(), broker_name, queue_id: message.queue_id };
+                    // The queue may have gone to another member, which then gets the message again.
+                    let _ = self
+                        .consumer
+                        .commit_offsets(&[(queue, message.queue_offset + 1)].into(), false)
+                        .await;
+                }
+                printed?;
             }
             let assigned = self.consumer.assignment();
             // Commit after printing, so that no unprinted message counts as consumed. The commit is local: the client sends the

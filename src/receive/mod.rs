@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `direct` | reads the queues without a consumer group |
 //! | `member` | consumes as a member of a consumer group |
+//! | `pipe` | waits until the reader of a pipe has taken a line |
 //! | `print` | prints messages, with control characters escaped |
 
 mod direct;
 mod member;
+mod pipe;
 pub(crate) mod print;
 
 use std::io::{self, ErrorKind};
@@ -22,7 +24,7 @@ use raftmq_world::World;
 use self::direct::DirectReader;
 use self::member::GroupReader;
 use self::print::MessagePrinter;
-use crate::client_command::NameServerArgs;
+use crate::client_command::{NameServerArgs, explain};
 use crate::commands::terminal::local_to_utc_ms;
 use crate::signals::Signals;
 
@@ -41,7 +43,7 @@ pub(crate) struct ReceiveArgs {
     #[arg(long, value_name = "POSITION", conflicts_with = "group")]
     from: Option<String>,
     /// End after this many messages
-    #[arg(long, conflicts_with = "group", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
     /// Print a line of JSON for each message, which `message send --format json` can read
     #[arg(long)]
@@ -66,7 +68,6 @@ pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> 
         |from: &String| make_absolute(from, world.clock.now_ms(), local_to_utc_ms).unwrap_or(from.clone());
     let from = args.from.as_ref().map_or(Ok(Position::First), |from| Position::parse(&absolute(from)))?;
     let client = args.name_servers.connect(world, &args.topic).await?;
-    let explain = |error| args.name_servers.explain(error);
     let queues = client.fetch_queues(&args.topic).await.map_err(explain)?;
     ensure!(!queues.is_empty(), "topic {} has no queue that its permission lets consumers read", args.topic);
     let ends = try_join_all(queues.iter().map(|queue| client.max_offset(queue))).await.map_err(explain)?;
@@ -84,6 +85,7 @@ pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> 
             let reader = joined.map_err(explain)?;
             let read = until_signal(Box::pin(reader.print_messages(ends, args.follow)), args.follow).await;
             let left = reader.leave().await;
+            let read = read.or_else(|error| if is_output_closed(&error) { Ok(()) } else { Err(error) });
             read.and(left.context("offsets are not committed, so the group gets the last messages again"))
         }
     };

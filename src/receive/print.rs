@@ -32,6 +32,10 @@ impl MessagePrinter {
         Self { has_topics: true, ..self }
     }
 
+    pub(super) fn has_reached_limit(&self) -> bool {
+        self.remaining.load(Ordering::Relaxed) == 0
+    }
+
     /// Prints a message, unless a key filter is set and the message lacks that key.
     ///
     /// # Errors

@@ -139,35 +139,58 @@ pub(crate) fn read_initial_users(
     }
 }
 
+/// The login and the certificates of commands. Each field has a variable.
+#[derive(Clone, serde::Deserialize, serde::Serialize)]
+pub(crate) struct ClientLogin {
+    token: Option<String>,
+    acl_key_file: Option<PathBuf>,
+    ca_file: Option<PathBuf>,
+    cert_file: Option<PathBuf>,
+    key_file: Option<PathBuf>,
+}
+
 /// Returns `world` with the login and the certificates that the environment gives to commands.
-///
-/// # Errors
-/// A variable or a file that it names is invalid.
 pub(crate) fn command_world(world: &World) -> anyhow::Result<World> {
-    let variable =
-        |name| std::env::var_os(format!("{CLIENT_VARIABLE_PREFIX}{name}")).filter(|value| !value.is_empty());
-    let path = |name| variable(name).map(PathBuf::from);
-    let credentials = match (path("ACL_KEY_FILE"), variable("TOKEN")) {
-        (Some(path), _) => Some(read_key(&path, &*world.disk)?.node_credentials()),
-        (None, Some(token)) => Some(
-            token
-                .to_str()
-                .map(str::trim)
-                .and_then(Credentials::from_token)
-                .context("RAFTMQ_CLIENT_TOKEN must have the form NAME:SECRET")?,
-        ),
-        (None, None) => None,
-    };
-    let mut network = SecureNetwork::new(world.network.clone()).with_credentials(credentials);
-    match (path("CA_FILE"), path("CERT_FILE"), path("KEY_FILE")) {
-        (Some(ca), certificate, key) => {
-            let certificates = Certificates::of_client(TlsFiles { ca, certificate, key }, world)?;
-            network = network.with_tls(certificates, TlsMode::Enforcing, PeerKind::Clients);
+    ClientLogin::of_environment().apply(world)
+}
+
+impl ClientLogin {
+    pub(crate) fn of_environment() -> Self {
+        let variable = |name: &str| {
+            std::env::var_os(format!("{CLIENT_VARIABLE_PREFIX}{name}")).filter(|value| !value.is_empty())
+        };
+        let path = |name: &str| variable(name).map(|path| std::path::absolute(&path).unwrap_or(path.into()));
+        Self {
+            token: variable("TOKEN").map(|token| token.to_string_lossy().into_owned()),
+            acl_key_file: path("ACL_KEY_FILE"),
+            ca_file: path("CA_FILE"),
+            cert_file: path("CERT_FILE"),
+            key_file: path("KEY_FILE"),
         }
-        (None, None, None) => {}
-        (None, ..) => bail!("a client certificate needs RAFTMQ_CLIENT_CA_FILE too, which turns TLS on"),
     }
-    Ok(World { network: Arc::new(network), ..world.clone() })
+
+    /// # Errors
+    /// The token or a file is invalid.
+    pub(crate) fn apply(&self, world: &World) -> anyhow::Result<World> {
+        let credentials = match (&self.acl_key_file, &self.token) {
+            (Some(path), _) => Some(read_key(path, &*world.disk)?.node_credentials()),
+            (None, Some(token)) => Some(
+                Credentials::from_token(token.trim())
+                    .context("RAFTMQ_CLIENT_TOKEN must have the form NAME:SECRET")?,
+            ),
+            (None, None) => None,
+        };
+        let mut network = SecureNetwork::new(world.network.clone()).with_credentials(credentials);
+        match (self.ca_file.clone(), self.cert_file.clone(), self.key_file.clone()) {
+            (Some(ca), certificate, key) => {
+                let certificates = Certificates::of_client(TlsFiles { ca, certificate, key }, world)?;
+                network = network.with_tls(certificates, TlsMode::Enforcing, PeerKind::Clients);
+            }
+            (None, None, None) => {}
+            (None, ..) => bail!("a client certificate needs RAFTMQ_CLIENT_CA_FILE too, which turns TLS on"),
+        }
+        Ok(World { network: Arc::new(network), ..world.clone() })
+    }
 }
 
 /// Returns `world` as the node with these settings uses it to reach its own ports. If its files cannot be read, as by another

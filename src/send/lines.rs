@@ -91,16 +91,18 @@ fn for_each_line(
         }
         _ => Box::new(input),
     };
+    // Carriage returns end the lines if the input has no line feed. Otherwise they may be part of a body.
+    let mut start = Vec::new();
+    input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut start)?;
+    let ending = if start.ends_with(b"\n") { b'\n' } else { b'\r' };
+    let mut input = Cursor::new(start).chain(input);
     for number in 1.. {
         let mut bytes = Vec::new();
-        if input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)? == 0 {
+        if input.by_ref().take(LINE_BYTES_MAX).read_until(ending, &mut bytes)? == 0 {
             break;
         }
         ensure!((bytes.len() as u64) < LINE_BYTES_MAX, "line {number} is longer than any message");
         let line = bytes.strip_prefix("\u{feff}".as_bytes()).filter(|_| number == 1).unwrap_or(&bytes);
-        let has_only_returns =
-            number == 1 && !line.ends_with(b"\n") && line.trim_ascii_end().contains(&b'\r');
-        ensure!(!has_only_returns, "the lines end with carriage returns only: save the file with line feeds");
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         let parsed = match (line.strip_suffix(b"\r").unwrap_or(line), format) {
             (line, _) if line.trim_ascii().is_empty() => continue,
@@ -166,7 +168,7 @@ mod tests {
     fn files_are_read_as_people_save_them() {
         let text = "\u{feff}grün\r\n\r\n  \n b \nc";
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for file in [text.as_bytes(), &utf16] {
+        for file in [text.as_bytes(), &utf16, "grün\r\r  \r b \rc".as_bytes()] {
             let mut read = Vec::new();
             for_each_line(file, Format::Text, |number, line| {
                 read.push(format!("{number}:{}", String::from_utf8(line.unwrap().body).unwrap()));
@@ -175,9 +177,7 @@ mod tests {
             .unwrap();
             assert_eq!(read, ["1:grün", "4: b ", "5:c"]);
         }
-        for file in [&b"a\0b\0\n\0"[..], b"a\rb\r"] {
-            assert!(for_each_line(file, Format::Text, |_, _| panic!("nothing is sent")).is_err());
-        }
+        assert!(for_each_line(&b"a\0b\0\n\0"[..], Format::Text, |_, _| panic!("nothing is sent")).is_err());
     }
 
     #[test]

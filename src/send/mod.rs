@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use raftmq_api::text::{counted, one_line, quoted, safe_json};
 use raftmq_api::time::parse_duration;
+use raftmq_api::{Problem, ProblemKind};
 use raftmq_client::{
     BODY_BYTES_MAX, Message, MessageQueue, Producer, Routed, SendError, SendOutcome, SendResult,
 };
@@ -22,7 +23,7 @@ use raftmq_world::World;
 use serde_json::json;
 use tokio::sync::OnceCell;
 
-use crate::client_command::NameServerArgs;
+use crate::client_command::{NameServerArgs, explain};
 use crate::commands::terminal::{note, with_progress};
 use crate::output::print_line;
 use lines::{Format, Line};
@@ -163,7 +164,13 @@ impl SendArgs {
             SendOutcome::NotStored => "the message is not stored",
             SendOutcome::Unknown => "the message may be stored; sending it again may store it twice",
         };
-        self.name_servers.explain(error.source).context(outcome)
+        let problem = explain(error.source);
+        let kind = if matches!(error.outcome, SendOutcome::Unknown) {
+            ProblemKind::OutcomeUnknown
+        } else {
+            problem.kind
+        };
+        kind.with(format!("{outcome}: {problem}")).into()
     }
 
     fn print(
@@ -185,7 +192,8 @@ impl SendArgs {
 /// Sends the messages, and prints the id, queue and offset of each.
 pub(crate) async fn run(args: &SendArgs, world: World) -> anyhow::Result<()> {
     let body = args.body.as_ref().map(SendArgs::read_body).transpose()?;
-    let message = body.map(|body| args.message(Line { body, ..Line::default() })).transpose()?;
+    let message =
+        body.map(|body| args.message(Line { body, ..Line::default() })).transpose().map_err(invalid)?;
     let producer = Producer::new(args.name_servers.connect(world, &args.topic).await?, args.group.as_str())?;
     if let Some(message) = message {
         let sent =
@@ -223,7 +231,7 @@ async fn send_lines(
                         last_read = Some(place.clone());
                         in_flight.push_back(async move { (place, args.send(producer, message).await) });
                     }
-                    Err(error) => failures.push(error.context(place)),
+                    Err(error) => failures.push(invalid(error.context(place))),
                 },
             },
             Some((place, sent)) = in_flight.next() => match sent {
@@ -238,9 +246,23 @@ async fn send_lines(
     }
     let Some(last) = failures.pop() else { return Ok(()) };
     failures.iter().for_each(|failure| note(&format!("raftmq: {failure:#}")));
+    let kind_of = |failure: &anyhow::Error| failure.downcast_ref::<Problem>().map(|problem| problem.kind);
+    let kind = match kind_of(&last).unwrap_or(ProblemKind::Failed) {
+        // This class promises that nothing has changed.
+        ProblemKind::Unavailable if stored.load(Ordering::Relaxed) > 0 => ProblemKind::OutcomeUnknown,
+        kind => failures
+            .iter()
+            .filter_map(kind_of)
+            .find(|own| *own == ProblemKind::OutcomeUnknown)
+            .unwrap_or(kind),
+    };
     let stored = counted(stored.load(Ordering::Relaxed), "message");
     let progress = last_read.map(|place| {
         format!("; all other lines up to {place} are stored, {stored}, and no later one was sent")
     });
-    anyhow::bail!("{last:#}{}", progress.unwrap_or_default())
+    Err(kind.with(format!("{last:#}{}", progress.unwrap_or_default())).into())
+}
+
+fn invalid(error: anyhow::Error) -> anyhow::Error {
+    ProblemKind::Invalid.with(format!("{error:#}")).into()
 }

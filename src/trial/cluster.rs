@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep};
 
 use super::directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions};
 use super::processes::{POLL_INTERVAL, detach, parse_signal, send_signal};
-use crate::admin::group_client::AdminClient;
 use crate::commands::nouns::ClusterVerb;
+use crate::commands::operator::print_json;
 use crate::migrate_command::{self, MigrateAction, MoveArgs, PlanArgs};
 use crate::output::print_line;
-use crate::security::command_world;
 use crate::signals::Signals;
+use crate::target::{DEFAULT_TRIAL_FOLDER, TargetArgs, trial_addresses};
 
 /// The longest wait for nodes that make no progress.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,9 +36,9 @@ const PROGRAM_VARIABLE: &str = "RAFTMQ_BIN";
     RAFTMQ_BIN names another program for the nodes, such as another release."
 )]
 pub(crate) struct ClusterArgs {
-    /// The directory for the nodes' data and logs
-    #[arg(long, global = true, default_value = ".cluster")]
-    dir: PathBuf,
+    /// The directory for the nodes' data and logs. Default: .cluster
+    #[arg(long, global = true)]
+    dir: Option<PathBuf>,
     /// Add this number to all ports. Default: the offset of the group in --dir, or 0
     #[arg(long, global = true, value_name = "N", value_parser = value_parser!(u16).range(..=PORT_OFFSET_MAX))]
     port_offset: Option<u16>,
@@ -50,8 +50,12 @@ pub(crate) struct ClusterArgs {
 enum ClusterAction {
     /// Start the nodes in the background, and wait until every group has a leader
     Up(UpArgs),
-    /// Print a line for each node and group
-    Status,
+    /// Print the processes of the trial group, a line for each node and broker group
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Send a signal to the leader of the first group
     KillLeader {
         #[arg(default_value = "KILL", value_parser = parse_signal)]
@@ -84,9 +88,8 @@ enum ClusterAction {
     },
     /// Let groups use the features of the release that all their members run. There is no rollback afterwards
     FinishUpgrade {
-        /// A member's admin API. Default: that of a node in --dir, or 127.0.0.1:8081
-        #[arg(long, value_name = "HOST:PORT")]
-        addr: Option<String>,
+        #[command(flatten)]
+        target: TargetArgs,
         /// The broker name of one of the node's groups. Default: all of them
         #[arg(long, value_name = "NAME")]
         broker: Option<String>,
@@ -127,28 +130,31 @@ struct UpArgs {
 }
 
 pub(crate) async fn run(args: &ClusterArgs, world: &World) -> anyhow::Result<()> {
-    let cluster = Cluster { dir: TrialDirectory::new(&args.dir, args.port_offset)?, world };
+    let dir = args.dir.clone().unwrap_or(DEFAULT_TRIAL_FOLDER.into());
+    let cluster = Cluster { dir: TrialDirectory::new(&dir, args.port_offset)?, world };
+    // These two flags name a cluster as --addr does.
+    let is_named = args.dir.is_some() || args.port_offset.is_some();
+    let named = if is_named { trial_addresses(&cluster.dir) } else { Vec::new() };
     match &args.action {
         ClusterAction::Up(up) => cluster.up(up).await,
-        ClusterAction::Status => cluster.print_status().await,
+        ClusterAction::Status { json } => cluster.print_status(*json).await,
         ClusterAction::KillLeader { signal } => cluster.kill(None, signal).await,
         ClusterAction::Kill { node, signal } => cluster.kill(Some(*node), signal).await,
         ClusterAction::Stop { node } => cluster.stop(*node).await,
         ClusterAction::Start { node } => cluster.start(*node).await,
         ClusterAction::Restart => cluster.restart().await,
         ClusterAction::Down { wipe } => cluster.down(*wipe).await,
-        ClusterAction::FinishUpgrade { addr, broker } => {
-            cluster.finish_upgrade(addr.clone(), broker.clone()).await
+        ClusterAction::FinishUpgrade { target, broker } => {
+            cluster.finish_upgrade(target, &named, broker.clone()).await
         }
         ClusterAction::Drain { group, how } => {
-            let start = MigrateAction::Start(PlanArgs { brokers: vec![group.clone()], how: (**how).clone() });
-            Box::pin(migrate_command::run(&start, &command_world(world)?)).await
+            let start = MigrateAction::Start(PlanArgs {
+                brokers: vec![group.clone()],
+                how: how.or_addresses(&named),
+            });
+            Box::pin(migrate_command::run(&start, world)).await
         }
-        ClusterAction::Any(verb) => {
-            let addresses =
-                cluster.dir.running_nodes().into_iter().map(|node| cluster.dir.ports.admin(node).to_string());
-            Box::pin(verb.run(&addresses.collect::<Vec<_>>(), &command_world(world)?)).await
-        }
+        ClusterAction::Any(verb) => Box::pin(verb.run(&named, world)).await,
         ClusterAction::Detach { command } => match detach(command)? {},
     }
 }
@@ -279,14 +285,17 @@ impl Cluster<'_> {
         }
     }
 
-    async fn print_status(&self) -> anyhow::Result<()> {
+    async fn print_status(&self, is_json: bool) -> anyhow::Result<()> {
         self.dir.check_group()?;
         let print_row = |[node, pid, role, group, term, commit, leader, admin]: [&str; 8]| {
             print_line(format_args!(
                 "{node:<5} {pid:<9} {role:<10} {group:<10} {term:<6} {commit:<13} {leader:<8} {admin}"
             ))
         };
-        print_row(["node", "pid", "role", "group", "term", "commit-index", "leader", "admin"])?;
+        let mut items = Vec::new();
+        if !is_json {
+            print_row(["node", "pid", "role", "group", "term", "commit-index", "leader", "admin"])?;
+        }
         for node in NODES {
             let pid = self.dir.broker_pid(node);
             for name in self.dir.broker_names() {
@@ -295,6 +304,14 @@ impl Cluster<'_> {
                     state.as_ref().map_or(if pid.is_some() { "no answer" } else { "-" }, |state| &state.role);
                 let numbers =
                     state.as_ref().map(|state| [Some(state.term), state.commit_index, state.leader_id]);
+                if is_json {
+                    let [term, commit, leader] = numbers.unwrap_or_default();
+                    items.push(json!({
+                        "node": node, "pid": pid.map(Pid::as_raw_nonzero), "broker": name, "term": term,
+                        "role": state.map(|state| state.role), "commit_index": commit, "leader": leader,
+                    }));
+                    continue;
+                }
                 let [term, commit, leader] =
                     numbers.unwrap_or_default().map(|n| n.map_or("-".to_owned(), |n| n.to_string()));
                 let pid = pid.map_or("not up".to_owned(), |pid| pid.to_string());
@@ -303,7 +320,7 @@ impl Cluster<'_> {
                 print_row([&node.to_string(), &pid, role, &name, &term, &commit, &leader, &admin])?;
             }
         }
-        Ok(())
+        if is_json { print_json(&json!({ "items": items })) } else { Ok(()) }
     }
 
     /// Sends a signal to the broker of `node`, or to the first group's leader.
@@ -417,18 +434,20 @@ impl Cluster<'_> {
         Ok(print_line(format_args!("deleted the data in {dir}"))?)
     }
 
-    async fn finish_upgrade(&self, addr: Option<String>, broker: Option<String>) -> anyhow::Result<()> {
-        let local =
-            || self.dir.ports.admin(self.dir.running_nodes().first().copied().unwrap_or(1)).to_string();
-        let world = if addr.is_none() && self.dir.security.has_node() {
-            self.dir.as_node(self.world)
-        } else {
-            command_world(self.world)?
-        };
-        let node = AdminClient { network: &*world.network, addr: addr.unwrap_or_else(local), broker };
+    async fn finish_upgrade(
+        &self,
+        flags: &TargetArgs,
+        named: &[String],
+        broker: Option<String>,
+    ) -> anyhow::Result<()> {
+        let mut target = flags.or_addresses(named).resolve(self.world)?;
+        if target.addresses == trial_addresses(&self.dir) && self.dir.security.has_node() {
+            target.world = self.dir.as_node(self.world);
+        }
+        let node = target.node(broker).await?;
         for (name, group) in node.groups().await? {
             // Earlier releases do not have the path, so the leader may not be able to name the members that are behind.
-            let behind = group.leader().await?.0.nodes_of_earlier_releases();
+            let behind = group.own_leader().await?.0.nodes_of_earlier_releases();
             ensure!(
                 behind.is_empty(),
                 "not every member of {name} runs this release: upgrade and start {} first",

@@ -10,11 +10,11 @@ use tokio::time::{sleep, timeout};
 
 use super::directory::{PORT_OFFSET_MAX, Ports};
 use crate::admin::group_client::AdminClient;
-use crate::client_command::DEFAULT_NAME_SERVER;
 use crate::config::{BrokerArgs, Config, ConfigError, SettingFlags, Sources};
 use crate::output::print_line;
 use crate::security::setup::{NODE_FILES, NODE_SETTINGS, SecurityFolder};
 use crate::security::world_of_node;
+use crate::target::DEFAULT_NAME_SERVER;
 
 /// The addresses are printed after this time even if no route has appeared, as happens if topics are not created automatically.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -15,7 +15,7 @@ use crate::secret_file::{new_secret, write_private};
 use crate::security::SecurityArgs;
 use crate::security::setup::SecurityFolder;
 
-pub(super) const NODES: [u16; 3] = [1, 2, 3];
+pub(crate) const NODES: [u16; 3] = [1, 2, 3];
 /// The largest offset with which the ports of all nodes and groups are below 65,536.
 pub(super) const PORT_OFFSET_MAX: i64 = 65_535 - 11_191;
 /// The files beside the nodes' own. `founded` and `supervised` are empty, and mean something by existing.
@@ -24,7 +24,7 @@ const OPTION_FILES: [&str; 8] =
 
 /// The ports of the nodes on this machine.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ports {
+pub(crate) struct Ports {
     pub(super) offset: u16,
 }
 
@@ -46,7 +46,7 @@ impl Ports {
         self.address(9875 + node)
     }
 
-    pub(super) fn admin(self, node: u16) -> SocketAddr {
+    pub(crate) fn admin(self, node: u16) -> SocketAddr {
         self.address(8080 + node)
     }
 
@@ -60,7 +60,7 @@ impl Ports {
         ]
     }
 
-    pub(super) fn name_servers(self) -> String {
+    pub(crate) fn name_servers(self) -> String {
         NODES.map(|node| self.name_server(node).to_string()).join(";")
     }
 }
@@ -73,16 +73,16 @@ pub(super) struct UpOptions<'a> {
     pub(super) flags: &'a [OsString],
 }
 
-pub(super) struct TrialDirectory {
+pub(crate) struct TrialDirectory {
     /// An absolute path.
     pub(super) path: PathBuf,
-    pub(super) ports: Ports,
+    pub(crate) ports: Ports,
     pub(super) security: SecurityFolder,
 }
 
 impl TrialDirectory {
     /// Without `port_offset`, the ports are those of the group that was started in `path`, or the usual ones.
-    pub(super) fn new(path: &std::path::Path, port_offset: Option<u16>) -> anyhow::Result<Self> {
+    pub(crate) fn new(path: &std::path::Path, port_offset: Option<u16>) -> anyhow::Result<Self> {
         let path: PathBuf = std::path::absolute(path).context("--dir")?.components().collect();
         ensure!(path.parent().is_some(), "--dir cannot be the root directory");
         let stored =

@@ -16,7 +16,7 @@
 
 mod cluster;
 mod dev;
-mod directory;
+pub(crate) mod directory;
 mod processes;
 mod status;
 

@@ -92,7 +92,7 @@ impl TrialDirectory {
         stat.is_none_or(|stat| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('Z')))
     }
 
-    pub(super) fn running_nodes(&self) -> Vec<u16> {
+    pub(crate) fn running_nodes(&self) -> Vec<u16> {
         NODES.into_iter().filter(|node| self.node_pid(*node).is_some()).collect()
     }
 

@@ -54,6 +54,7 @@ impl Folder {
         command.args(arguments.split_whitespace()).current_dir(self.dir.path()).env("HOME", self.dir.path());
         command
             .env_remove("RAFTMQ_LOG")
+            .env_remove("XDG_CONFIG_HOME")
             .env_remove("RAFTMQ_BIN")
             .envs(self.login.clone())
             .stdin(Stdio::null());

@@ -67,6 +67,7 @@ mod several_groups;
 mod shared_address;
 mod supervised;
 mod systemd_unit;
+mod targets;
 mod tenants;
 mod upgrade;
 

@@ -198,7 +198,7 @@ fn metrics_count_each_message_once_over_all_nodes() {
         assert!(sum_of_samples(&group, name, "") > 0.0, "{name}");
     }
     folder.expect(&format!("config set max_message_size 2 --addr {admin}"), 0, "broker-a has");
-    folder.expect(&format!("send Orders coffee {namesrv}"), 1, "not stored");
+    folder.expect(&format!("send Orders coffee {namesrv}"), 2, "not stored");
     expect_sum("raftmq_refused_sends_total", "reason=\"invalid\"", 1.0);
 }
 

@@ -29,11 +29,11 @@ fn run_successfully(name_servers: &str, arguments: &[&str], input: &[u8]) -> Str
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Runs `raftmq` and asserts that it exits with code 1, with `reason` on standard error and nothing on standard output.
-fn expect_failure(name_servers: &str, arguments: &[&str], input: &[u8], reason: &str) {
+/// Runs `raftmq` and asserts that it ends with `status` and `reason`, and prints nothing on standard output.
+fn expect_failure(name_servers: &str, arguments: &[&str], input: &[u8], status: i32, reason: &str) {
     let output = run_raftmq(name_servers, arguments, input);
     let error = String::from_utf8_lossy(&output.stderr);
-    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0), "{arguments:?}: {error}");
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(status), 0), "{arguments:?}: {error}");
     assert!(error.contains(reason), "{arguments:?}: {error}");
 }
 
@@ -48,7 +48,7 @@ fn receive_prints_sent_messages_in_order_and_creates_no_group() {
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
     let servers = group.name_servers();
-    expect_failure(&servers, &["receive", "orders"], b"", "there is no topic orders");
+    expect_failure(&servers, &["receive", "orders"], b"", 3, "there is no topic orders");
 
     let text = "gr\u{fc}n \\ {\"a\": 1}";
     let sent = run_successfully(&servers, &["send", "orders", text, "--tag", "new", "--key", "k1 k2"], b"");
@@ -124,9 +124,9 @@ fn missing_name_server_and_large_message_are_reported() {
     let unused = PortBlock::reserve().unwrap();
     let nobody = unused.addr(PortKind::NameServer).to_string();
     for arguments in [&["send", "orders", "one"][..], &["receive", "orders"]] {
-        expect_failure(&nobody, arguments, b"", "name another with --namesrv");
+        expect_failure(&nobody, arguments, b"", 5, "name another with --namesrv");
     }
     let large = vec![b'x'; 4 * 1024 * 1024 + 1];
-    expect_failure(&nobody, &["send", "orders", "-"], &large, "larger than 4 MiB");
-    expect_failure(&nobody, &["send", "orders", "-"], b"", "the message is empty");
+    expect_failure(&nobody, &["send", "orders", "-"], &large, 2, "larger than 4 MiB");
+    expect_failure(&nobody, &["send", "orders", "-"], b"", 2, "the message is empty");
 }

@@ -1,0 +1,123 @@
+//! Runs every documented command against a cluster behind a mapped port, beside another one that must not
+//! hear of it.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::Stdio;
+
+use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, PortBlock, PortKind};
+use serde_json::Value;
+
+use crate::folder::Folder;
+use crate::{TIMEOUT, share_machine};
+
+/// These commands talk to no node's HTTP port, or have no `--json`.
+const OTHER_COMMANDS: [&str; 7] =
+    ["context", "completion", "migrate", "cluster drain", "backup", "restore", "log"];
+
+/// Returns the words of each command in the table of tasks, which has an example of every command.
+fn documented_commands() -> Vec<Vec<&'static str>> {
+    let tasks = include_str!("../../../docs/cli.md").split("\n## Tasks").nth(1).unwrap();
+    let rows = tasks.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| task"));
+    let lines = rows.filter_map(|row| row.split(" | `").nth(1)?.split('`').next());
+    let words = |line: &'static str| {
+        let parts = line.split('\'').enumerate();
+        parts.flat_map(|(at, part)| if at % 2 == 1 { vec![part] } else { part.split_whitespace().collect() })
+    };
+    let own = lines.filter(|line| !OTHER_COMMANDS.iter().any(|other| line.starts_with(other)));
+    own.map(|line| words(line).filter(|word| *word != "--json").collect()).collect()
+}
+
+/// Maps a port to a node, and answers in chunks as proxies do. From outside, the addresses that the nodes
+/// report belong to `other`.
+fn map_port(node: SocketAddr, reported: Vec<String>, other: SocketAddr) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mapped = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let Ok(mut inner) = TcpStream::connect(node) else { return };
+            let mut upwards = (client.try_clone().unwrap(), inner.try_clone().unwrap());
+            std::thread::spawn(move || std::io::copy(&mut upwards.0, &mut upwards.1));
+            let mut answer = String::new();
+            inner.read_to_string(&mut answer).unwrap();
+            let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+            let body =
+                reported.iter().fold(body.to_owned(), |body, own| body.replace(own, &other.to_string()));
+            let status = head.lines().next().unwrap();
+            let chunks = format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
+            write!(client, "{status}\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}").unwrap();
+        }
+    });
+    mapped
+}
+
+#[test]
+fn commands_reach_only_their_target_and_end_as_the_table_says() {
+    let _shared = share_machine();
+    let mut group = Group::start(&GroupOptions::default()).unwrap();
+    group.wait_all_caught_up(TIMEOUT).unwrap();
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    other.set_nonblocking(true).unwrap();
+    let other_addr = other.local_addr().unwrap();
+    let ports = [PortKind::Admin, PortKind::NameServer];
+    let reported =
+        NODE_IDS.into_iter().flat_map(|id| ports.map(|kind| group.node(id).addr(kind).to_string()));
+    let mapped = map_port(group.node(3).addr(PortKind::Admin), reported.collect(), other_addr);
+    let unused = PortBlock::reserve().unwrap();
+    let nobody = unused.addr(PortKind::Admin).to_string();
+    let folder = Folder::new();
+    folder.expect(&format!("context add mapped --addr {mapped}"), 0, "mapped");
+    folder.expect(&format!("context add other --addr {other_addr} --namesrv {other_addr}"), 0, "other");
+    folder.expect("context select other", 0, "* other");
+    folder.expect("member transfer 1 --context mapped", 0, "leader");
+    folder.expect("member remove 9 --context mapped", 3, "no member");
+    folder.expect("config set retention_hours 500 --context mapped", 0, "has retention_hours = 500");
+    folder.expect("cluster finish-upgrade --context mapped", 2, "node 1, which leads");
+    folder.expect("admin health --context mapped", 0, "ok");
+
+    let mut done = 0;
+    for (turn, mut words) in documented_commands().into_iter().enumerate() {
+        let is_client = words[0] == "message" && ["send", "receive"].contains(&words[1]);
+        words.push("--json");
+        words.extend((!is_client).then_some("--yes"));
+        // No node 4 will come.
+        words.extend((words[0] == "member").then_some("--force"));
+        let mut command = folder.command("");
+        command.args(&words).env("RAFTMQ_CLIENT_ADDR", other_addr.to_string());
+        match turn % 3 {
+            0 => command.args(["--addr", &mapped]),
+            1 => command.args(["--context", "mapped"]),
+            _ => command.env("RAFTMQ_CLIENT_ADDR", &mapped),
+        };
+        let output = command.output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        match output.status.code().unwrap() {
+            0 => done += usize::from(serde_json::from_slice::<Value>(&output.stdout).unwrap().is_object()),
+            2 => assert!(is_client && error.contains("--namesrv"), "{words:?}: {error}"),
+            status => assert!([3, 6].contains(&status) && !error.contains("{\""), "{words:?}: {output:?}"),
+        }
+        assert!(other.accept().is_err(), "{words:?} has reached the other cluster");
+        let output = folder.command("").args(&words).args(["--addr", &nobody]).output().unwrap();
+        assert_eq!(output.status.code(), Some(5), "{words:?}: {output:?}");
+    }
+    assert!(done >= 20, "only {done} commands have succeeded");
+}
+
+#[test]
+fn group_consumes_only_the_messages_that_were_read() {
+    let _shared = share_machine();
+    let mut group = Group::start(&GroupOptions::default()).unwrap();
+    group.wait_all_caught_up(TIMEOUT).unwrap();
+    let mut folder = Folder::new();
+    folder.set_variable("RAFTMQ_CLIENT_ADDR", &group.node(1).addr(PortKind::Admin).to_string());
+    std::fs::write(folder.path("lines"), (0..50).map(|n| format!("m{n}\r")).collect::<String>()).unwrap();
+    folder.expect("topic create T --queues 1", 0, "created");
+    crate::folder::wait_until("the route", || folder.run("receive T").0 == 0);
+    folder.expect("send T --file lines --queue broker-a/0", 0, "offset 49");
+    let mut receiver = folder.command("receive T --group g").stdout(Stdio::piped()).spawn().unwrap();
+    let first = BufReader::new(receiver.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    assert!(receiver.wait().unwrap().success() && first.starts_with("m0\t"));
+    assert_eq!(folder.expect("receive T --group g --limit 2", 0, "m1\t").matches('\t').count(), 2);
+    assert_eq!(folder.expect("receive T --group g", 0, "m3\t").matches('\t').count(), 47);
+    folder.expect("receive Unknown", 3, "there is no topic");
+}

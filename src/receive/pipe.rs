@@ -1,0 +1,54 @@
+//! Waits until the program behind a pipe has read a line. A pipe buffers hundreds of lines, which a group
+//! would otherwise count as consumed although `head` has ended before them.
+
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use rustix::fs::{FileType, fstat};
+use rustix::io::ioctl_fionread;
+use tokio::io::Interest;
+use tokio::net::unix::pipe::Sender;
+use tokio::time::{Instant, timeout};
+
+/// A waiting reader takes a line within this time, which is too short for a sleep.
+const SPIN_TIME: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// A program that reads nothing for this long may be waiting for the end of this one, so it is not waited for.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct OutputPipe {
+    /// `None` if standard output is no pipe.
+    pipe: Option<Sender>,
+    has_been_read: bool,
+}
+
+impl OutputPipe {
+    pub(super) fn new() -> Self {
+        let is_pipe = fstat(io::stdout()).is_ok_and(|own| FileType::from_raw_mode(own.st_mode).is_fifo());
+        let pipe = is_pipe.then(|| io::stdout().as_fd().try_clone_to_owned().ok()).flatten();
+        // Nothing is written through this sender, so the pipe can stay a blocking one.
+        let pipe = pipe.and_then(|own| Sender::from_owned_fd_unchecked(own).ok());
+        Self { pipe, has_been_read: false }
+    }
+
+    /// # Errors
+    /// The reader has ended without reading everything.
+    pub(super) async fn wait_until_read(&mut self) -> io::Result<()> {
+        let Some(pipe) = &self.pipe else { return Ok(()) };
+        let began = Instant::now();
+        let mut is_closed = false;
+        while ioctl_fionread(pipe)? > 0 {
+            if is_closed {
+                return Err(ErrorKind::BrokenPipe.into());
+            } else if !self.has_been_read && began.elapsed() > FIRST_READ_TIMEOUT {
+                self.pipe = None;
+                return Ok(());
+            } else if began.elapsed() > SPIN_TIME {
+                is_closed = timeout(POLL_INTERVAL, pipe.ready(Interest::ERROR)).await.is_ok();
+            }
+        }
+        self.has_been_read = true;
+        Ok(())
+    }
+}

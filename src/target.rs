@@ -1,0 +1,156 @@
+//! Decides which cluster a command talks to. The first of these counts: a flag, a variable, the selected
+//! context, a running trial group in the current folder, the default address.
+
+use std::path::Path;
+
+use clap::Args;
+use raftmq_api::{Problem, ProblemKind};
+use raftmq_world::World;
+
+use crate::admin::group_client::AdminClient;
+use crate::commands::remote::first_answering;
+use crate::contexts::Contexts;
+use crate::security::{CLIENT_VARIABLE_PREFIX, ClientLogin};
+use crate::trial::directory::{NODES, TrialDirectory};
+
+const DEFAULT_ADDRESS: &str = "127.0.0.1:8081";
+pub(crate) const DEFAULT_NAME_SERVER: &str = "127.0.0.1:9876";
+pub(crate) const DEFAULT_TRIAL_FOLDER: &str = ".cluster";
+
+// The flags that name a cluster.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct TargetArgs {
+    /// The HTTP addresses of nodes; the first that answers is used. Default: see `raftmq context show`
+    #[arg(long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',')]
+    pub(crate) addr: Vec<String>,
+    /// Use the addresses and the login of this context
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) context: Option<String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Target {
+    /// There is at least one.
+    pub(crate) addresses: Vec<String>,
+    /// `None` if a node has to name them.
+    name_servers: Option<String>,
+    /// Says where the addresses come from.
+    pub(crate) origin: String,
+    /// Its network has the login.
+    pub(crate) world: World,
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(format!("{CLIENT_VARIABLE_PREFIX}{name}")).ok().filter(|value| !value.trim().is_empty())
+}
+
+/// Reads a list of addresses, which may be URLs. An empty one is an error, as a script's unset variable must
+/// not select the default cluster.
+pub(crate) fn parse_addresses(list: &str) -> Result<Vec<String>, Problem> {
+    let bare =
+        |url: &str| url.rsplit("://").next().unwrap_or_default().trim().trim_end_matches('/').to_owned();
+    let addresses: Vec<_> = list.split([',', ';']).map(bare).filter(|address| !address.is_empty()).collect();
+    let has_port = |own: &String| own.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if addresses.is_empty() || !addresses.iter().all(has_port) {
+        return Err(ProblemKind::Invalid.with(format!("{list:?} is no address: write HOST:PORT")));
+    }
+    Ok(addresses)
+}
+
+impl TargetArgs {
+    pub(crate) fn is_named(&self) -> bool {
+        !self.addr.is_empty() || self.context.is_some()
+    }
+
+    /// Returns these flags, or the addresses if the flags name no cluster.
+    pub(crate) fn or_addresses(&self, addresses: &[String]) -> Self {
+        if self.is_named() { self.clone() } else { Self { addr: addresses.to_vec(), context: None } }
+    }
+
+    pub(crate) fn resolve(&self, world: &World) -> anyhow::Result<Target> {
+        let of_variables = |addresses: Vec<String>, name_servers: Option<String>, origin: &str| {
+            let world = ClientLogin::of_environment().apply(world)?;
+            anyhow::Ok(Target { addresses, name_servers, origin: origin.to_owned(), world })
+        };
+        let flag = (!self.addr.is_empty()).then(|| parse_addresses(&self.addr.join(","))).transpose()?;
+        if let Some(name) = &self.context {
+            let target = Target::of_context(name, world)?;
+            return Ok(Target { addresses: flag.unwrap_or(target.addresses), ..target });
+        }
+        if let Some(addresses) = flag {
+            return of_variables(addresses, None, "a flag");
+        }
+        if let Some(list) = variable("ADDR") {
+            return of_variables(parse_addresses(&list)?, variable("NAMESRV"), "RAFTMQ_CLIENT_ADDR");
+        }
+        if let Some(name) = variable("CONTEXT").or(Contexts::read()?.selected) {
+            return Target::of_context(&name, world);
+        }
+        let trial = TrialDirectory::new(Path::new(DEFAULT_TRIAL_FOLDER), None).ok();
+        match trial.filter(|trial| !trial.running_nodes().is_empty()) {
+            Some(trial) => {
+                of_variables(trial_addresses(&trial), Some(trial.ports.name_servers()), ".cluster")
+            }
+            None => of_variables(vec![DEFAULT_ADDRESS.to_owned()], None, "the default"),
+        }
+    }
+
+    /// Returns the name servers and the login for a command that is an ordinary client.
+    pub(crate) async fn for_client(
+        &self,
+        flag: Option<&str>,
+        world: &World,
+    ) -> anyhow::Result<(String, World)> {
+        // The login of a selected context is not for the servers that a flag or a variable names.
+        let named = flag.map(str::to_owned).or(variable("NAMESRV").filter(|_| self.addr.is_empty()));
+        if let Some(list) = named.filter(|_| self.context.is_none()) {
+            return Ok((list, ClientLogin::of_environment().apply(world)?));
+        }
+        let target = self.resolve(world)?;
+        match flag.map(str::to_owned).or(target.name_servers.clone()) {
+            Some(list) => Ok((list, target.world)),
+            None => Ok((target.ask_for_name_servers().await?, target.world)),
+        }
+    }
+}
+
+pub(crate) fn trial_addresses(trial: &TrialDirectory) -> Vec<String> {
+    NODES.map(|node| trial.ports.admin(node).to_string()).into()
+}
+
+impl Target {
+    fn of_context(name: &str, world: &World) -> anyhow::Result<Self> {
+        let context = Contexts::read()?.get(name)?.clone();
+        Ok(Self {
+            addresses: parse_addresses(&context.addr.join(","))?,
+            name_servers: context.namesrv,
+            origin: format!("the context {name}"),
+            world: context.login.apply(world)?,
+        })
+    }
+
+    /// Returns a client for the paths of the first node that answers.
+    pub(crate) async fn node(&self, broker: Option<String>) -> Result<AdminClient<'_>, Problem> {
+        let network = &*self.world.network;
+        Ok(AdminClient { network, addr: first_answering(network, &self.addresses).await?, broker })
+    }
+
+    async fn ask_for_name_servers(&self) -> anyhow::Result<String> {
+        const REMEDY: &str = "name the name servers with --namesrv, RAFTMQ_CLIENT_NAMESRV or a context";
+        if self.addresses[0] == DEFAULT_ADDRESS {
+            return Ok(DEFAULT_NAME_SERVER.to_owned());
+        }
+        let node = self.node(None).await?;
+        let cluster = node.fetch_cluster(&node.addr).await.map_err(|error| error.context(REMEDY))?;
+        cluster.check_reached_directly(&node.addr, REMEDY)?;
+        let host = node.addr.rsplit_once(':').unwrap_or_default().0;
+        // A node calls the name server on its own host by a loopback address.
+        let from_here = |address: &String| match address.rsplit_once(':') {
+            Some(("127.0.0.1" | "localhost" | "[::1]" | "0.0.0.0" | "[::]", port)) => {
+                format!("{host}:{port}")
+            }
+            _ => address.clone(),
+        };
+        Ok(cluster.name_servers.iter().map(from_here).collect::<Vec<_>>().join(";"))
+    }
+}
