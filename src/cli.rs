@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use raftmq_bench::BenchArgs;
 
-use crate::admin_command::AdminArgs;
 use crate::backup::copy::BackupArgs;
 use crate::backup::restore::RestoreArgs;
 use crate::commands::examples::with_examples;
@@ -22,6 +21,7 @@ use crate::member_command::MemberArgs;
 use crate::migrate_command::MigrateAction;
 use crate::receive::ReceiveArgs;
 use crate::recover::RecoverArgs;
+use crate::released::commands::AdminArgs;
 use crate::security::SecurityArgs;
 use crate::security::cert_command::CertArgs;
 use crate::send::SendArgs;
@@ -37,7 +37,7 @@ const COMMANDS_BY_TASK: [(&str, &str); 10] = [
     ("Operate a cluster", "cluster, member, settings, user"),
     ("Set up a host", "init, config, cert, completion"),
     ("Run a node", "broker, supervise, namesrv"),
-    ("Examine a node", "doctor, admin, log"),
+    ("Examine a node", "doctor, log"),
     ("Protect data", "backup, restore, recover"),
     ("Move from RocketMQ", "migrate"),
 ];
@@ -89,7 +89,7 @@ pub(crate) enum RoleArgs {
     Supervise(SuperviseArgs),
     /// Run only a name server
     Namesrv(Box<NamesrvArgs>),
-    /// Check, show and explain settings, change those of a running group, or import users
+    /// Check, show and explain settings, or import RocketMQ's settings and users
     #[command(subcommand)]
     Config(ConfigAction),
     /// Name clusters, and select the one that commands talk to
@@ -99,8 +99,9 @@ pub(crate) enum RoleArgs {
     #[command(flatten)]
     Noun(Box<Noun>),
     /// Query a member's admin API
+    #[command(hide = true)]
     Admin(AdminArgs),
-    /// List a group's members, add or remove nodes, or transfer leadership
+    /// List a broker group's members, add or remove nodes, or transfer leadership
     Member(MemberArgs),
     /// List, add, change or remove users and their permissions
     User(Box<UserArgs>),
@@ -111,9 +112,9 @@ pub(crate) enum RoleArgs {
     /// Move the topics of a running RocketMQ cluster to a RaftMQ group, or back, while clients go on
     #[command(subcommand)]
     Migrate(Box<MigrateAction>),
-    /// Copy running groups to a directory or to S3-compatible storage, or bring such a copy up to date
+    /// Copy running broker groups to a directory or to S3-compatible storage, or update such a copy
     Backup(BackupArgs),
-    /// Make the first member of a new group from a backup, or get one topic back
+    /// Make the first member of a new broker group from a backup, or get one topic back
     Restore(RestoreArgs),
     /// Verify or print the log of a stopped member, a running member or a backup
     Log(LogArgs),

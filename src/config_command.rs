@@ -1,18 +1,17 @@
-//! `raftmq config`: checks, shows and explains settings, and changes those of a running group.
+//! `raftmq config`: checks, shows and explains settings, and imports RocketMQ's files.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use raftmq_access::decode_text;
-use raftmq_api::{ChangeSetting, Request};
 use raftmq_store::Identity;
 use raftmq_world::World;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::admin::group_client::AdminClient;
-use crate::commands::operator::{CommonArgs, Operator, print_json};
+use crate::commands::operator::print_json;
 use crate::config::file::read_text;
 use crate::config::import::Import;
 use crate::config::settings::{SETTINGS, Scope, Setting};
@@ -21,8 +20,8 @@ use crate::config::{
 };
 use crate::member_config::{MemberConfig, read_secret};
 use crate::output::print_line;
+use crate::released::commands::{SetArgs, set_config};
 use crate::security::{Security, read_initial_users, world_of_node};
-use crate::target::TargetArgs;
 use crate::user_command::{GroupSelection, import_users};
 
 /// The actions of `raftmq config`.
@@ -46,7 +45,8 @@ pub(crate) enum ConfigAction {
         #[arg(allow_hyphen_values = true)]
         key: Option<String>,
     },
-    /// Change a setting of running groups
+    /// Change a setting of running brokers, as `settings set` does
+    #[command(hide = true)]
     Set(SetArgs),
     /// Convert a broker.conf and a namesrv.conf to a raftmq.toml, or import the accounts of a plain_acl.yml into running groups
     ///
@@ -69,22 +69,6 @@ pub(crate) struct ImportArgs {
     groups: GroupSelection,
 }
 
-#[derive(Args, Clone, Debug)]
-pub(crate) struct SetArgs {
-    /// The key of a group's setting, such as retention_hours
-    key: String,
-    /// The new value
-    value: String,
-    #[command(flatten)]
-    target: TargetArgs,
-    /// Do not ask at a terminal
-    #[arg(long, short, global = true)]
-    yes: bool,
-    /// Only this broker group. Default: all of the cluster
-    #[arg(long, value_name = "NAME")]
-    broker: Option<String>,
-}
-
 pub(crate) async fn run(action: &ConfigAction, world: &World) -> anyhow::Result<()> {
     let resolve = |flags: &SettingFlags| Sources::read(flags.clone(), true)?.resolve();
     match action {
@@ -96,7 +80,7 @@ pub(crate) async fn run(action: &ConfigAction, world: &World) -> anyhow::Result<
             let of_rocketmq = SETTINGS.iter().find(|setting| !key.is_empty() && setting.rocketmq == key);
             Ok(print_line(document::explain(of_rocketmq.map_or_else(|| find(key), Ok)?))?)
         }
-        ConfigAction::Set(args) => set(args, world).await,
+        ConfigAction::Set(args) => set_config(args, world).await,
         ConfigAction::Import(args) => import(args, world).await,
     }
 }
@@ -213,25 +197,6 @@ pub(crate) async fn group_differences(config: &Config, world: &World) -> anyhow:
         differences.extend(given.iter().filter_map(|value| value.difference(&name, &current)));
     }
     Ok(differences)
-}
-
-async fn set(args: &SetArgs, world: &World) -> anyhow::Result<()> {
-    let given =
-        Assignment { setting: find(&args.key)?, value: args.value.clone().into(), origin: Origin::Flag };
-    given.group_value().map_err(ConfigError::from)?;
-    let common = CommonArgs { target: args.target.clone(), yes: args.yes, ..CommonArgs::default() };
-    let operator = Operator::new(&common, world)?;
-    let key = given.setting.key;
-    let request = Request::from(ChangeSetting {
-        key: key.into(),
-        value: args.value.clone(),
-        broker: args.broker.clone(),
-    });
-    let done = operator.change_patiently(&request).await?;
-    for name in done.context("the brokers are of an earlier release: upgrade them, or use mqadmin")?.brokers {
-        print_line(format_args!("{name} has {key} = {}", given.toml_value()))?;
-    }
-    Ok(())
 }
 
 /// Returns true for a file of accounts, which has a YAML name or one of the two keys of such a file.

@@ -88,7 +88,10 @@ pub(crate) fn run(args: &ContextArgs, world: &World) -> anyhow::Result<()> {
 fn list(all: &Contexts, is_json: bool) -> anyhow::Result<()> {
     let is_selected = |name: &String| all.selected.as_ref() == Some(name);
     if is_json {
-        let item = |(name, own): (&String, &Context)| json!({ "name": name, "is_selected": is_selected(name), "addr": own.addr, "namesrv": own.namesrv });
+        let item = |(name, own): (&String, &Context)| {
+            let Context { addr, namesrv, .. } = own;
+            json!({ "name": name, "is_selected": is_selected(name), "addr": addr, "namesrv": namesrv })
+        };
         return print_json(&json!({ "items": all.contexts.iter().map(item).collect::<Value>() }));
     }
     if all.contexts.is_empty() {

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::group_client::AdminClient;
 use crate::config::BrokerArgs;
-use crate::member_command::set_role;
 
 /// The names of the two copies of the settings in the data directory. Earlier releases write only the first.
 const SETTINGS_FILES: [&str; 2] = ["joined", "joined.copy"];
@@ -120,6 +119,22 @@ fn write_settings(disk: &dyn Disk, dir: &Path, joined: &JoinedGroup) -> anyhow::
         disk.replace(&path, text.as_bytes()).with_context(|| format!("write {}", path.display()))?;
     }
     Ok(())
+}
+
+/// Sets the desired role of a node through any member's admin API: `voter`, `learner` or `nothing`. The group then changes its
+/// membership by itself.
+///
+/// # Errors
+/// The member does not answer or knows no leader, or the leader refuses the role.
+pub async fn set_role(
+    network: &dyn raftmq_world::Network,
+    addr: &str,
+    broker_name: &str,
+    (node, role): (u64, &str),
+) -> anyhow::Result<()> {
+    let client = AdminClient { network, addr: addr.to_owned(), broker: Some(broker_name.to_owned()) };
+    let body = serde_json::json!({ "seat": role });
+    client.request_leader("POST", &format!("/members/{node}"), &body).await.map(drop)
 }
 
 /// Asks the group, through the admin API at `addr`, to add this node, and returns the group's settings.

@@ -11,7 +11,7 @@
 //! | `kv` | the KV configuration of a node's name server |
 //! | `join` | fetches the settings of a group that this node joins |
 //! | `occupied` | waits until an earlier process has released addresses and directories |
-//! | `admin`, `admin_command` | the HTTP admin API; the command that prints one node's answers |
+//! | `admin`, `released` | the HTTP admin API; the paths and commands that stay for earlier releases' users |
 //! | `target`, `contexts`, `context_command` | the cluster that a command talks to; named clusters |
 //! | `commands` | the commands for topics, groups, messages and the other objects of a cluster |
 //! | `send`, `receive` | the commands that send a message and print a topic's messages |
@@ -43,7 +43,6 @@
 )]
 
 mod admin;
-mod admin_command;
 mod backup;
 mod causes;
 mod cli;
@@ -75,6 +74,7 @@ mod output;
 mod private_data;
 mod receive;
 mod recover;
+mod released;
 mod roles;
 mod secret_file;
 mod security;
@@ -88,8 +88,8 @@ mod watchdog;
 
 pub use cli::Cli;
 pub use config::BrokerArgs;
+pub use join::set_role;
 pub use member::MemberEnd;
-pub use member_command::set_role;
 pub use node::{Node, requires_restart};
 pub use raftmq_raft::{Role, RoleState, StopReason};
 pub use roles::{run, run_in};

@@ -1,28 +1,24 @@
 //! `raftmq member`: lists and changes the members of a group.
 
-use std::time::Duration;
-
 use clap::Subcommand;
 use raftmq_api::text::name_of;
 use raftmq_api::{
     Broker, GetBroker, Member, MemberRole, MemberState, ProblemKind, Request, SetMember, TransferLeadership,
     split_answer,
 };
-use raftmq_world::{Network, World};
+use raftmq_world::World;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::admin::group_client::{AdminClient, ClusterResponse, MemberEntry};
+use crate::admin::group_client::{
+    AdminClient, ClusterResponse, ELECTION_TIMEOUT, MemberEntry, POLL_INTERVAL,
+};
 use crate::commands::operator::{CommonArgs, Operator, print_json};
 use crate::commands::remote::EARLIER_RELEASE;
 use crate::commands::terminal::note;
 use crate::output::print_line;
 use crate::target::TargetArgs;
 
-/// The interval at which the progress of a change is checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The wait for a change ends if the group has had no leader for this long.
-const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 /// A learner with at most this many missing entries counts as caught up, because under load some entries are always in transit.
 const LEARNER_LAG_MAX: u64 = 100;
 
@@ -63,27 +59,12 @@ enum MemberAction {
     Promote { node: u64 },
     /// Make a voter a learner
     Demote { node: u64 },
-    /// Remove a node from the group. It can be stopped afterwards
+    /// Remove a node from the broker group. It can be stopped afterwards
     Remove { node: u64 },
     /// Replace one node by another one. The old node leaves once the new one votes
     Replace { node: u64, by: u64 },
     /// Transfer leadership to another node
     Transfer { node: u64 },
-}
-
-/// Sets the desired role of a node through any member's admin API: `voter`, `learner` or `nothing`. The group then changes its
-/// membership by itself.
-///
-/// # Errors
-/// The member does not answer or knows no leader, or the leader refuses the role.
-pub async fn set_role(
-    network: &dyn Network,
-    addr: &str,
-    broker_name: &str,
-    (node, role): (u64, &str),
-) -> anyhow::Result<()> {
-    let client = AdminClient { network, addr: addr.to_owned(), broker: Some(broker_name.to_owned()) };
-    client.send_to_leader(&format!("/members/{node}"), &json!({ "seat": role })).await
 }
 
 /// Executes `raftmq member`, and prints the progress of a change until it is complete.
@@ -100,15 +81,15 @@ pub(crate) async fn run(args: &MemberArgs, world: &World) -> anyhow::Result<()> 
         MemberAction::Remove { node } | MemberAction::Replace { node, .. } => Some(node),
         _ => None,
     };
-    if let MemberAction::Remove { node } = args.action {
+    if let MemberAction::Remove { node } | MemberAction::Demote { node } | MemberAction::Promote { node } =
+        args.action
+    {
         group.check_known(node).await?;
     }
     if leaving.is_some() || matches!(args.action, MemberAction::Demote { .. }) {
         operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
     }
-    if operator.change_patiently(&request).await?.is_none() {
-        group.change_at_leader(request).await?;
-    }
+    operator.change(&request).await?;
     if args.force {
         return if args.json { group.print(true).await } else { Ok(()) };
     }
@@ -143,7 +124,7 @@ impl Group<'_> {
 
     /// Returns the members, also while there is no leader.
     async fn state(&self) -> anyhow::Result<ClusterResponse> {
-        let Some(broker) = self.fetch().await? else { return Ok(self.client.own_leader().await?.0) };
+        let Some(broker) = self.fetch().await? else { return Ok(self.client.leader().await?.0) };
         let entry = |member: Member| MemberEntry {
             id: member.node,
             raft: member.raft_address,
@@ -171,24 +152,13 @@ impl Group<'_> {
         Err(ProblemKind::NotFound.with(problem).into())
     }
 
-    /// Makes a change in the way that every release knows.
-    async fn change_at_leader(&self, request: Request) -> anyhow::Result<()> {
-        let Request::SetMember(SetMember { node, role, replaces, force, .. }) = request else {
-            let node = &request.parameters()["node"];
-            return self.client.send_to_leader("/leader", &json!({ "node": node })).await;
-        };
-        let seat = if role == MemberRole::Removed { "nothing".to_owned() } else { name_of(&role) };
-        let body = json!({ "seat": seat, "replaces": replaces, "force": force });
-        self.client.send_to_leader(&format!("/members/{node}"), &body).await
-    }
-
     async fn wait_for(&self, action: &MemberAction, is_json: bool) -> anyhow::Result<()> {
         let mut last_status = String::new();
         let mut led_at = Instant::now();
         loop {
             let state = self.state().await?;
             match action.pending_status(&state) {
-                _ if state.leader_id.is_none() && led_at.elapsed() > LEADERLESS_MAX => {
+                _ if state.leader_id.is_none() && led_at.elapsed() > ELECTION_TIMEOUT => {
                     let problem = format!("the change is accepted, but {} has no leader now", self.broker);
                     return Err(ProblemKind::OutcomeUnknown.with(problem).into());
                 }
@@ -277,7 +247,7 @@ fn print_members(members: &[MemberEntry]) -> anyhow::Result<()> {
     let width = members.iter().map(|member| member.raft.len()).fold(22, usize::max);
     print_line(format_args!("{node:<5} {role:<9} {votes:<8}{behind:<8} {raft:<width$}  admin"))?;
     for member @ MemberEntry { id, raft, role, voter, online, lag, .. } in members {
-        let role = if *online == Some(false) { "away" } else { role };
+        let role = if *online == Some(false) { "down" } else { role };
         let behind = lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string());
         let (votes, admin) =
             (if *voter { "yes" } else { "no" }, member.admin_address().unwrap_or("-".to_owned()));

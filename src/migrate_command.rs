@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use raftmq_api::ProblemKind;
 use raftmq_api::text::one_line;
 use raftmq_client::parse_name_servers;
-use raftmq_migrate::{Migration, Options};
+use raftmq_migrate::{Migration, NoAnswer, Options};
 use raftmq_world::World;
 
+use crate::commands::operator::print_json;
 use crate::commands::terminal::confirm;
 use crate::output::print_line;
 use crate::target::TargetArgs;
@@ -20,7 +22,13 @@ pub(crate) enum MigrateAction {
     /// Copy topics, groups and users, and send producers to the new broker. Run it again to continue
     Start(PlanArgs),
     /// Show what the old brokers still have, and what holds the migration up
-    Status(CommonArgs),
+    Status {
+        #[command(flatten)]
+        common: CommonArgs,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Send producers back to the old brokers
     Undo {
         #[command(flatten)]
@@ -118,6 +126,11 @@ impl CommonArgs {
 }
 
 impl MoveArgs {
+    /// Returns `None` if the flags name the name servers themselves.
+    pub(crate) fn target(&self) -> Option<&TargetArgs> {
+        self.common.from.is_none().then_some(&self.common.target)
+    }
+
     /// Returns these flags, with the addresses if they name no cluster.
     pub(crate) fn or_addresses(&self, addresses: &[String]) -> Self {
         let common = CommonArgs { target: self.common.target.or_addresses(addresses), ..self.common.clone() };
@@ -144,19 +157,22 @@ pub(crate) async fn run(action: &MigrateAction, world: &World) -> anyhow::Result
         MigrateAction::Undo { common, ignore_order } => {
             Options { ignores_order: *ignore_order, ..common.options() }
         }
-        MigrateAction::Status(common) => common.options(),
+        MigrateAction::Status { common, .. } => common.options(),
         MigrateAction::Finish { common, carry, .. } => Options { carries: *carry, ..common.options() },
     };
     let common = match action {
         MigrateAction::Plan(args) | MigrateAction::Start(args) => &args.how.common,
-        MigrateAction::Status(common)
+        MigrateAction::Status { common, .. }
         | MigrateAction::Undo { common, .. }
         | MigrateAction::Finish { common, .. } => common,
     };
     let (name_servers, world) = common.target.for_client(common.from.as_deref(), world).await?;
     let options = Options { name_servers: parse_name_servers(&name_servers), ..options };
     let print = |line: &str| print_line(one_line(line));
-    let mut migration = Migration::open(options, &world, &print).await?;
+    let mut migration = match Migration::open(options, &world, &print).await {
+        Err(error) if error.is::<NoAnswer>() => return Err(ProblemKind::Unavailable.with(error).into()),
+        opened => opened?,
+    };
     match action {
         MigrateAction::Plan(_) => migration.plan().await,
         MigrateAction::Start(args) => {
@@ -164,7 +180,8 @@ pub(crate) async fn run(action: &MigrateAction, world: &World) -> anyhow::Result
             args.how.common.confirm("These steps can be undone with `raftmq migrate undo`.")?;
             Box::pin(migration.start()).await
         }
-        MigrateAction::Status(_) => migration.status().await,
+        MigrateAction::Status { json: true, .. } => print_json(&migration.status_as_json().await?),
+        MigrateAction::Status { .. } => migration.status().await,
         MigrateAction::Undo { common, .. } => {
             common.confirm(&migration.describe_undo()?)?;
             Box::pin(migration.undo()).await

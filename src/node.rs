@@ -20,12 +20,12 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::admin::{self, AdminServer};
 use crate::config::BrokerArgs;
-use crate::join;
 use crate::kv::GroupKv;
 use crate::member::{Member, MemberEnd, NodeResources, StartFailure};
 use crate::member_config::{MemberConfig, read_secret};
 use crate::occupied;
 use crate::security::{Security, read_initial_users};
+use crate::{join, released};
 
 /// During startup, once one of this node's members has started, the node waits at most this long for the rest of them.
 const OTHER_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,7 +98,8 @@ impl Node {
         let operations = admin::web_host::new_admin(&members, args, resources.process.world().clone());
         resources.process.set_admin_handler(operations.handler());
         let history = raftmq_world::spawn(operations.clone().record_history());
-        let admin = bound.serve(&members, args, operations);
+        let released = released::routes(&members, operations.clone(), resources.process.world());
+        let admin = bound.serve(&members, args, operations, released);
         if let Some(exposure) = args.exposure() {
             tracing::warn!(event = "unsecured", "{exposure}");
         }
@@ -233,6 +234,9 @@ fn start_error(started: Vec<Result<(), StartFailure>>, restarts_itself: bool) ->
 pub fn requires_restart(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(StartError::RestartRequired(_)))
 }
+
+#[cfg(test)]
+mod http_tests;
 
 #[cfg(test)]
 mod tests {

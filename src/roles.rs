@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use raftmq_api::Problem;
 use raftmq_api::text::many_lines;
-use raftmq_bench::BenchArgs;
+use raftmq_bench::{BenchArgs, ServerFlag};
 use raftmq_namesrv::{KvFile, Namesrv};
 use raftmq_raft::StopReason;
 use raftmq_tls::PeerKind;
@@ -33,10 +33,11 @@ use crate::security::{self, Security, audit_files, cert_command};
 use crate::send;
 use crate::signals::{STOP_TIMEOUT, Signals, stop_time};
 use crate::supervise;
+use crate::target::TargetArgs;
 use crate::watchdog::{NETWORK_THREAD, SupervisorNotifier};
 use crate::{
-    admin_command, backup, client_command, config_command, context_command, doctor, init, log_command,
-    member_command, migrate_command, trial, user_command,
+    backup, client_command, config_command, context_command, doctor, init, log_command, member_command,
+    migrate_command, released, trial, user_command,
 };
 
 /// The exit status for invalid settings. It is that of invalid flags, after which systemd does not restart a node.
@@ -78,7 +79,6 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
     ) {
         restrict_new_files();
     }
-    let logged_in = || security::command_world(&world);
     match role {
         RoleArgs::Broker(flags) => run_broker_process(&resolve(flags.clone())?.args, None),
         RoleArgs::Dev(args) => {
@@ -98,7 +98,7 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
         RoleArgs::Context(args) => context_command::run(args, &world),
         RoleArgs::Doctor(args) => run_command(doctor::run(args, &world)),
         RoleArgs::Namesrv(args) => run_namesrv(args),
-        RoleArgs::Admin(args) => run_command(admin_command::run(args, &world)),
+        RoleArgs::Admin(args) => run_command(released::commands::run_admin(args, &world)),
         RoleArgs::Member(args) => run_command(member_command::run(args, &world)),
         RoleArgs::User(args) => run_command(user_command::run(args, &world)),
         RoleArgs::Noun(noun) => run_command(nouns::run((**noun).clone(), world.clone())),
@@ -108,16 +108,18 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
             Ok(print_line(String::from_utf8_lossy(&script))?)
         }
         RoleArgs::Cert(args) => cert_command::run(args, &world),
-        RoleArgs::Recover(args) => {
-            create_runtime(Some(1))?.block_on(recover::recover(args, &world, &logged_in()?))
-        }
+        RoleArgs::Recover(args) => create_runtime(Some(1))?.block_on(recover::recover(
+            args,
+            &world,
+            &security::command_world(&world)?,
+        )),
         RoleArgs::Migrate(action) => run_command(migrate_command::run(action, &world)),
         RoleArgs::Backup(args) => run_command(backup::copy::run(args, &world)),
         RoleArgs::Restore(args) => run_command(backup::restore::run(args, &world)),
         RoleArgs::Log(args) => run_command(log_command::run(args, &world)),
         RoleArgs::Send(args) => run_command(send::run(args, world.clone())),
         RoleArgs::Receive(args) => run_command(receive::run(args, world.clone())),
-        RoleArgs::Bench(args) => run_bench(args, &logged_in()?),
+        RoleArgs::Bench(args) => run_bench((**args).clone(), &world),
         RoleArgs::NullServer(args) => raftmq_bench::run_null_server(args.listen, &world),
     }
 }
@@ -223,9 +225,22 @@ fn run_command(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Res
 }
 
 /// Puts load on a broker and prints the measurements.
-fn run_bench(args: &BenchArgs, world: &World) -> anyhow::Result<()> {
+fn run_bench(mut args: BenchArgs, world: &World) -> anyhow::Result<()> {
     raise_file_limit();
-    raftmq_bench::run(args, world)
+    let world = match args.server_flag() {
+        Some(ServerFlag::NameServers(flag @ None)) => {
+            let found = create_runtime(Some(1))?.block_on(TargetArgs::default().for_client(None, world))?;
+            *flag = Some(found.0);
+            found.1
+        }
+        Some(ServerFlag::Grpc(flag @ None)) => {
+            let target = TargetArgs::default().resolve(world)?;
+            *flag = target.addresses.into_iter().next();
+            target.world
+        }
+        _ => security::command_world(world)?,
+    };
+    raftmq_bench::run(&args, &world)
 }
 
 async fn run_broker(args: &BrokerArgs, mut welcome: Option<trial::Welcome>) -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
 //! Decides which cluster a command talks to. The first of these counts: a flag, a variable, the selected
-//! context, a running trial group in the current folder, the default address.
+//! context, a trial group in the current folder, the default address.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use clap::Args;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_world::World;
 
-use crate::admin::group_client::AdminClient;
+use crate::admin::group_client::{AdminClient, is_loopback};
 use crate::commands::remote::first_answering;
 use crate::contexts::Contexts;
 use crate::security::{CLIENT_VARIABLE_PREFIX, ClientLogin};
@@ -75,7 +75,8 @@ impl TargetArgs {
         let flag = (!self.addr.is_empty()).then(|| parse_addresses(&self.addr.join(","))).transpose()?;
         if let Some(name) = &self.context {
             let target = Target::of_context(name, world)?;
-            return Ok(Target { addresses: flag.unwrap_or(target.addresses), ..target });
+            let Some(addresses) = flag else { return Ok(target) };
+            return Ok(Target { addresses, name_servers: None, origin: "a flag".to_owned(), ..target });
         }
         if let Some(addresses) = flag {
             return of_variables(addresses, None, "a flag");
@@ -87,11 +88,16 @@ impl TargetArgs {
             return Target::of_context(&name, world);
         }
         let trial = TrialDirectory::new(Path::new(DEFAULT_TRIAL_FOLDER), None).ok();
-        match trial.filter(|trial| !trial.running_nodes().is_empty()) {
+        // A stopped group counts too, or the commands meant for it would reach the default cluster.
+        match trial.filter(TrialDirectory::has_group) {
             Some(trial) => {
                 of_variables(trial_addresses(&trial), Some(trial.ports.name_servers()), ".cluster")
             }
-            None => of_variables(vec![DEFAULT_ADDRESS.to_owned()], None, "the default"),
+            None => of_variables(
+                vec![DEFAULT_ADDRESS.to_owned()],
+                Some(DEFAULT_NAME_SERVER.to_owned()),
+                "the default",
+            ),
         }
     }
 
@@ -107,10 +113,7 @@ impl TargetArgs {
             return Ok((list, ClientLogin::of_environment().apply(world)?));
         }
         let target = self.resolve(world)?;
-        match flag.map(str::to_owned).or(target.name_servers.clone()) {
-            Some(list) => Ok((list, target.world)),
-            None => Ok((target.ask_for_name_servers().await?, target.world)),
-        }
+        Ok((target.name_servers(flag).await?, target.world))
     }
 }
 
@@ -135,20 +138,26 @@ impl Target {
         Ok(AdminClient { network, addr: first_answering(network, &self.addresses).await?, broker })
     }
 
-    async fn ask_for_name_servers(&self) -> anyhow::Result<String> {
+    /// Returns the name servers of the flag or of this target, or else those that a node names.
+    pub(crate) async fn name_servers(&self, flag: Option<&str>) -> anyhow::Result<String> {
         const REMEDY: &str = "name the name servers with --namesrv, RAFTMQ_CLIENT_NAMESRV or a context";
-        if self.addresses[0] == DEFAULT_ADDRESS {
-            return Ok(DEFAULT_NAME_SERVER.to_owned());
+        if let Some(list) = flag.or(self.name_servers.as_deref()) {
+            return Ok(list.to_owned());
         }
         let node = self.node(None).await?;
-        let cluster = node.fetch_cluster(&node.addr).await.map_err(|error| error.context(REMEDY))?;
-        cluster.check_reached_directly(&node.addr, REMEDY)?;
+        let cluster = match node.fetch_cluster(&node.addr).await {
+            // An application's login has no role for HTTP, and RocketMQ has no such port.
+            Err(_) if node.addr == DEFAULT_ADDRESS => return Ok(DEFAULT_NAME_SERVER.to_owned()),
+            answer => answer.map_err(|error| error.context(REMEDY))?,
+        };
+        if !cluster.is_reached_directly(&node.addr) {
+            let cause = "is a mapped port or a proxy, so the node's own addresses may not hold here";
+            return Err(ProblemKind::Invalid.with(format!("{} {cause}: {REMEDY}", node.addr)).into());
+        }
         let host = node.addr.rsplit_once(':').unwrap_or_default().0;
         // A node calls the name server on its own host by a loopback address.
         let from_here = |address: &String| match address.rsplit_once(':') {
-            Some(("127.0.0.1" | "localhost" | "[::1]" | "0.0.0.0" | "[::]", port)) => {
-                format!("{host}:{port}")
-            }
+            Some((_, port)) if is_loopback(address) && !is_loopback(&node.addr) => format!("{host}:{port}"),
             _ => address.clone(),
         };
         Ok(cluster.name_servers.iter().map(from_here).collect::<Vec<_>>().join(";"))

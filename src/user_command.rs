@@ -6,15 +6,12 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use raftmq_access::{check_secret, check_user_name, read_acl_file};
-use raftmq_api::{
-    DeleteUser, GetUser, ListAudit, ListUsers, ProblemKind, PutUser, Request, UserRole, percent_encoded,
-};
+use raftmq_api::*;
 use raftmq_world::{Credentials, World};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::admin::group_client::AdminClient;
-use crate::admin::users::{UserList, UserView};
 use crate::commands::operator::{CommonArgs, Operator, print_json};
+use crate::commands::remote::EARLIER_RELEASE;
 use crate::commands::terminal::note;
 use crate::output::print_line;
 use crate::secret_file::new_password;
@@ -28,7 +25,7 @@ pub(crate) struct GroupSelection {
     /// Do not ask at a terminal
     #[arg(long, short, global = true)]
     yes: bool,
-    /// Only this broker group, which has to be on the node. Default: all of the cluster
+    /// Only this broker group. Default: all of the cluster
     #[arg(long, global = true, value_name = "NAME")]
     broker: Option<String>,
 }
@@ -102,67 +99,26 @@ impl GroupSelection {
     fn operator(&self, json: bool, world: &World) -> anyhow::Result<Operator> {
         Operator::new(&CommonArgs { target: self.target.clone(), json, csv: false, yes: self.yes }, world)
     }
-
-    async fn clients<'a>(&self, operator: &'a Operator) -> anyhow::Result<Vec<(String, AdminClient<'a>)>> {
-        operator.node(self.broker.clone()).await?.groups().await
-    }
-
-    /// Changes a user in the whole cluster. Returns false if the node's groups have to be changed one by one.
-    async fn change_all(&self, operator: &Operator, request: Request) -> anyhow::Result<bool> {
-        if self.broker.is_some() {
-            return Ok(false);
-        }
-        let Some(done) = operator.change_patiently(&request).await? else { return Ok(false) };
-        let consequences = done.message.strip_prefix(&request.outcome(&done.brokers.join(", ")));
-        consequences.filter(|text| !text.is_empty()).inspect(|text| note(&format!("warning:{text}")));
-        Ok(true)
-    }
-
-    /// Sends a change to the leader of each group. The node's first group comes last, as its users decide about the login.
-    async fn change(
-        &self,
-        operator: &Operator,
-        method: &str,
-        path: &str,
-        body: &Value,
-    ) -> anyhow::Result<()> {
-        for (name, group) in self.clients(operator).await?.into_iter().rev() {
-            let answer = group
-                .request_leader(method, path, body)
-                .await
-                .with_context(|| format!("change the users of {name}"))?;
-            let answer: Value = serde_json::from_str(&answer).context("read the answer to the change")?;
-            for warning in answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-                note(&format!("warning: {name}: {warning}"));
-            }
-        }
-        Ok(())
-    }
-}
-
-fn path_of(name: &str) -> anyhow::Result<String> {
-    check_user_name(name).map_err(|why| ProblemKind::Invalid.with(why))?;
-    Ok(format!("/users/{}", percent_encoded(name)))
 }
 
 pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
     let operator = args.groups.operator(args.json, world)?;
+    let broker = args.groups.broker.clone();
     let report = |name: &str, token: Option<String>, outcome: &str| match args.json {
         true => print_json(&json!({ "name": name, "token": token })),
         false => Ok(print_line(token.unwrap_or(format!("the user {name} is {outcome}")))?),
     };
     let (values, needs_secret, request) = match &args.action {
-        UserAction::List if args.json => return operator.run(ListUsers::default()).await,
-        UserAction::Show(get) => return operator.run(get.clone()).await,
+        UserAction::List if args.json => {
+            return operator.run(ListUsers { broker, ..ListUsers::default() }).await;
+        }
+        UserAction::Show(get) => return operator.run(GetUser { broker, ..get.clone() }).await,
         UserAction::Audit(list) => return operator.run(list.clone()).await,
-        UserAction::List => return list(&args.groups, &operator).await,
+        UserAction::List => return list(broker, &operator).await,
         UserAction::Remove { name } => {
-            let path = path_of(name)?;
-            let request = Request::from(DeleteUser { name: name.clone() });
+            let request = Request::from(DeleteUser { name: name.clone(), broker });
             operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
-            if !args.groups.change_all(&operator, request).await? {
-                args.groups.change(&operator, "DELETE", &path, &json!({})).await?;
-            }
+            operator.change(&request).await?;
             return report(name, None, "deleted");
         }
         UserAction::Add(values) => (values, true, PutUser { create: true, ..PutUser::default() }),
@@ -175,10 +131,8 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
     let generated = (needs_secret && !secret_from_stdin).then(new_password).transpose()?;
     let secret = if secret_from_stdin { Some(read_secret()?) } else { generated.clone() };
     let request = PutUser { secret, role, allow, deny, requests_per_second, bytes_per_second, ..request };
-    let path = path_of(&name)?;
-    if !args.groups.change_all(&operator, PutUser { name: name.clone(), ..request.clone() }.into()).await? {
-        args.groups.change(&operator, "POST", &path, &json!(request)).await?;
-    }
+    check_user_name(&name).map_err(|why| ProblemKind::Invalid.with(why))?;
+    operator.change(&PutUser { name: name.clone(), broker, ..request }.into()).await?;
     report(&name, generated.map(|secret| Credentials::new(&name, secret).to_token()), "stored")
 }
 
@@ -190,39 +144,52 @@ fn read_secret() -> anyhow::Result<String> {
     Ok(secret.to_owned())
 }
 
-async fn list(groups: &GroupSelection, operator: &Operator) -> anyhow::Result<()> {
-    for (name, group) in groups.clients(operator).await? {
-        let UserList { items, trusted_addresses } = group.fetch(&group.addr, "/users").await?;
-        print_line(format_args!("{name} has {} users", items.len()))?;
+async fn list(only: Option<String>, operator: &Operator) -> anyhow::Result<()> {
+    let all = split_answer::<Page<Broker>>(&operator.fetch(ListBrokers {}).await?)?.0.items;
+    let names = only.map_or_else(|| all.into_iter().map(|broker| broker.name).collect(), |name| vec![name]);
+    for name in &names {
+        let answer = match operator.fetch(GetBrokerUsers { broker: name.clone() }).await {
+            Err(problem) if problem.detail.contains(EARLIER_RELEASE) => {
+                note(&format!(
+                    "warning: {name} runs RocketMQ or {EARLIER_RELEASE}, so details may be missing"
+                ));
+                let mut users =
+                    split_answer::<Page<User>>(&operator.fetch(ListUsers::default()).await?)?.0.items;
+                users.retain(|user| user.brokers.contains(name));
+                if users.is_empty() {
+                    continue;
+                }
+                BrokerUsers { users, trusted_addresses: Vec::new() }
+            }
+            Err(problem) if problem.kind == ProblemKind::Unavailable && names.len() > 1 => {
+                note(&format!("warning: {problem}"));
+                continue;
+            }
+            answer => split_answer(&answer?)?.0,
+        };
+        let BrokerUsers { users, trusted_addresses } = answer;
+        print_line(format_args!("{name} has {} users", users.len()))?;
         if !trusted_addresses.is_empty() {
             print_line(format_args!("requests from {} are not checked", trusted_addresses.join(", ")))?;
         }
-        items.iter().flat_map(describe).try_for_each(print_line)?;
+        users.iter().flat_map(describe).try_for_each(print_line)?;
     }
     Ok(())
 }
 
-fn describe(user: &UserView) -> Vec<String> {
+fn describe(user: &User) -> Vec<String> {
     let limit = |rate, unit| (rate > 0).then(|| format!("at most {rate} {unit} per second"));
     let facts = [
         Some(user.name.clone()),
-        user.is_super.then(|| "super user".to_owned()),
+        (user.role == UserRole::Own).then(|| "super user".to_owned()),
         (!user.is_enabled).then(|| "disabled".to_owned()),
         (!user.trusted_addresses.is_empty())
             .then(|| format!("needs no signature from {}", user.trusted_addresses.join(" and "))),
-        limit(user.limits.requests_per_second, "requests"),
-        limit(user.limits.bytes_per_second, "bytes"),
+        limit(user.requests_per_second, "requests"),
+        limit(user.bytes_per_second, "bytes"),
     ];
-    let rules = user.rules.iter().map(|rule| {
-        let sources = if rule.sources.is_empty() {
-            String::new()
-        } else {
-            format!(" from {}", rule.sources.join(", "))
-        };
-        let (decision, tier) =
-            (if rule.allows { "allow" } else { "deny " }, if rule.is_default { " by default" } else { "" });
-        format!("  {decision} {}={}{sources}{tier}", rule.resource, rule.actions.join(","))
-    });
+    let rules = user.rules.iter().filter_map(|rule| rule.split_once(' '));
+    let rules = rules.map(|(decision, rest)| format!("  {decision:<5} {rest}"));
     [facts.into_iter().flatten().collect::<Vec<_>>().join(", ")].into_iter().chain(rules).collect()
 }
 
@@ -243,6 +210,7 @@ pub(crate) async fn import_users(
         note("An import replaces all rules of the users that exist already, also their denials.");
         return Ok(print_line(format_args!("{} users would be imported", acl.accounts.len()))?);
     }
-    groups.change(&groups.operator(false, world)?, "POST", "/users", &json!({ "plain_acl": text })).await?;
+    let import = ImportUsers { plain_acl: text.to_owned(), broker: groups.broker.clone() };
+    groups.operator(false, world)?.change(&import.into()).await?;
     Ok(print_line(format_args!("{} users are imported", acl.accounts.len()))?)
 }

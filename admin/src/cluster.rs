@@ -68,6 +68,16 @@ impl Admin {
         })
     }
 
+    /// Has this node's member of a broker execute its part of an operation. The caller checks permissions.
+    ///
+    /// # Errors
+    /// The operation fails, as an action does unless the member leads.
+    pub async fn execute_here(&self, broker: &str, request: Request) -> Result<Value, Problem> {
+        let member = self.brokers.members.running(broker);
+        let member = member.ok_or_else(|| ProblemKind::Unavailable.with("the member has stopped"))?;
+        member.execute(Call::of(request)).await.result
+    }
+
     pub(crate) async fn execute(&self, request: Request, caller: &Caller) -> Result<Value, Problem> {
         let fan_out = FanOut::new(&self.brokers, request.effect().is_some()).await;
         let broker = request.parameters().get("broker").and_then(Value::as_str).map(str::to_owned);
@@ -109,6 +119,7 @@ impl Admin {
                 json!(Expiry { messages: parts.iter().map(|part| part.messages).sum() })
             }
             Request::GetTopic(_) => json!(operation.merged::<Topic>().await?),
+            Request::GetBrokerUsers(_) => json!(operation.parts::<BrokerUsers>().await?.pop()),
             Request::GetUser(_) => json!(operation.merged::<User>().await?),
             Request::GetGroup(get) => {
                 let now_ms = self.node().world.clock.now_ms();

@@ -35,6 +35,5 @@ mod sender;
 mod session;
 
 pub use cluster::Admin;
-pub use member::edit_user;
 pub use node::{NodeMember, NodeParts, SettingCatalog};
 pub use permissions::Caller;

@@ -27,7 +27,7 @@ impl CallerSession {
         let request = request.with_absolute_times(node.world.clock.now_ms(), |utc_ms| utc_ms);
         let (effect, audit) =
             (request.effect(), node.access.as_ref().map(|access| &access.audit).zip(principal.as_ref()));
-        let description = format!("{}: {}", request.spec().name, effect.as_deref().unwrap_or("a query"));
+        let mut description = format!("{}: {}", request.spec().name, effect.as_deref().unwrap_or("a query"));
         if let Err(denial) = self.caller.check(node, &request) {
             audit.inspect(|(audit, principal)| {
                 audit.record_denial(principal.name(), *address, &description, &denial)
@@ -45,6 +45,9 @@ impl CallerSession {
         }
         if effect.is_none() && request.parameters().contains_key("sort") {
             return Box::pin(request.fill_page(&self, 1)).await;
+        }
+        if let Request::ImportUsers(import) = &request {
+            description += &format!(" The file has: {}", import.summary());
         }
         let result = Box::pin(self.execute_within_limits(request)).await;
         if let Some((audit, principal)) = audit.filter(|_| effect.is_some()) {

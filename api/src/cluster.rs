@@ -52,6 +52,13 @@ pub struct TransferLeadership {
     pub node: u64,
 }
 
+/// Let a broker use the features of the release that all its members run
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FinishUpgrade {
+    pub broker: String,
+}
+
 /// Move the leadership of all brokers off a node
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]

@@ -6,6 +6,7 @@ use crate::leases::{EndLease, LeaseEnd};
 use crate::messages::Resent;
 use crate::operations::Request;
 use crate::pending::TransactionEnd;
+use crate::settings::{ChangeSetting, PreviewSetting, TOPIC_RETENTION};
 use crate::text::{counted, name_of};
 use crate::topics::ChangeTopic;
 use crate::users::PutUser;
@@ -124,8 +125,14 @@ impl Request {
                 change.value,
                 change.broker.as_deref().unwrap_or("all brokers")
             ),
-            Self::PutUser(user) => user_effect(user),
-            Self::DeleteUser(old) => format!("Delete the user {}, and close its connections.", old.name),
+            Self::FinishUpgrade(of) => format!("Finish the upgrade of {}. This cannot be undone.", of.broker),
+            Self::PutUser(user) => user_effect(user) + &only_on(&user.broker),
+            Self::DeleteUser(old) => {
+                format!("Delete the user {}, and close its connections.{}", old.name, only_on(&old.broker))
+            }
+            Self::ImportUsers(import) => {
+                format!("Import users, and replace all rules of those that exist.{}", only_on(&import.broker))
+            }
             _ => return None,
         })
     }
@@ -160,7 +167,27 @@ impl Request {
             Self::ChangeSetting(change) => format!("{} is {} on {brokers}.", change.key, change.value),
             Self::PutUser(user) => format!("The user {} is stored on {brokers}.", user.name),
             Self::DeleteUser(old) => format!("The user {} is deleted on {brokers}.", old.name),
+            Self::ImportUsers(_) => format!("The users are imported on {brokers}."),
+            Self::FinishUpgrade(_) => format!("The upgrade of {brokers} is finished."),
             _ => format!("Done on {brokers}."),
+        }
+    }
+
+    /// Returns the query for the messages that an action lets expire, if it changes their retention.
+    pub fn expiry_preview(&self) -> Option<PreviewSetting> {
+        match self.clone() {
+            Self::ChangeSetting(ChangeSetting { key, value, broker }) => {
+                let words = ["retention", "expiry", "filereservedtime"];
+                let concerns_retention =
+                    words.iter().any(|word| key.to_lowercase().trim_start_matches('-').starts_with(word));
+                concerns_retention.then_some(PreviewSetting { key, value, broker, topic: None })
+            }
+            Self::ChangeTopic(ChangeTopic { topic, attributes, broker, .. }) => {
+                let mut attributes = attributes.iter().filter_map(|text| text.split_once('='));
+                let value = attributes.rfind(|(name, _)| name.trim() == TOPIC_RETENTION)?.1.to_owned();
+                Some(PreviewSetting { key: TOPIC_RETENTION.to_owned(), value, broker, topic: Some(topic) })
+            }
+            _ => None,
         }
     }
 
@@ -207,6 +234,10 @@ impl Resent {
 
 fn on(broker: &Option<String>) -> String {
     broker.as_ref().map(|broker| format!(" on {broker}")).unwrap_or_default()
+}
+
+fn only_on(broker: &Option<String>) -> String {
+    broker.as_ref().map(|broker| format!(" Only {broker} is changed.")).unwrap_or_default()
 }
 
 fn list(name: &str, items: &[String]) -> Option<String> {

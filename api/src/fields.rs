@@ -13,7 +13,7 @@ use crate::time::make_absolute;
 /// The parameters that may hold a time.
 const TIME_FIELDS: [&str; 4] = ["from", "to", "since", "until"];
 /// The parameters whose spaces matter.
-const VERBATIM_FIELDS: [&str; 2] = ["body", "secret"];
+const VERBATIM_FIELDS: [&str; 3] = ["body", "secret", "plain_acl"];
 
 /// The schemas of the parameters, in the order of [`OPERATIONS`].
 static PARAMETERS: LazyLock<Vec<Value>> = LazyLock::new(|| {

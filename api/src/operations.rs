@@ -131,6 +131,7 @@ operations! {
     GetBroker: GET "/brokers/{broker}", VIEW => Broker;
     SetMember: PUT "/brokers/{broker}/members/{node}", OWN => Done;
     TransferLeadership: PUT "/brokers/{broker}/leader", OPERATE => Done;
+    FinishUpgrade: POST "/brokers/{broker}/finish-upgrade", OWN => Done;
     StepDown: POST "/nodes/{node}/step-down", OPERATE => Done;
     ListTopics: GET "/topics", VIEW => Page<TopicSummary>;
     CreateTopic: POST "/topics", Permission::Topic(&[Action::Create]) => Done;
@@ -162,6 +163,8 @@ operations! {
     ChangeSetting: PUT "/settings/{key}", OPERATE => Done;
     PreviewSetting: GET "/settings/{key}", OPERATE => Expiry;
     ListUsers: GET "/users", OWN => Page<User>;
+    ImportUsers: POST "/users", OWN => Done;
+    GetBrokerUsers: GET "/brokers/{broker}/users", OWN => BrokerUsers;
     GetUser: GET "/users/{name}", OWN => User;
     PutUser: PUT "/users/{name}", OWN => Done;
     DeleteUser: DELETE "/users/{name}", OWN => Done;

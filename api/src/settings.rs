@@ -4,6 +4,9 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The attribute with a topic's own retention time.
+pub const TOPIC_RETENTION: &str = "retention.ms";
+
 /// List the settings of the brokers and of the answering node, with their origins and defaults
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
@@ -33,7 +36,7 @@ pub struct ChangeSetting {
     pub broker: Option<String>,
 }
 
-/// Count the messages that another value of retention_hours would let expire
+/// Count the messages that a shorter retention or the end of expiry_paused would let expire
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PreviewSetting {
@@ -41,23 +44,13 @@ pub struct PreviewSetting {
     pub value: String,
     /// Only on this broker. Default: on all
     pub broker: Option<String>,
-}
-
-impl ChangeSetting {
-    /// Returns the query for the messages that this change lets expire, if it changes the retention time.
-    pub fn preview(&self) -> Option<PreviewSetting> {
-        let Self { key, value, broker } = self.clone();
-        matches!(&*key, "retention_hours" | "retention_ms" | "fileReservedTime").then_some(PreviewSetting {
-            key,
-            value,
-            broker,
-        })
-    }
+    /// The topic, if the key is its attribute retention.ms
+    pub topic: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Expiry {
-    /// The messages that are older than a shorter retention time. They are deleted with their segments.
+    /// The messages that are beyond the new limits. They are deleted with their segments.
     pub messages: u64,
 }
 

@@ -23,6 +23,9 @@ pub struct Session {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListUsers {
+    /// Only on this broker. Default: on all
+    #[arg(skip)]
+    pub broker: Option<String>,
     /// The largest number of items
     #[arg(long)]
     pub limit: Option<u32>,
@@ -39,6 +42,9 @@ pub struct ListUsers {
 #[serde(deny_unknown_fields)]
 pub struct GetUser {
     pub name: String,
+    /// Only on this broker. Default: on all
+    #[arg(skip)]
+    pub broker: Option<String>,
 }
 
 /// Create or change a user; values that are not given stay as they are
@@ -70,6 +76,43 @@ pub struct PutUser {
     /// 0 for any
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<u64>,
+    /// Only on this broker. Default: on all
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub broker: Option<String>,
+}
+
+/// Store the accounts and the trusted addresses of RocketMQ's plain_acl.yml
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImportUsers {
+    /// The text of the file
+    pub plain_acl: String,
+    /// Only on this broker. Default: on all
+    pub broker: Option<String>,
+}
+
+impl ImportUsers {
+    /// Names the addresses and the users for the audit log. It reads the whole file, so the effect does not.
+    pub fn summary(&self) -> String {
+        let acl = raftmq_access::read_acl_file(&self.plain_acl).0.unwrap_or_default();
+        let addresses = acl.trusted_addresses.map(|all| Vec::from_iter(all.iter().map(ToString::to_string)));
+        let names: Vec<_> = acl.accounts.iter().map(|account| account.access_key.as_str()).collect();
+        format!("trusted addresses {addresses:?}, users {}", names.join(" "))
+    }
+}
+
+/// Show the users and the trusted addresses of one broker
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetBrokerUsers {
+    pub broker: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct BrokerUsers {
+    pub users: Vec<User>,
+    /// The addresses whose requests are not checked.
+    pub trusted_addresses: Vec<String>,
 }
 
 /// Delete a user, and close its connections
@@ -77,6 +120,9 @@ pub struct PutUser {
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {
     pub name: String,
+    /// Only on this broker. Default: on all
+    #[arg(skip)]
+    pub broker: Option<String>,
 }
 
 /// A user's role in the HTTP API and the web UI.

@@ -29,7 +29,7 @@ const PAUSE_AFTER_ERRORS: Duration = Duration::from_millis(5);
 #[derive(Args, Clone, Debug)]
 pub(super) struct DrainArgs {
     #[command(flatten)]
-    target: TargetArgs,
+    pub(super) target: TargetArgs,
     /// Send messages first until the queues hold this many
     #[arg(long, value_name = "MESSAGES")]
     fill: Option<u64>,

@@ -60,7 +60,7 @@ const PAUSE_AFTER_ERRORS: Duration = Duration::from_millis(100);
 #[derive(Args, Clone, Debug)]
 pub(super) struct FanoutArgs {
     #[command(flatten)]
-    target: TargetArgs,
+    pub(super) target: TargetArgs,
     /// Number of connections
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=CONNECTIONS_MAX as i64))]
     connections: u32,

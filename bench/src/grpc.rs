@@ -28,9 +28,10 @@ const POLL: Duration = Duration::from_secs(20);
 /// Arguments of `bench grpc`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct GrpcArgs {
-    /// A member, or RocketMQ's proxy. All calls go there, whatever the route says
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
-    addr: String,
+    /// A member, or RocketMQ's proxy. All calls go there, whatever the route says. Default: the first node
+    /// that `raftmq context show` names
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(super) addr: Option<String>,
     /// A topic that exists
     #[arg(long, default_value = "Bench")]
     topic: String,
@@ -58,6 +59,12 @@ pub(super) struct GrpcArgs {
     pub(super) json: bool,
 }
 
+impl GrpcArgs {
+    fn addr(&self) -> &str {
+        self.addr.as_deref().unwrap_or_default()
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum GrpcLoad {
     /// Send messages
@@ -83,8 +90,8 @@ pub(super) fn measure(args: &GrpcArgs, world: &World) -> anyhow::Result<SendRepo
         let run = world.random.number();
         let connect = async |number| {
             let connected =
-                Connection::connect(&*world.network, &args.addr, &format!("bench-{run:x}-{number}")).await;
-            let connection = connected.with_context(|| format!("connect to {}", args.addr))?;
+                Connection::connect(&*world.network, args.addr(), &format!("bench-{run:x}-{number}")).await;
+            let connection = connected.with_context(|| format!("connect to {}", args.addr()))?;
             anyhow::Ok((send_settings(&connection, args).await?, connection))
         };
         let connections = try_join_all((0..args.connections).map(connect)).await?;
@@ -158,7 +165,7 @@ async fn send_settings(connection: &Connection, args: &GrpcArgs) -> anyhow::Resu
 async fn first_queue(connection: &Connection, args: &GrpcArgs) -> anyhow::Result<pb::MessageQueue> {
     let request = pb::QueryRouteRequest {
         topic: Some(Resource::named(&args.topic)),
-        endpoints: Some(pb::Endpoints::of([&*args.addr])),
+        endpoints: Some(pb::Endpoints::of([args.addr()])),
     };
     let route: pb::QueryRouteResponse = connection.call(Method::QueryRoute, &request).await?;
     require_ok(route.status)?;

@@ -32,7 +32,7 @@ const QUEUE_ID: u32 = 0;
 #[derive(Args, Clone, Debug)]
 pub(super) struct LatencyArgs {
     #[command(flatten)]
-    target: TargetArgs,
+    pub(super) target: TargetArgs,
     /// Measured messages
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     repeats: u32,

@@ -91,6 +91,32 @@ enum BenchMode {
     Append(append::AppendArgs),
 }
 
+/// The flag that names the servers of a benchmark. The caller fills it in if the user has not.
+#[derive(Debug)]
+pub enum ServerFlag<'a> {
+    NameServers(&'a mut Option<String>),
+    Grpc(&'a mut Option<String>),
+}
+
+impl BenchArgs {
+    /// Returns `None` if the benchmark needs no server, or has a broker's address.
+    pub fn server_flag(&mut self) -> Option<ServerFlag<'_>> {
+        let target = match &mut self.mode {
+            None => &mut self.send.target,
+            Some(BenchMode::Drain(args)) => &mut args.target,
+            Some(BenchMode::Latency(args)) => &mut args.target,
+            Some(BenchMode::Pop(args)) => &mut args.target,
+            Some(BenchMode::Transactions(args)) => &mut args.target,
+            Some(BenchMode::Queries(args)) => &mut args.target,
+            Some(BenchMode::Fanout(args)) => &mut args.target,
+            Some(BenchMode::Requests(args)) => return Some(ServerFlag::NameServers(&mut args.namesrv)),
+            Some(BenchMode::Grpc(args)) => return Some(ServerFlag::Grpc(&mut args.addr)),
+            Some(BenchMode::Append(_)) => return None,
+        };
+        target.addr.is_none().then_some(ServerFlag::NameServers(&mut target.namesrv))
+    }
+}
+
 /// Runs the selected benchmark and prints its report. The process's limit on open files must exceed the number of connections.
 pub fn run(args: &BenchArgs, world: &World) -> anyhow::Result<()> {
     match &args.mode {

@@ -29,7 +29,7 @@ const WAKE_PAUSE: Duration = Duration::from_millis(5);
 #[derive(Args, Clone, Debug)]
 pub(super) struct PopArgs {
     #[command(flatten)]
-    target: TargetArgs,
+    pub(super) target: TargetArgs,
     #[arg(long, value_enum, default_value_t = PopLoad::Acknowledge)]
     load: PopLoad,
     /// Consumer group; a new one begins at the first message
@@ -69,8 +69,10 @@ pub(super) fn measure(args: &PopArgs, world: &World) -> anyhow::Result<SendRepor
         let (began, cpu_before, left) = (Instant::now(), thread_cpu_ns(), Cell::new(args.messages));
         let mut total = Tally::new();
         if args.load == PopLoad::Wake {
-            let client =
-                Client::new(ClientConfig { world: world.clone(), ..ClientConfig::new(&args.target.namesrv) });
+            let client = Client::new(ClientConfig {
+                world: world.clone(),
+                ..ClientConfig::new(args.target.namesrv.as_deref().unwrap_or_default())
+            });
             total = connect().await?.wake(&Producer::new(client, GROUP_NAME_PREFIX)?, args.messages).await?;
         } else {
             let consumers =

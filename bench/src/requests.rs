@@ -22,9 +22,9 @@ use super::wire::STALL_TIMEOUT;
 /// Arguments of `bench requests`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct RequestArgs {
-    /// Name servers as host:port;host:port
-    #[arg(long, default_value = "127.0.0.1:9876")]
-    namesrv: String,
+    /// Name servers as host:port;host:port. Default: those of the cluster that `raftmq context show` names
+    #[arg(long)]
+    pub(super) namesrv: Option<String>,
     /// Topic; the broker creates it if its settings allow that
     #[arg(long, default_value = "BenchRequests")]
     topic: String,
@@ -44,8 +44,12 @@ pub(super) struct RequestArgs {
 /// Runs the benchmark. The report counts replies, and its latencies run from a request to its reply.
 pub(super) fn measure(args: &RequestArgs, world: &World) -> anyhow::Result<SendReport> {
     current_thread_runtime()?.block_on(async {
-        let client =
-            || Client::new(ClientConfig { world: world.clone(), ..ClientConfig::new(&args.namesrv) });
+        let client = || {
+            Client::new(ClientConfig {
+                world: world.clone(),
+                ..ClientConfig::new(args.namesrv.as_deref().unwrap_or_default())
+            })
+        };
         let body = vec![b'x'; args.body_size];
         let producer = Producer::new(client(), GROUP_NAME_PREFIX)?.with_compression_from(usize::MAX);
         let message = Message::new(&*args.topic, body.clone());

@@ -30,7 +30,7 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(3600);
 #[derive(Args, Clone, Debug)]
 pub(super) struct SendArgs {
     #[command(flatten)]
-    target: TargetArgs,
+    pub(super) target: TargetArgs,
     /// Number of connections
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=CONNECTIONS_MAX as i64))]
     connections: u32,

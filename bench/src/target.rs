@@ -20,12 +20,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Arguments that select the broker and the topic.
 #[derive(Args, Clone, Debug)]
 pub(super) struct TargetArgs {
-    /// Name servers as host:port;host:port
-    #[arg(long, default_value = "127.0.0.1:9876")]
-    pub(super) namesrv: String,
+    /// Name servers as host:port;host:port. Default: those of the cluster that `raftmq context show` names
+    #[arg(long)]
+    pub(super) namesrv: Option<String>,
     /// Broker address to use without a name server
     #[arg(long, value_name = "HOST:PORT")]
-    addr: Option<String>,
+    pub(super) addr: Option<String>,
     /// Topic; the broker creates it if its settings allow that
     #[arg(long, default_value = "Bench")]
     topic: String,
@@ -64,7 +64,10 @@ impl Target {
             let queues = args.queues.unwrap_or(DEFAULT_QUEUES);
             return Ok(Self { network, addr: addr.clone(), topic, queues });
         }
-        let client = Client::new(ClientConfig { world: world.clone(), ..ClientConfig::new(&args.namesrv) });
+        let client = Client::new(ClientConfig {
+            world: world.clone(),
+            ..ClientConfig::new(args.namesrv.as_deref().unwrap_or_default())
+        });
         let routed: Routed = client.routes().get_for_sending(&topic).await?;
         let (broker, _) =
             routed.route.nth_writable(0).context("the topic's route has no leader to send to")?;

@@ -30,7 +30,7 @@ const OFFSET_DIGITS: usize = 19;
 #[derive(Args, Clone, Debug)]
 pub(super) struct TransactionArgs {
     #[command(flatten)]
-    target: TargetArgs,
+    pub(super) target: TargetArgs,
     /// Number of connections
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=CONNECTIONS_MAX as i64))]
     connections: u32,

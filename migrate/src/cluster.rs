@@ -25,10 +25,10 @@ pub(crate) struct Cluster {
     known: RefCell<ClusterInfo>,
 }
 
-/// The error of a broker that is down or out of reach.
+/// The error of a server that is down or out of reach.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct NoAnswer(String);
+pub struct NoAnswer(String);
 
 /// Returns a request with these header fields.
 pub(crate) fn command<const N: usize>(code: i32, fields: [(&str, &str); N]) -> Command {
@@ -63,7 +63,10 @@ impl Cluster {
         ensure!(!name_servers.is_empty(), "no name server is given: expected host:port;host:port");
         let pool = ConnectionPool::new(world.network.clone(), CONNECT_TIMEOUT, IN_FLIGHT_MAX);
         let cluster = Self { pool, name_servers, known: RefCell::default() };
-        cluster.refresh().await?;
+        cluster.refresh().await.map_err(|error| match error.is::<raftmq_remoting::CallError>() {
+            true => NoAnswer(format!("{error:#}")).into(),
+            false => error,
+        })?;
         Ok(cluster)
     }
 

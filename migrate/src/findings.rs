@@ -8,8 +8,8 @@ use crate::migration::Migration;
 
 pub(crate) struct Findings {
     waived: BTreeSet<String>,
-    notes: Vec<String>,
-    obstacles: Vec<String>,
+    pub(crate) notes: Vec<String>,
+    pub(crate) obstacles: Vec<String>,
     /// True if an obstacle would remain after the delayed messages are carried over.
     pub(crate) prevents_carrying: bool,
 }

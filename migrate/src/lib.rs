@@ -46,7 +46,7 @@ use anyhow::{bail, ensure};
 use tokio::time::Instant;
 
 use crate::brokers::{READ, WRITE};
-use crate::cluster::NoAnswer;
+pub use crate::cluster::NoAnswer;
 use crate::findings::Findings;
 use crate::migration::listed;
 pub use crate::migration::{Migration, Options};
@@ -95,6 +95,19 @@ impl Migration<'_> {
         } else {
             "the migration is not done yet"
         })
+    }
+
+    /// Returns the facts of [`status`](Self::status) for programs.
+    pub async fn status_as_json(&mut self) -> anyhow::Result<serde_json::Value> {
+        self.ensure_is_running()?;
+        let account = self.account().await?;
+        Ok(serde_json::json!({
+            "is_done": account.findings.is_clear(),
+            "from": account.counts,
+            "to": self.record.to,
+            "obstacles": account.findings.obstacles,
+            "notes": account.findings.notes,
+        }))
     }
 
     /// Returns what [`undo`](Self::undo) will do.

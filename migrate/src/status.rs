@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use raftmq_message::RecordView;
 use raftmq_message::topic::{group_of_retry_topic, validate_topic};
 use raftmq_remoting::body::{MessageQueue, TopicOffset};
+use serde::Serialize;
 
 use crate::brokers::READ;
 use crate::findings::Findings;
@@ -21,6 +22,8 @@ use crate::topic_kind::TopicKind;
 /// The messages that the old brokers still have.
 pub(crate) struct Account {
     pub(crate) findings: Findings,
+    /// The counts of each old broker, by its name.
+    pub(crate) counts: BTreeMap<String, Counts>,
     /// The delayed messages and dead letters that can be carried over, and are not yet.
     pub(crate) to_carry: MessageList,
     /// The next time at which an old broker delivers a message that was carried over.
@@ -33,6 +36,16 @@ pub(crate) struct Account {
     unread: Vec<(String, String)>,
 }
 
+/// The messages of one broker. A count is `None` if it is unknown.
+#[derive(Default, Serialize)]
+pub(crate) struct Counts {
+    backlog: Option<u64>,
+    retries: Option<u64>,
+    delayed: Option<u64>,
+    half_messages: Option<u64>,
+    popped: Option<u64>,
+}
+
 /// Writes a count that may be unknown.
 fn figure(count: Option<u64>) -> String {
     count.map_or_else(|| "unknown".to_owned(), |count| count.to_string())
@@ -43,6 +56,7 @@ impl Migration<'_> {
         self.survey().await?;
         let mut account = Account {
             findings: Findings::new(&self.options.waived),
+            counts: BTreeMap::new(),
             to_carry: MessageList::new(),
             first_duplicate_ms: None,
             left_behind: BTreeSet::new(),
@@ -134,9 +148,15 @@ impl Migration<'_> {
         let pending = self.pending(broker, &mut account.findings).await?;
         let pending = self.count_pending(broker, pending, &before, account);
         let findings = &mut account.findings;
-        let backlog = figure(backlog);
-        findings
-            .summarize(format!("{broker} has: backlog {backlog}, retries {}, {pending}", figure(retries)));
+        findings.summarize(format!(
+            "{broker} has: backlog {}, retries {}, delayed {}, half messages {}, popped {}",
+            figure(backlog),
+            figure(retries),
+            figure(pending.delayed),
+            figure(pending.half_messages),
+            figure(pending.popped)
+        ));
+        account.counts.insert(broker.to_owned(), Counts { backlog, retries, ..pending });
 
         let old = self.cluster.profile(broker).await?;
         for (name, text) in old.blind_spots() {
@@ -394,14 +414,14 @@ impl Migration<'_> {
         Ok(count)
     }
 
-    /// Accounts for the messages outside the topics, and returns their counts as text.
+    /// Accounts for the messages outside the topics, and returns their counts.
     fn count_pending(
         &self,
         broker: &str,
         pending: Pending,
         ends: &BTreeMap<String, Option<Ends>>,
         account: &mut Account,
-    ) -> String {
+    ) -> Counts {
         let findings = &mut account.findings;
         let mut delayed = pending.unlisted;
         let mut copied = 0;
@@ -467,11 +487,11 @@ impl Migration<'_> {
                 findings.wait_for_delayed(text);
             }
         }
-        format!(
-            "delayed {}, half messages {}, popped {}",
-            figure(pending.knows_delayed.then_some(delayed)),
-            figure(pending.half),
-            figure(pending.knows_pops.then(|| in_flight.values().sum()))
-        )
+        Counts {
+            delayed: pending.knows_delayed.then_some(delayed),
+            half_messages: pending.half,
+            popped: pending.knows_pops.then(|| in_flight.values().sum()),
+            ..Counts::default()
+        }
     }
 }

@@ -64,7 +64,7 @@ pub(crate) async fn exchange(
     })
 }
 
-pub(super) async fn ask(stream: Stream, request: Request<Full<Bytes>>) -> anyhow::Result<(u16, Bytes)> {
+pub(crate) async fn ask(stream: Stream, request: Request<Full<Bytes>>) -> anyhow::Result<(u16, Bytes)> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let answer = async move {
         let (head, body) = sender.send_request(request).await?.into_parts();

@@ -9,13 +9,13 @@ use axum::http::header::X_CONTENT_TYPE_OPTIONS;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use raftmq_api::percent_encoded;
 use raftmq_store::{Store, StoreError};
 use raftmq_world::Threads;
 use serde::{Deserialize, Serialize};
 
-use super::response::{NotServed, bad_request, error_response};
-use crate::member::{Member, RunningMember};
+use super::paths::for_each_group;
+use super::response::{bad_request, error_response, running};
+use crate::member::Member;
 
 /// An answer has at most this many bytes of the log, so that it arrives within the lifetime of a connection.
 pub(crate) const ANSWER_BYTES_MAX: u64 = 2 << 20;
@@ -45,23 +45,15 @@ struct LogServer {
 
 /// Returns the routes for a node with these members. Paths without a broker name are about the first of them.
 pub(super) fn routes(members: &[Arc<Member>], threads: &Arc<dyn Threads>) -> Router {
-    let of_group = |prefix: String, member: &Arc<Member>| {
-        Router::new()
-            .route(&format!("{prefix}/commitlog"), get(describe))
-            .route(&format!("{prefix}/commitlog/{{offset}}"), get(read_bytes))
-            .route(&format!("{prefix}/snapshots/{{offset}}"), get(read_snapshot))
-            .with_state(LogServer { member: member.clone(), threads: threads.clone() })
-    };
-    let named =
-        members.iter().map(|member| of_group(format!("/brokers/{}", percent_encoded(member.name())), member));
-    named.fold(of_group(String::new(), &members[0]), Router::merge)
+    let routes = Router::new()
+        .route("/commitlog", get(describe))
+        .route("/commitlog/{offset}", get(read_bytes))
+        .route("/snapshots/{offset}", get(read_snapshot));
+    let server = |member: &Arc<Member>| LogServer { member: member.clone(), threads: threads.clone() };
+    for_each_group(&routes, members.iter().map(|member| (member.name(), server(member))))
 }
 
 impl LogServer {
-    fn running(&self) -> Result<RunningMember, NotServed> {
-        self.member.running().map_err(|reason| NotServed::new(self.member.name(), &reason))
-    }
-
     /// Answers with the bytes that `read` finds at the path's physical offset. It runs on a thread that may block.
     async fn serve(
         &self,
@@ -69,7 +61,7 @@ impl LogServer {
         read: ReadAt,
     ) -> Result<Response, Response> {
         let Path(offset) = offset.map_err(|error| bad_request(error.body_text()))?;
-        let store = self.running()?.group.store().clone();
+        let store = running(&self.member)?.group.store().clone();
         let reading = store.clone();
         let failed = |reason| error_response(StatusCode::INTERNAL_SERVER_ERROR, "failed", reason);
         match self.threads.run(move || read(&reading, offset)).await {
@@ -88,7 +80,7 @@ impl LogServer {
 }
 
 async fn describe(State(server): State<LogServer>) -> Result<Json<CommitLogView>, Response> {
-    let (group, config) = (server.running()?.group, server.member.config());
+    let (group, config) = (running(&server.member)?.group, server.member.config());
     let begins_at = group.store().min_physical_offset();
     Ok(Json(CommitLogView {
         is_current: Some(group.role().ready),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use raftmq_api::{Problem, ProblemKind, percent_encoded};
+use raftmq_api::{ProblemKind, percent_encoded};
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_raft::FeatureLevel;
 use raftmq_world::Network;
@@ -16,15 +16,16 @@ use tokio::time::{Instant, sleep};
 use super::client::{exchange, problem_of, send_request};
 
 /// The longest time that a group may have no leader before the command fails.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a group without a leader is asked again.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The fields of a `/cluster` response that commands use.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct ClusterResponse {
     pub(crate) cluster: String,
     pub(crate) broker_name: String,
+    pub(crate) group_id: Option<String>,
     pub(crate) segment_bytes: u64,
     pub(crate) name_servers: Vec<String>,
     pub(crate) members: Vec<MemberEntry>,
@@ -79,6 +80,10 @@ impl MemberEntry {
     }
 }
 
+pub(crate) fn is_loopback(address: &str) -> bool {
+    ["127.", "localhost:", "[::1]:", "0.0.0.0:", "[::]:"].iter().any(|start| address.starts_with(start))
+}
+
 impl ClusterResponse {
     /// Names the members that do not read the feature level of this program's release.
     pub(crate) fn nodes_of_earlier_releases(&self) -> Vec<String> {
@@ -86,20 +91,22 @@ impl ClusterResponse {
         behind.map(|member| format!("node {}", member.id)).collect()
     }
 
-    /// Fails if the node that has answered at `addr` gives itself another address. A mapped port or a proxy
-    /// is in between then, and the addresses that it reports may lead to another cluster from here.
-    pub(crate) fn check_reached_directly(&self, addr: &str, remedy: &str) -> Result<(), Problem> {
+    /// Returns false if the node that has answered at `asked` gives itself another address. A mapped port or
+    /// a proxy is in between then, and the addresses that it reports may lead to another cluster from here.
+    pub(crate) fn is_reached_directly(&self, asked: &str) -> bool {
         let own = self.member(self.node_id).and_then(MemberEntry::admin_address).unwrap_or_default();
-        let (own_host, own_port) = own.rsplit_once(':').unwrap_or_default();
-        let (host, port) = addr.rsplit_once(':').unwrap_or_default();
-        let is_local = |host: &str| host.starts_with("127.") || ["localhost", "[::1]"].contains(&host);
-        let has_same_place = !is_local(own_host) || is_local(host) || self.members.len() == 1;
-        if port == own_port && has_same_place {
-            return Ok(());
+        let literal = |address: &str| address.replace("localhost:", "127.0.0.1:");
+        match is_loopback(&own) {
+            true => literal(&own) == literal(asked),
+            // A host has many names.
+            false => own.rsplit(':').next() == asked.rsplit(':').next(),
         }
-        Err(ProblemKind::Invalid.with(format!(
-            "the node at {addr} calls itself {own:?}, so its addresses may not hold here: {remedy}"
-        )))
+    }
+
+    /// Returns the HTTP address of a member, unless it is a loopback address behind a mapped port. The
+    /// caller still has to compare the id of the group that answers there.
+    pub(crate) fn address_from_here(&self, node: u64, asked: &str) -> Option<String> {
+        self.member(node)?.admin_address().filter(|own| !is_loopback(own) || self.is_reached_directly(asked))
     }
 
     pub(crate) fn member(&self, node: u64) -> Option<&MemberEntry> {
@@ -197,50 +204,31 @@ impl AdminClient<'_> {
     /// Returns the group's state according to its leader, and the address of the leader's admin API. Waits for a leader if there
     /// is none.
     pub(crate) async fn leader(&self) -> anyhow::Result<(ClusterResponse, String)> {
-        self.find_leader(false).await
-    }
-
-    /// Like [`Self::leader`], for a command, which may run outside the network of the nodes.
-    pub(crate) async fn own_leader(&self) -> anyhow::Result<(ClusterResponse, String)> {
-        self.find_leader(true).await
-    }
-
-    async fn find_leader(&self, may_be_outside: bool) -> anyhow::Result<(ClusterResponse, String)> {
         let began = Instant::now();
         loop {
             let reported = self.fetch_cluster(&self.addr).await?;
-            match reported.leader_id.filter(|_| may_be_outside) {
-                Some(leader) if leader == reported.node_id => return Ok((reported, self.addr.clone())),
-                Some(leader) => {
-                    let remedy = format!("give the address of node {leader}, which leads");
-                    reported.check_reached_directly(&self.addr, &remedy)?;
-                }
-                None => {}
+            if reported.leader_id == Some(reported.node_id) {
+                return Ok((reported, self.addr.clone()));
             }
-            let leader = reported.leader_id.and_then(|leader| reported.member(leader)?.admin_address());
-            let at_leader = match &leader {
-                Some(admin) => self.fetch_cluster(admin).await.ok(),
-                None => None,
-            };
+            let leader = reported.leader_id.and_then(|node| reported.address_from_here(node, &self.addr));
             // The reported leader may have lost its leadership meanwhile.
-            if let (Some(cluster), Some(admin)) = (at_leader, leader)
-                && cluster.leader_id == reported.leader_id
+            if let Some(admin) = leader
+                && let Ok(cluster) = self.fetch_cluster(&admin).await
+                && (cluster.leader_id, &cluster.group_id) == (reported.leader_id, &reported.group_id)
             {
                 return Ok((cluster, admin));
             }
             if began.elapsed() > ELECTION_TIMEOUT {
                 let reason = reported.waits.map(|why| format!(": {why}")).unwrap_or_default();
                 let seconds = ELECTION_TIMEOUT.as_secs();
-                let problem = format!("{} has known no leader for {seconds} s{reason}", self.addr);
+                let problem = match reported.leader_id {
+                    Some(node) => format!("node {node} leads, but is out of reach: give its HTTP address"),
+                    None => format!("{} has known no leader for {seconds} s{reason}", self.addr),
+                };
                 return Err(ProblemKind::Unavailable.with(problem).into());
             }
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Posts `json` to `path` on the leader.
-    pub(crate) async fn send_to_leader(&self, path: &str, json: &serde_json::Value) -> anyhow::Result<()> {
-        self.request_leader("POST", path, json).await.map(drop)
     }
 
     /// Sends a request to the leader. A 503 answer, as during a change of leader, is retried until `ELECTION_TIMEOUT`.
@@ -253,7 +241,7 @@ impl AdminClient<'_> {
     ) -> anyhow::Result<String> {
         let (began, json) = (Instant::now(), json.to_string());
         loop {
-            let (_, leader) = self.own_leader().await?;
+            let (_, leader) = self.leader().await?;
             match self.send_request(method, &leader, path, &json).await? {
                 (200, body) => return Ok(body),
                 (503, _) if began.elapsed() < ELECTION_TIMEOUT => sleep(POLL_INTERVAL).await,

@@ -4,77 +4,12 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_broker::Error;
-use raftmq_broker::state::{OffsetCommit, SubscriptionGroup, TimerProgress, Topic};
 use raftmq_raft::{DiskStatus, MemberStatus, Role};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
 use super::*;
 use raftmq_world::World;
-
-/// A fake member. The test controls its status and its number of topics; all other answers are fixed.
-struct FakeSource {
-    status: Arc<Mutex<GroupStatus>>,
-    topics: usize,
-}
-
-impl StatusSource for FakeSource {
-    fn status(&self) -> GroupStatus {
-        self.status.lock().clone()
-    }
-
-    fn topics(&self, after: &str, system: bool) -> Page<TopicView> {
-        let topics: Vec<_> = (0..self.topics).map(|n| Topic::new(format!("T{n:04}"), 99, 6)).collect();
-        let ends = |_: &str, queue_id| (u64::from(queue_id), 100);
-        let listed = topics.iter().filter(|topic| topic.name.as_str() > after && !system);
-        Page::fill_page(listed, |topic| TopicView::new(topic, &ends))
-    }
-
-    fn retention(&self) -> serde_json::Value {
-        json!({ "begins_at": 0 })
-    }
-
-    fn groups(&self, _: &str) -> Page<GroupView> {
-        let commit = |queue_id| OffsetCommit { group: "g".into(), topic: "T".into(), queue_id, offset: 7 };
-        let group = SubscriptionGroup::new("g");
-        Page::fill_page([group].iter(), |group| GroupView::new(group, vec![commit(1), commit(0)]))
-    }
-
-    fn group(&self, name: &str) -> Option<Value> {
-        (name == "a%b c").then(|| json!({ "name": name }))
-    }
-
-    fn delay(&self) -> DelayView {
-        let timer = TimerProgress { scanned: 4, due_ms: 77, offset: 3 };
-        DelayView::new(vec![LevelView::new(1, 2, 5)], timer, 6)
-    }
-
-    fn transactions(&self, group: Option<&str>, after: Option<u64>) -> Value {
-        json!({ "group": group, "after": after })
-    }
-
-    fn end_transaction(&self, queue_offset: u64, is_commit: bool) -> EndTransactionFuture<'_> {
-        let result =
-            if queue_offset == 7 && is_commit { Ok(()) } else { Err(Error::EndTransactionRejected("none")) };
-        Box::pin(std::future::ready(result))
-    }
-
-    fn stats(&self) -> Value {
-        json!({ "put": 1 })
-    }
-
-    fn set_roles(&self, roles: Vec<(u64, DesiredRole)>, is_forced: bool) -> MembershipFuture<'_> {
-        let loses_quorum = roles.contains(&(2, DesiredRole::Removed)) && !is_forced;
-        let done = if loses_quorum { Err(ProposeError::Refused("no quorum".into())) } else { Ok(()) };
-        Box::pin(std::future::ready(done))
-    }
-
-    fn transfer_leadership(&self, node: u64) -> MembershipFuture<'_> {
-        let done = if node == 2 { Ok(()) } else { Err(ProposeError::NotLeader { leader: None }) };
-        Box::pin(std::future::ready(done))
-    }
-}
 
 /// Returns the status of a healthy leader with one follower.
 fn status() -> GroupStatus {
@@ -145,25 +80,24 @@ impl TestServer {
         let shared = |name: &str| {
             let is_first = name == names[0];
             let status = if is_first { status.clone() } else { Arc::new(Mutex::new(self::status())) };
-            let (fake, down) = (Arc::new(FakeSource { status, topics: 250 }), down.clone());
+            let down = down.clone();
             let is_last = Some(&name) == names.last();
             let source = move || match down.lock().clone().filter(|_| is_last) {
-                None => Ok(fake.clone() as Arc<dyn StatusSource>),
-                Some(reason) => Err(Box::new(view::stopped_status(1, 1 << 30, reason))),
+                None => status.lock().clone(),
+                Some(reason) => view::stopped_status(1, 1 << 30, reason),
             };
             SharedState {
                 cluster: "C".into(),
                 broker_name: name.into(),
                 name_servers: vec!["127.0.0.1:9876".into()],
                 source: Box::new(source),
-                threads: World::system().threads,
             }
         };
         let bound = bind("127.0.0.1:0".parse().unwrap(), World::system()).unwrap();
         let addr = bound.local_addr().to_string();
         let admin = bound.serve_sources(
             names.iter().copied().map(shared).collect(),
-            Router::new(),
+            Router::new().route("/leader", axum::routing::post(async |body: String| body)),
             Protection { host_names: ["mq.example.com".to_owned()].into(), ..Protection::default() },
         );
         Self { addr, status, down_reason: down, _admin: admin }
@@ -176,13 +110,8 @@ impl TestServer {
 
     /// Sends a request without a body.
     async fn ask(&self, method: &'static str, path: &str) -> (u16, Value) {
-        self.post(method, path, "").await
-    }
-
-    /// Sends a request with any method and the body `json`. Returns the status code and the parsed answer.
-    async fn post(&self, method: &'static str, path: &str, json: &str) -> (u16, Value) {
         let network = World::system().network;
-        let (status, body) = client::send_request(&*network, method, &self.addr, path, json).await.unwrap();
+        let (status, body) = client::send_request(&*network, method, &self.addr, path, "").await.unwrap();
         (status, serde_json::from_str(&body).unwrap_or(Value::String(body)))
     }
 }
@@ -206,9 +135,6 @@ async fn cluster_response_matches_documentation() {
         ],
     });
     assert_eq!((status, &cluster), (200, &expected));
-    assert_eq!(admin.get("/members").await, (200, json!({ "items": expected["members"] })));
-    assert_eq!(admin.get("/stats").await, (200, json!({ "put": 1 })));
-    assert_eq!(admin.get("/retention").await, (200, json!({ "begins_at": 0 })));
 }
 
 #[tokio::test]
@@ -285,13 +211,6 @@ async fn unserved_group_is_listed_with_its_reason() {
     let (code, ready) = admin.get("/health/ready").await;
     assert_eq!((code, &ready["not_served"]["broker-b"]), (503, &json!("stopped: votes are lost")));
     assert_eq!(ready["reason"], "broker-b: stopped: votes are lost");
-    for path in ["members", "topics", "groups", "groups/g", "delay", "transactions", "retention", "stats"] {
-        let (code, body) = admin.get(&format!("/brokers/broker-b/{path}")).await;
-        assert!(code == 503 && body["reason"].as_str().unwrap().contains("votes are lost"), "{path}: {body}");
-        assert_ne!(admin.get(&format!("/{path}")).await.0, 503, "{path}");
-    }
-    let (code, _) = admin.post("POST", "/brokers/broker-b/leader", r#"{"node": 2}"#).await;
-    assert_eq!(code, 503);
     // If no group runs, the node is unhealthy.
     admin.status.lock().stopped = Some("disk full".into());
     let (code, body) = admin.get("/health").await;
@@ -299,128 +218,8 @@ async fn unserved_group_is_listed_with_its_reason() {
 }
 
 #[tokio::test]
-async fn long_lists_are_paginated() {
-    let admin = TestServer::start().await;
-    let (mut path, mut names) = ("/topics".to_owned(), Vec::new());
-    let mut pages = 0;
-    loop {
-        let (_, page) = admin.get(&path).await;
-        names.extend(page["items"].as_array().unwrap().iter().map(|topic| topic["name"].clone()));
-        pages += 1;
-        match page["after"].as_str() {
-            Some(after) => path = format!("/topics?after={after}"),
-            None => break,
-        }
-    }
-    let expected: Vec<_> = (0..250).map(|n| json!(format!("T{n:04}"))).collect();
-    assert_eq!((pages, names), (3, expected));
-    let (_, first) = admin.get("/topics").await;
-    let queue = json!({"queue_id": 98, "min_offset": 98, "max_offset": 100});
-    assert_eq!(first["items"][0]["queues"][98], queue);
-    let (_, groups) = admin.get("/groups").await;
-    let offsets = json!([
-        {"topic": "T", "queue_id": 0, "committed": 7}, {"topic": "T", "queue_id": 1, "committed": 7}
-    ]);
-    assert_eq!(groups["items"][0]["offsets"], offsets);
-}
-
-#[tokio::test]
-async fn group_and_delay_responses_match_documentation() {
-    let admin = TestServer::start().await;
-    assert_eq!(admin.get("/groups/a%25b%20c").await, (200, json!({ "name": "a%b c" })));
-    let (status, body) = admin.get("/groups/nobody").await;
-    assert!(status == 404 && body["reason"].as_str().unwrap().contains("nobody"), "{body}");
-    let delay = json!({
-        "levels": [{"level": 1, "stored": 5, "delivered": 2}],
-        "timer": {"stored": 6, "scanned": 4, "due_ms": 77},
-    });
-    assert_eq!(admin.get("/delay").await, (200, delay));
-}
-
-#[tokio::test]
-async fn transactions_are_listed_and_ended() {
-    let admin = TestServer::start().await;
-    let listed = admin.get("/transactions?group=P&after=3").await;
-    assert_eq!(listed, (200, json!({ "group": "P", "after": 3 })));
-    let end = async |path, json| admin.post("POST", path, json).await.0;
-    assert_eq!(end("/transactions/7", r#"{"end": "commit"}"#).await, 200);
-    assert_eq!(end("/transactions/7", r#"{"end": "rollback"}"#).await, 404);
-    // Imitate a request from a web page by injecting an `Origin` header through the path.
-    let of_page = "/transactions/7 HTTP/1.1\r\nOrigin: http://page\r\nX:";
-    assert_eq!(end(of_page, r#"{"end": "commit"}"#).await, 403);
-    for (path, json) in [
-        ("/transactions/7", ""),
-        ("/transactions/7", r#"{"end": "perhaps"}"#),
-        ("/transactions/x", r#"{"end": "commit"}"#),
-        ("/transactions?after=x", ""),
-    ] {
-        assert_eq!(end(path, json).await / 100, 4, "{path} {json}");
-    }
-}
-
-#[tokio::test]
-async fn roles_and_leadership_can_be_changed() {
-    let admin = TestServer::start().await;
-    for (path, json, code) in [
-        ("/members/4", r#"{"seat": "voter"}"#, 200),
-        ("/members/4", r#"{"seat": "learner", "force": true}"#, 200),
-        ("/members/4", r#"{"seat": "voter", "replaces": 2}"#, 200),
-        ("/members/2", r#"{"seat": "nothing"}"#, 409),
-        ("/members/4", r#"{"seat": "king"}"#, 400),
-        ("/members/x", r#"{"seat": "voter"}"#, 400),
-        ("/members/4 HTTP/1.1\r\nOrigin: http://page\r\nX:", r#"{"seat": "voter"}"#, 403),
-        ("/leader", r#"{"node": 2}"#, 200),
-        ("/leader", r#"{"node": 9}"#, 503),
-        ("/leader", "{}", 400),
-    ] {
-        assert_eq!(admin.post("POST", path, json).await.0, code, "{path} {json}");
-    }
-}
-
-#[tokio::test]
-async fn root_lists_every_path() {
-    let admin = TestServer::start().await;
-    let (_, list) = admin.get("/").await;
-    for item in list["items"].as_array().unwrap() {
-        let path = item["path"].as_str().unwrap().replace("NAME", "a%25b%20c");
-        let path = path.replace("BROKER", "broker-a");
-        // These paths need real members, so the modules `operations`, `operators`, `backup` and `security` of the cluster tests cover them.
-        if [
-            "/settings",
-            "/upgrade",
-            "/commitlog",
-            "/metrics",
-            "/logs",
-            "/users",
-            "/login",
-            "/audit",
-            "/ui",
-            "/api/v1/openapi.json",
-        ]
-        .contains(&path.as_str())
-        {
-            continue;
-        }
-        assert_eq!(admin.get(&path).await.0, 200, "{path}");
-    }
-    assert_eq!(admin.get("/topics?system=true").await, (200, json!({ "items": [] })));
-}
-
-#[tokio::test]
 async fn invalid_requests_are_answered_or_closed() {
     let admin = TestServer::start().await;
-    for (path, code, why) in [
-        ("/nothing", 404, "/nothing"),
-        ("/groups/", 404, "/groups/"),
-        ("/topics?sytem=true", 400, "sytem"),
-        ("/topics?system=maybe", 400, "system"),
-        ("/groups?system=true", 400, "system"),
-        ("/groups/%FF", 400, "UTF-8"),
-    ] {
-        let (status, body) = admin.get(path).await;
-        assert_eq!(status, code, "{path}: {body}");
-        assert!(body["reason"].as_str().is_some_and(|reason| reason.contains(why)), "{path}: {body}");
-    }
     let (status, body) = admin.ask("POST", "/cluster").await;
     assert!(status == 405 && body["reason"].as_str().unwrap().contains("POST"), "{body}");
     let addr = admin.addr.clone();

@@ -2,13 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_broker::state::{OffsetCommit, SubscriptionGroup, TimerProgress, Topic};
 use raftmq_raft::{DesiredRole, DiskStatus, FeatureLevel, GroupStatus, MemberStatus, Role};
 use serde::Serialize;
-
-/// A page is full once it has this many entries: topics and their queues, or groups and their offsets. A topic or group is never
-/// split across pages, so a page can exceed the limit. Each queue or offset takes about 64 bytes of JSON.
-const PAGE_ENTRIES_MAX: usize = 10_000;
 
 /// A group of the node, in `/brokers`.
 #[derive(Debug, Serialize)]
@@ -142,7 +137,7 @@ impl ClusterView {
 
 /// A member of the group, as seen by the node that answers the request.
 #[derive(Debug, Serialize)]
-pub(super) struct MemberView {
+pub(crate) struct MemberView {
     id: u64,
     /// The member's Raft id. Each data directory has its own, so it also identifies the directory.
     directory: String,
@@ -212,170 +207,16 @@ fn role_name(role: Role) -> &'static str {
 
 /// A list, or one page of a long list.
 #[derive(Debug, Serialize)]
-pub(super) struct Page<T> {
-    items: Vec<T>,
+pub(crate) struct Page<T> {
+    pub(crate) items: Vec<T>,
     /// The value to pass as the query parameter `after` to get the next page; `None` on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
-    after: Option<String>,
-}
-
-/// An item of a paged list. Items with many entries (queues or offsets) fill a page sooner.
-pub(super) trait PageItem {
-    fn name(&self) -> &str;
-    fn entry_count(&self) -> usize;
+    pub(crate) after: Option<String>,
 }
 
 impl<T> Page<T> {
     /// Returns a page that holds all of `items` and has no next page.
-    pub(super) fn single_page(items: Vec<T>) -> Self {
+    pub(crate) fn single_page(items: Vec<T>) -> Self {
         Self { items, after: None }
-    }
-}
-
-impl<T: PageItem> Page<T> {
-    /// Builds a page by converting `sources` with `view`, until they run out or the page reaches `PAGE_ENTRIES_MAX` entries.
-    pub(super) fn fill_page<S>(sources: impl Iterator<Item = S>, view: impl Fn(S) -> T) -> Self {
-        let mut page = Self { items: Vec::new(), after: None };
-        let mut entry_count = 0;
-        for source in sources {
-            if entry_count >= PAGE_ENTRIES_MAX {
-                page.after = page.items.last().map(|item| item.name().to_owned());
-                break;
-            }
-            let item = view(source);
-            entry_count += item.entry_count();
-            page.items.push(item);
-        }
-        page
-    }
-}
-
-/// A topic with its queues.
-#[derive(Debug, Serialize)]
-pub(super) struct TopicView {
-    name: String,
-    read_queues: u32,
-    write_queues: u32,
-    perm: u32,
-    order: bool,
-    queues: Vec<QueueView>,
-}
-
-#[derive(Debug, Serialize)]
-struct QueueView {
-    queue_id: u32,
-    min_offset: u64,
-    max_offset: u64,
-}
-
-impl TopicView {
-    /// `ends` returns the first offset of a queue and the offset of its next message.
-    pub(super) fn new(topic: &Topic, ends: &impl Fn(&str, u32) -> (u64, u64)) -> Self {
-        let queues = (0..topic.queues()).map(|queue_id| {
-            let (min_offset, max_offset) = ends(&topic.name, queue_id);
-            QueueView { queue_id, min_offset, max_offset }
-        });
-        Self {
-            name: topic.name.clone(),
-            read_queues: topic.read_queues,
-            write_queues: topic.write_queues,
-            perm: topic.perm,
-            order: topic.order,
-            queues: queues.collect(),
-        }
-    }
-}
-
-impl PageItem for TopicView {
-    fn name(&self) -> &str {
-        &self.name
-    }
-    fn entry_count(&self) -> usize {
-        1 + self.queues.len()
-    }
-}
-
-/// A subscription group with its committed offsets.
-#[derive(Debug, Serialize)]
-pub(super) struct GroupView {
-    name: String,
-    consume_enable: bool,
-    retry_max_times: i32,
-    offsets: Vec<OffsetView>,
-}
-
-#[derive(Debug, Serialize)]
-struct OffsetView {
-    topic: String,
-    queue_id: u32,
-    committed: u64,
-}
-
-impl GroupView {
-    pub(super) fn new(group: &SubscriptionGroup, offsets: Vec<OffsetCommit>) -> Self {
-        let mut offsets: Vec<_> = offsets
-            .into_iter()
-            .map(|commit| OffsetView {
-                topic: commit.topic,
-                queue_id: commit.queue_id,
-                committed: commit.offset,
-            })
-            .collect();
-        offsets.sort_by(|a, b| (&a.topic, a.queue_id).cmp(&(&b.topic, b.queue_id)));
-        Self {
-            name: group.name.clone(),
-            consume_enable: group.consume_enable,
-            retry_max_times: group.retry_max_times,
-            offsets,
-        }
-    }
-}
-
-impl PageItem for GroupView {
-    fn name(&self) -> &str {
-        &self.name
-    }
-    fn entry_count(&self) -> usize {
-        1 + self.offsets.len()
-    }
-}
-
-/// The progress of the delivery of delayed messages.
-#[derive(Debug, Serialize)]
-pub(super) struct DelayView {
-    /// The delay levels in order, from level 1 on.
-    levels: Vec<LevelView>,
-    timer: TimerView,
-}
-
-/// A delay level, whose messages are delivered in the order in which they were stored.
-#[derive(Debug, Serialize)]
-pub(super) struct LevelView {
-    level: u32,
-    /// The number of messages that were ever stored for this delay level.
-    stored: u64,
-    delivered: u64,
-}
-
-/// The progress of messages with an individual delivery time.
-#[derive(Debug, Serialize)]
-struct TimerView {
-    /// The number of messages with an individual delivery time that were ever stored.
-    stored: u64,
-    /// The number of messages with an individual delivery time that the scheduler has read so far.
-    scanned: u64,
-    /// All scanned messages that were due by this time have been delivered. The time is in ms since the Unix epoch.
-    due_ms: i64,
-}
-
-impl DelayView {
-    pub(super) fn new(levels: Vec<LevelView>, timer: TimerProgress, stored: u64) -> Self {
-        Self { levels, timer: TimerView { stored, scanned: timer.scanned, due_ms: timer.due_ms } }
-    }
-}
-
-impl LevelView {
-    pub(super) fn new(level: u32, delivered: u64, stored: u64) -> Self {
-        Self { level, stored, delivered }
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct BackupArgs {
     place: String,
     #[command(flatten)]
     target: TargetArgs,
-    /// The broker name of one of the node's groups. Default: all of them
+    /// One of the node's broker groups. Default: all of them
     #[arg(long, value_name = "NAME")]
     broker: Option<String>,
     /// The most bytes a second; 0 is no limit
@@ -110,7 +110,7 @@ async fn survey(client: &AdminClient<'_>) -> anyhow::Result<Survey> {
     let mut log = describe(client, &client.addr).await?;
     let mut members = vec![(is_current(client, &client.addr, &log).await, client.addr.clone())];
     let others = cluster.members.iter().filter(|member| member.id != cluster.node_id).map(async |member| {
-        let addr = member.admin_address()?;
+        let addr = cluster.address_from_here(member.id, &client.addr)?;
         Some((describe(client, &addr).await.ok()?, addr))
     });
     for (other, addr) in join_all(others).await.into_iter().flatten() {
@@ -189,7 +189,8 @@ async fn back_up(
     ensure!(
         has_leader,
         "no leader has answered, so the backup may lack acknowledged messages. Check that {} reaches its \
-         group, and that this host reaches the admin APIs of the voters. The rest is saved: {size}{last}",
+         group, and that this host reaches the admin APIs of the voters; behind a mapped port, name the \
+         leader. The rest is saved: {size}{last}",
         client.addr
     );
     print_line(format_args!("{name}: the backup in {} is complete: {size}{last}", location.name()))?;

@@ -126,7 +126,7 @@ impl Target {
             "the broker writes {topic} itself: name another topic with --into"
         );
         let target = args.target.resolve(&world)?;
-        let (name_servers, _) = args.target.for_client(args.namesrv.as_deref(), &world).await?;
+        let name_servers = target.name_servers(args.namesrv.as_deref()).await?;
         let world = target.world;
         let service = RemoteService::new(world.network.clone(), target.addresses);
         let client = Client::new(ClientConfig { world, ..ClientConfig::new(&name_servers) });

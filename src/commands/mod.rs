@@ -6,11 +6,13 @@
 //! | `nouns` | the subcommands, such as `topic create` |
 //! | `operator` | the flags that all share; executes an operation and prints its result |
 //! | `remote` | the HTTP client for operations |
+//! | `earlier_nodes` | makes changes on nodes that lack an operation |
 //! | `details` | prints the results that are no lists |
 //! | `terminal` | tables, colour, progress and questions |
 //! | `examples` | the examples in the help, each with its `mqadmin` command |
 
 mod details;
+mod earlier_nodes;
 pub(crate) mod examples;
 pub(crate) mod nouns;
 pub(crate) mod operator;

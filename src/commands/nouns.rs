@@ -13,6 +13,7 @@ use super::operator::{CommonArgs, Operator, print_json};
 use super::terminal::{local_to_utc_ms, note};
 use crate::receive::{self, ReceiveArgs};
 use crate::send::{self, SendArgs};
+use crate::target::TargetArgs;
 
 // A subcommand with the flags that all share.
 #[derive(Args, Clone, Debug)]
@@ -248,6 +249,13 @@ pub(crate) enum ClusterVerb {
 }
 
 impl ClusterVerb {
+    pub(crate) fn target(&self) -> &TargetArgs {
+        let (Self::Overview { flags: Flags { common, .. }, .. }
+        | Self::Brokers(Flags { common, .. })
+        | Self::StepDown(Flags { common, .. })) = self;
+        &common.target
+    }
+
     /// `addresses` are used if the flags name none.
     pub(crate) async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
         match self {

@@ -1,7 +1,6 @@
 //! Executes an operation for a command, and prints its result in the requested form.
 
 use std::io::{IsTerminal, Write};
-use std::time::Duration;
 
 use clap::Args;
 use raftmq_api::table::Table;
@@ -11,16 +10,13 @@ use raftmq_world::World;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::details;
 use super::remote::{EARLIER_RELEASE, RemoteService};
 use super::terminal::{confirm, list_status, local_to_utc_ms, note, print_table, with_progress};
-use crate::admin::group_client::AdminClient;
+use super::{details, earlier_nodes};
+use crate::admin::group_client::{AdminClient, ELECTION_TIMEOUT, POLL_INTERVAL};
 use crate::output::print_line;
 use crate::target::{Target, TargetArgs};
 
-/// A patient change is repeated for this long while it finds no leader.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A list of messages has this many items unless `--limit` says otherwise. Other lists are complete.
 const MESSAGES_DEFAULT: usize = 20;
 
@@ -80,9 +76,12 @@ pub(crate) fn print_json(value: &Value) -> anyhow::Result<()> {
 
 impl Operator {
     pub(crate) fn new(args: &CommonArgs, world: &World) -> anyhow::Result<Self> {
-        let target = args.target.resolve(world)?;
+        Ok(Self::of_target(args.target.resolve(world)?, args))
+    }
+
+    pub(crate) fn of_target(target: Target, args: &CommonArgs) -> Self {
         let service = RemoteService::new(target.world.network.clone(), target.addresses.clone());
-        Ok(Self { service, target, args: args.clone(), now_ms: world.clock.now_ms() })
+        Self { service, now_ms: target.world.clock.now_ms(), target, args: args.clone() }
     }
 
     /// Returns a client for the paths of the node that executes the operations.
@@ -91,48 +90,66 @@ impl Operator {
         Ok(AdminClient { network: &*self.target.world.network, addr, broker })
     }
 
-    /// Asks whether to go on, and names the cluster.
-    async fn confirm(&self, effect: &str) -> anyhow::Result<()> {
+    async fn name_cluster(&self) -> anyhow::Result<()> {
         let node = self.node(None).await?;
         let cluster = node.fetch_cluster(&node.addr).await?.cluster;
         note(&format!("This changes the cluster {cluster} at {}, from {}.", node.addr, self.target.origin));
-        confirm(effect)
+        Ok(())
     }
 
-    /// Asks only a person, for the commands that scripts have always run without `--yes`.
+    /// Names the cluster and the effect. It asks only a person, as scripts run these commands without `--yes`.
     pub(crate) async fn confirm_at_terminal(&self, effect: &str) -> anyhow::Result<()> {
-        let is_watched = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-        if is_watched && !self.args.yes { self.confirm(effect).await } else { Ok(()) }
+        if !self.args.yes {
+            self.name_cluster().await?;
+            if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
+                return confirm(effect);
+            }
+        }
+        note(effect);
+        Ok(())
     }
 
-    /// Executes an action, and waits for a leader if there is none. Returns `None` if a node is of a release
-    /// without this operation, so that the caller has to use the paths of single groups.
-    pub(crate) async fn change_patiently(&self, request: &Request) -> Result<Option<Done>, Problem> {
+    /// Executes an action, and waits for a leader if there is none. Returns the brokers that have made it.
+    pub(crate) async fn change(&self, request: &Request) -> anyhow::Result<Vec<String>> {
         let deadline = Instant::now() + ELECTION_TIMEOUT;
-        loop {
+        let may_pass = |problem: &Problem| {
+            problem.kind == ProblemKind::Unavailable && !problem.detail.starts_with("connect to")
+        };
+        let Done { message, brokers } = loop {
             match self.fetch(request.clone()).await {
-                Ok(answer) => return Ok(Some(split_answer(&answer)?.0)),
-                Err(problem) if problem.detail.contains(EARLIER_RELEASE) => {
-                    // RocketMQ's brokers are in the cluster during a migration, and refuse every operation.
-                    let Some((others, done)) = problem.detail.split_once("; the change is made on ") else {
-                        return Ok(None);
-                    };
-                    if !others.split("; ").all(|failure| failure.contains(EARLIER_RELEASE)) {
-                        return Err(problem);
-                    }
-                    note(&format!("warning: {others}"));
-                    let brokers = done.split(", ").map(str::to_owned).collect();
-                    return Ok(Some(Done { message: request.outcome(done), brokers }));
-                }
-                Err(problem) => {
-                    let may_pass = problem.kind == ProblemKind::Unavailable && Instant::now() < deadline;
-                    if !may_pass || problem.detail.starts_with("connect to") {
-                        return Err(problem);
-                    }
-                }
+                Ok(answer) => break split_answer(&answer)?.0,
+                Err(problem) if may_pass(&problem) && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Err(problem) => return self.change_earlier_nodes(request, problem).await,
             }
-            sleep(ELECTION_POLL_INTERVAL).await;
+        };
+        let consequences = message.strip_prefix(&request.outcome(&brokers.join(", ")));
+        consequences.filter(|text| !text.is_empty()).inspect(|text| note(&format!("warning:{text}")));
+        Ok(brokers)
+    }
+
+    /// Completes an action on the node's groups if its only failures come from earlier releases, or from
+    /// RocketMQ's brokers during a migration. Released nodes report that only in the text of `problem`.
+    async fn change_earlier_nodes(&self, request: &Request, problem: Problem) -> anyhow::Result<Vec<String>> {
+        let detail = problem.detail.as_str();
+        let (failures, done) = detail.split_once("; the change is made on ").unwrap_or((detail, ""));
+        let is_of_node = failures.contains(&format!("; a node of {EARLIER_RELEASE}"));
+        if !is_of_node && !failures.split("; ").all(|failure| failure.contains(EARLIER_RELEASE)) {
+            return Err(problem.into());
         }
+        let mut done: Vec<_> = done.split_terminator(", ").map(str::to_owned).collect();
+        let only = request.parameters().get("broker").and_then(Value::as_str).map(str::to_owned);
+        // The node's first group comes last, as its users decide about the login.
+        for (name, group) in self.node(only.clone()).await?.groups().await?.into_iter().rev() {
+            if !done.contains(&name) {
+                earlier_nodes::change(&name, &group, request.clone()).await?;
+                done.insert(0, name);
+            }
+        }
+        if only.is_none() {
+            let done = done.join(", ");
+            note(&format!("warning: brokers run RocketMQ or {EARLIER_RELEASE}, so this changes only {done}"));
+        }
+        Ok(done)
     }
 
     /// Executes an operation with all its pages, and reports its warnings.
@@ -166,10 +183,11 @@ impl Operator {
                 let preview = self.fetch(ResetOffsets { preview: true, ..reset.clone() }).await?;
                 details::print_reset(&split_answer(&preview)?.0, true)?;
             }
-            self.confirm(&effect).await?;
-        }
-        if let Request::ChangeSetting(change) = &request {
-            self.preview_expiry(change).await?;
+            self.name_cluster().await?;
+            self.expiry(&request).await.inspect(|expiry| note(expiry));
+            confirm(&effect)?;
+        } else {
+            self.preview_expiry(&request).await?;
         }
         let answer = match &request {
             Request::ResendDeadLetters(resend) => json!(self.resend(resend).await?),
@@ -185,19 +203,19 @@ impl Operator {
         Ok(())
     }
 
-    /// Says how many messages a setting lets expire. Only a person is asked, as scripts need no `--yes`.
-    pub(crate) async fn preview_expiry(&self, change: &ChangeSetting) -> anyhow::Result<()> {
-        let Some(preview) = change.preview() else { return Ok(()) };
-        // An earlier release has no preview, and the change itself reports any other failure.
-        let Ok(answer) = self.fetch(preview).await else { return Ok(()) };
-        let expiry: Expiry = split_answer(&answer)?.0;
-        let asks = !self.args.yes && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-        match expiry.messages {
-            0 => {}
-            _ if asks => confirm(&expiry.summary())?,
-            _ => note(&expiry.summary()),
+    /// Says how many messages an action lets expire, unless it is none.
+    async fn expiry(&self, request: &Request) -> Option<String> {
+        match self.fetch(request.expiry_preview()?).await.and_then(|answer| split_answer::<Expiry>(&answer)) {
+            Ok((expiry, warnings)) if warnings.is_empty() => (expiry.messages > 0).then(|| expiry.summary()),
+            // The action itself reports these.
+            Err(Problem { kind: ProblemKind::Invalid | ProblemKind::NotFound, .. }) => None,
+            _ => Some("The messages that this lets expire cannot be counted.".to_owned()),
         }
-        Ok(())
+    }
+
+    pub(crate) async fn preview_expiry(&self, request: &Request) -> anyhow::Result<()> {
+        let Some(expiry) = self.expiry(request).await else { return Ok(()) };
+        self.confirm_at_terminal(&expiry).await
     }
 
     pub(super) fn print_list(&self, table: &Table, answer: &Value) -> anyhow::Result<()> {

@@ -17,6 +17,8 @@ const NEXT_NODE_DELAY: Duration = Duration::from_millis(50);
 
 /// The errors that say so end a request that a node has not understood.
 pub(crate) const EARLIER_RELEASE: &str = "an earlier release";
+/// A node begins its error like this if it lacks an operation or a parameter.
+const NOT_UNDERSTOOD: [&str; 3] = ["there is no operation", "there is no parameter", "unknown field"];
 
 fn with_remedy(Problem { kind, detail }: Problem) -> Problem {
     let remedy = "; start a node, or name others with --addr HOST:PORT,HOST:PORT";
@@ -64,13 +66,16 @@ impl RemoteService {
             }
             _ => with_remedy(problem),
         })?;
-        let problem = || problem_of(address, status, &String::from_utf8_lossy(&body));
-        match (status, serde_json::from_slice::<Value>(&body)) {
-            (200, Ok(answer)) => Ok(answer),
-            (404 | 405, _) if serde_json::from_slice::<Problem>(&body).is_err() => Err(ProblemKind::Failed
-                .with(format!("{}; a node of {EARLIER_RELEASE} does not have this command", problem()))),
-            _ => Err(problem()),
+        if let (200, Ok(answer)) = (status, serde_json::from_slice(&body)) {
+            return Ok(answer);
         }
+        let problem = problem_of(address, status, &String::from_utf8_lossy(&body));
+        let lacks_api = matches!(status, 404 | 405) && serde_json::from_slice::<Problem>(&body).is_err();
+        if lacks_api || NOT_UNDERSTOOD.iter().any(|start| problem.detail.starts_with(start)) {
+            return Err(ProblemKind::Failed
+                .with(format!("{problem}; a node of {EARLIER_RELEASE} does not have this command")));
+        }
+        Err(problem)
     }
 }
 

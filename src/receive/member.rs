@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use parking_lot::Mutex;
 use raftmq_client::{
     Client, ClientError, ConsumeFromWhere, LitePullConsumer, LitePullConsumerConfig, MessageQueue,
     MessageSelector,
@@ -25,6 +26,8 @@ pub(super) struct GroupReader<'a> {
     group: &'a str,
     topic: &'a str,
     printer: &'a MessagePrinter,
+    /// The offset behind the last printed message, until its line is read.
+    unread: Mutex<Option<(MessageQueue, i64)>>,
 }
 
 impl<'a> GroupReader<'a> {
@@ -44,7 +47,7 @@ impl<'a> GroupReader<'a> {
         };
         let consumer = LitePullConsumer::start(client, config).await?;
         consumer.subscribe(topic, selector).await?;
-        Ok(Self { consumer, group, topic, printer })
+        Ok(Self { consumer, group, topic, printer, unread: Mutex::default() })
     }
 
     /// Prints the messages of this member's queues until it reaches their end offsets in `ends`, or forever with `follow`.
@@ -59,15 +62,12 @@ impl<'a> GroupReader<'a> {
             for message in self.consumer.poll(POLL_TIMEOUT).await? {
                 let printed = self.printer.print(&message);
                 if printed.is_ok() || self.printer.has_reached_limit() {
-                    pipe.wait_until_read().await?;
                     let broker_name = message.broker_name.to_string();
                     let queue =
                         MessageQueue { topic: self.topic.into(), broker_name, queue_id: message.queue_id };
-                    // The queue may have gone to another member, which then gets the message again.
-                    let _ = self
-                        .consumer
-                        .commit_offsets(&[(queue, message.queue_offset + 1)].into(), false)
-                        .await;
+                    *self.unread.lock() = Some((queue, message.queue_offset + 1));
+                    pipe.wait_until_read().await?;
+                    self.commit_printed().await;
                 }
                 printed?;
             }
@@ -108,8 +108,18 @@ impl<'a> GroupReader<'a> {
         Ok(true)
     }
 
+    async fn commit_printed(&self) {
+        let offsets = self.unread.lock().take().into_iter().collect();
+        // The queue may have gone to another member, which then gets the message again.
+        let _ = self.consumer.commit_offsets(&offsets, false).await;
+    }
+
     /// Commits the offsets and leaves the group.
     pub(super) async fn leave(&self) -> Result<(), ClientError> {
+        // A signal may have ended the wait just after the line was read.
+        if OutputPipe::new().is_empty() {
+            self.commit_printed().await;
+        }
         self.consumer.shutdown().await
     }
 }

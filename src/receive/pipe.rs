@@ -32,6 +32,10 @@ impl OutputPipe {
         Self { pipe, has_been_read: false }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.pipe.as_ref().is_none_or(|pipe| ioctl_fionread(pipe) == Ok(0))
+    }
+
     /// # Errors
     /// The reader has ended without reading everything.
     pub(super) async fn wait_until_read(&mut self) -> io::Result<()> {

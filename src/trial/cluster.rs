@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Subcommand, value_parser};
+use raftmq_api::{FinishUpgrade, Request};
 use raftmq_world::{World, program};
 use rustix::process::{Pid, Signal};
 use serde_json::json;
@@ -14,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions};
 use super::processes::{POLL_INTERVAL, detach, parse_signal, send_signal};
 use crate::commands::nouns::ClusterVerb;
-use crate::commands::operator::print_json;
+use crate::commands::operator::{CommonArgs, Operator, print_json};
 use crate::migrate_command::{self, MigrateAction, MoveArgs, PlanArgs};
 use crate::output::print_line;
 use crate::signals::Signals;
@@ -48,7 +49,7 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 enum ClusterAction {
-    /// Start the nodes in the background, and wait until every group has a leader
+    /// Start the nodes in the background, and wait until every broker group has a leader
     Up(UpArgs),
     /// Print the processes of the trial group, a line for each node and broker group
     Status {
@@ -56,7 +57,7 @@ enum ClusterAction {
         #[arg(long)]
         json: bool,
     },
-    /// Send a signal to the leader of the first group
+    /// Send a signal to the leader of the first broker group
     KillLeader {
         #[arg(default_value = "KILL", value_parser = parse_signal)]
         signal: (String, Signal),
@@ -86,17 +87,22 @@ enum ClusterAction {
         #[arg(long)]
         wipe: bool,
     },
-    /// Let groups use the features of the release that all their members run. There is no rollback afterwards
+    /// Let broker groups use the features of the release that all their members run. This rules out a rollback
     FinishUpgrade {
         #[command(flatten)]
         target: TargetArgs,
-        /// The broker name of one of the node's groups. Default: all of them
+        /// Do not ask at a terminal
+        #[arg(long, short)]
+        yes: bool,
+        /// Only this broker group. Default: those of the node that answers
         #[arg(long, value_name = "NAME")]
         broker: Option<String>,
     },
-    /// Move all topics off a group, to another group or to RocketMQ. `raftmq migrate` shows, undoes and finishes that
+    /// Move all topics off a broker group, to another one or to RocketMQ. `raftmq migrate` shows,
+    /// undoes and finishes that
     Drain {
-        /// The broker name of the group
+        /// The name of the broker group
+        #[arg(value_name = "BROKER")]
         group: String,
         #[command(flatten)]
         how: Box<MoveArgs>,
@@ -118,7 +124,7 @@ struct UpArgs {
     unsupervised: bool,
     #[arg(long, hide = true)]
     supervised: bool,
-    /// The number of groups on the three nodes: broker-a, broker-b and so on
+    /// The number of broker groups on the three nodes: broker-a, broker-b and so on
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=9))]
     groups: u16,
     /// Turn on TLS and access control: create certificates, an administrator and a client account. They stay on until `down --wipe`
@@ -129,12 +135,31 @@ struct UpArgs {
     flags: Vec<OsString>,
 }
 
+impl ClusterAction {
+    /// Returns `None` for the commands that manage the trial group's processes.
+    fn target(&self) -> Option<&TargetArgs> {
+        match self {
+            Self::FinishUpgrade { target, .. } => Some(target),
+            Self::Any(verb) => Some(verb.target()),
+            Self::Drain { how, .. } => how.target(),
+            _ => None,
+        }
+    }
+}
+
 pub(crate) async fn run(args: &ClusterArgs, world: &World) -> anyhow::Result<()> {
     let dir = args.dir.clone().unwrap_or(DEFAULT_TRIAL_FOLDER.into());
     let cluster = Cluster { dir: TrialDirectory::new(&dir, args.port_offset)?, world };
     // These two flags name a cluster as --addr does.
     let is_named = args.dir.is_some() || args.port_offset.is_some();
     let named = if is_named { trial_addresses(&cluster.dir) } else { Vec::new() };
+    // A directory without a group has the default ports, which may be those of another cluster.
+    if args.dir.is_some()
+        && args.port_offset.is_none()
+        && args.action.target().is_some_and(|own| !own.is_named())
+    {
+        cluster.dir.check_group()?;
+    }
     match &args.action {
         ClusterAction::Up(up) => cluster.up(up).await,
         ClusterAction::Status { json } => cluster.print_status(*json).await,
@@ -144,8 +169,9 @@ pub(crate) async fn run(args: &ClusterArgs, world: &World) -> anyhow::Result<()>
         ClusterAction::Start { node } => cluster.start(*node).await,
         ClusterAction::Restart => cluster.restart().await,
         ClusterAction::Down { wipe } => cluster.down(*wipe).await,
-        ClusterAction::FinishUpgrade { target, broker } => {
-            cluster.finish_upgrade(target, &named, broker.clone()).await
+        ClusterAction::FinishUpgrade { target, yes, broker } => {
+            let common = CommonArgs { target: target.or_addresses(&named), yes: *yes, ..Default::default() };
+            cluster.finish_upgrade(&common, broker.clone()).await
         }
         ClusterAction::Drain { group, how } => {
             let start = MigrateAction::Start(PlanArgs {
@@ -286,7 +312,8 @@ impl Cluster<'_> {
     }
 
     async fn print_status(&self, is_json: bool) -> anyhow::Result<()> {
-        self.dir.check_group()?;
+        let hint = |error| anyhow!("{error}; `raftmq cluster overview` shows any other cluster");
+        self.dir.check_group().map_err(hint)?;
         let print_row = |[node, pid, role, group, term, commit, leader, admin]: [&str; 8]| {
             print_line(format_args!(
                 "{node:<5} {pid:<9} {role:<10} {group:<10} {term:<6} {commit:<13} {leader:<8} {admin}"
@@ -294,7 +321,7 @@ impl Cluster<'_> {
         };
         let mut items = Vec::new();
         if !is_json {
-            print_row(["node", "pid", "role", "group", "term", "commit-index", "leader", "admin"])?;
+            print_row(["node", "pid", "role", "broker", "term", "commit-index", "leader", "admin"])?;
         }
         for node in NODES {
             let pid = self.dir.broker_pid(node);
@@ -314,7 +341,7 @@ impl Cluster<'_> {
                 }
                 let [term, commit, leader] =
                     numbers.unwrap_or_default().map(|n| n.map_or("-".to_owned(), |n| n.to_string()));
-                let pid = pid.map_or("not up".to_owned(), |pid| pid.to_string());
+                let pid = pid.map_or("down".to_owned(), |pid| pid.to_string());
                 let admin =
                     format!("{}://{}/brokers/{name}/cluster", self.dir.scheme(), self.dir.ports.admin(node));
                 print_row([&node.to_string(), &pid, role, &name, &term, &commit, &leader, &admin])?;
@@ -434,27 +461,16 @@ impl Cluster<'_> {
         Ok(print_line(format_args!("deleted the data in {dir}"))?)
     }
 
-    async fn finish_upgrade(
-        &self,
-        flags: &TargetArgs,
-        named: &[String],
-        broker: Option<String>,
-    ) -> anyhow::Result<()> {
-        let mut target = flags.or_addresses(named).resolve(self.world)?;
+    async fn finish_upgrade(&self, common: &CommonArgs, broker: Option<String>) -> anyhow::Result<()> {
+        let mut target = common.target.resolve(self.world)?;
         if target.addresses == trial_addresses(&self.dir) && self.dir.security.has_node() {
             target.world = self.dir.as_node(self.world);
         }
-        let node = target.node(broker).await?;
-        for (name, group) in node.groups().await? {
-            // Earlier releases do not have the path, so the leader may not be able to name the members that are behind.
-            let behind = group.own_leader().await?.0.nodes_of_earlier_releases();
-            ensure!(
-                behind.is_empty(),
-                "not every member of {name} runs this release: upgrade and start {} first",
-                behind.join(", ")
-            );
-            let finished = group.send_to_leader("/upgrade", &json!({ "finish": true })).await;
-            finished.with_context(|| format!("finish the upgrade of {name}"))?;
+        let operator = Operator::of_target(target, common);
+        for (name, _) in operator.node(broker).await?.groups().await? {
+            let request = Request::from(FinishUpgrade { broker: name.clone() });
+            operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
+            operator.change(&request).await?;
             print_line(format_args!("the upgrade of {name} is finished"))?;
         }
         Ok(())

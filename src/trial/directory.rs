@@ -120,7 +120,7 @@ impl TrialDirectory {
     }
 
     /// Returns true if a group was started here and not wiped.
-    pub(super) fn has_group(&self) -> bool {
+    pub(crate) fn has_group(&self) -> bool {
         self.has("flags")
     }
 

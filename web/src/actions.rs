@@ -81,15 +81,14 @@ async fn confirm_or_execute(
             return Err(ProblemKind::Invalid.with("no dead letter is selected: tick at least one"));
         }
         Request::ResendDeadLetters(resend) if !resend.all => Box::pin(dead_letters(visit, resend)).await,
-        Request::ChangeSetting(change) => {
+        _ => {
             // The change itself reports an invalid value.
-            let expiry = match change.preview() {
+            let expiry = match action.expiry_preview() {
                 Some(preview) => visit.call(preview).await.ok(),
                 None => None,
             };
             html! { @if let Some(expiry) = expiry { p.notice.warning { (expiry.summary()) } } }
         }
-        _ => html! {},
     };
     let content =
         html! { p.effect { (one_line(&effect)) } (preview) (confirmation(visit, &action, "Confirm")) };
@@ -165,7 +164,7 @@ fn page_after(action: Request) -> Option<String> {
     Some(match action {
         Request::CreateTopic(new) => url_of(GetTopic { topic: new.topic }),
         Request::CreateGroup(new) => url_of(GetGroup { group: new.group }),
-        Request::PutUser(user) => url_of(GetUser { name: user.name }),
+        Request::PutUser(user) => url_of(GetUser { name: user.name, broker: None }),
         Request::DeleteTopic(_) => url_of(ListTopics::default()),
         Request::DeleteGroup(_) => url_of(ListGroups::default()),
         Request::DeleteUser(_) => url_of(ListUsers::default()),

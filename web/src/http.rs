@@ -10,7 +10,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use raftmq_api::{Problem, ProblemKind, Service, Spec};
 
-/// Limits the body of a request that sends a message of 4 MiB, which a form may triple.
+/// Limits the body of a request that sends a message of 4 MiB, which a form may triple, or imports users.
 const MESSAGE_BYTES_MAX: usize = 13 << 20;
 pub(crate) const BODY_BYTES_MAX: usize = 512 << 10;
 
@@ -59,7 +59,7 @@ pub(crate) async fn url_fields(head: &mut Parts) -> Result<Fields, Problem> {
 }
 
 pub(crate) fn body_bytes_max(spec: &Spec) -> usize {
-    if spec.name == "SendMessage" { MESSAGE_BYTES_MAX } else { BODY_BYTES_MAX }
+    if matches!(spec.name, "SendMessage" | "ImportUsers") { MESSAGE_BYTES_MAX } else { BODY_BYTES_MAX }
 }
 
 pub(crate) async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Problem> {

@@ -18,7 +18,7 @@ pub(crate) fn link_url(link: &Link) -> String {
         Link::Group(group) => url_of(GetGroup { group }),
         Link::DeadLetters(group) => url_of(ListDeadLetters { group, ..Default::default() }),
         Link::Message(message) => url_of(message),
-        Link::User(name) => url_of(GetUser { name }),
+        Link::User(name) => url_of(GetUser { name, broker: None }),
     }
 }
 

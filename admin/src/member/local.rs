@@ -128,6 +128,10 @@ pub(super) fn matcher(search: Option<&str>) -> impl Fn(&[&str]) -> bool + use<> 
 pub(super) fn problem_of(error: Error) -> Problem {
     match error {
         Error::Store(_) => ProblemKind::Failed.with(error),
+        // A new group reaches its feature level a moment after its first election.
+        Error::ChangeRejected(_) if error.to_string().contains("has reported its level") => {
+            ProblemKind::Unavailable.with(error)
+        }
         Error::ChangeRejected(_) => ProblemKind::Refused.with(error),
         Error::LimitReached(LimitReached::Log(_)) => ProblemKind::Unavailable.with(error),
         other => problem_of_refusal(other.into()),

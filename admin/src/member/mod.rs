@@ -36,7 +36,7 @@ use crate::call::{Answer, Call};
 pub(crate) use local::{LocalMember, Members};
 pub(crate) use messages::direction_of;
 pub(crate) use timeline::traced_event;
-pub use users::edit_user;
+use users::edit_user;
 
 fn json_of(result: Result<impl Serialize, Problem>) -> Result<Value, Problem> {
     result.map(|output| json!(output))
@@ -79,6 +79,7 @@ impl LocalMember {
             Request::ListSettings(_) => Ok(json!(self.settings())),
             Request::PreviewSetting(change) => json_of(self.preview_setting(&change)),
             Request::ListUsers(list) => json_of(self.list_users(&list)),
+            Request::GetBrokerUsers(_) => Ok(json!(self.all_users())),
             Request::GetUser(get) => json_of(self.user(&get.name)),
             Request::ListAudit(list) => json_of(self.audit_entries(&list)),
             other => Err(not_of_member(&other)),
@@ -91,6 +92,7 @@ impl LocalMember {
         match request {
             Request::SetMember(change) => json_of(self.set_member(&change).await),
             Request::TransferLeadership(to) => json_of(self.transfer_leadership(to.node).await),
+            Request::FinishUpgrade(_) => json_of(self.finish_upgrade().await),
             Request::StepDown(from) => json_of(self.step_down(from.node).await),
             Request::CreateTopic(new) => json_of(self.create_topic(new).await),
             Request::ChangeTopic(change) => json_of(self.change_topic(change).await),
@@ -105,9 +107,12 @@ impl LocalMember {
             Request::EndLease(end) => json_of(self.end_lease(end).await),
             Request::EndTransaction(end) => json_of(self.end_transaction(&end).await),
             Request::ChangeSetting(change) => json_of(self.change_setting(&change).await),
-            Request::PutUser(user) => json_of(self.change_users(|editor| edit_user(&user, editor)).await),
+            Request::ImportUsers(import) => json_of(self.import_users(&import.plain_acl).await),
+            Request::PutUser(user) => {
+                json_of(self.change_users(|editor| Ok(vec![edit_user(&user, editor)?])).await)
+            }
             Request::DeleteUser(old) => {
-                json_of(self.change_users(|editor| editor.delete_user(&old.name)).await)
+                json_of(self.change_users(|editor| Ok(vec![editor.delete_user(&old.name)?])).await)
             }
             other => Err(not_of_member(&other)),
         }

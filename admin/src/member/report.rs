@@ -107,12 +107,20 @@ impl LocalMember {
         };
         let replaced = change.replaces.map(|old| (old, DesiredRole::UntilReplaced(change.node)));
         let roles: Vec<_> = [(change.node, role)].into_iter().chain(replaced).collect();
-        self.broker().replica.group().set_desired_roles(&roles, change.force).await.map_err(|error| {
-            match error {
-                ProposeError::Refused(reason) => ProblemKind::Refused.with(reason),
-                other => problem_of(self.broker().replica.store_error(&other)),
-            }
-        })
+        let changed = self.broker().replica.group().set_desired_roles(&roles, change.force).await;
+        changed.map_err(|error| self.problem_of_proposal(error))
+    }
+
+    pub(super) async fn finish_upgrade(&self) -> Result<(), Problem> {
+        let finished = self.broker().replica.group().finish_upgrade().await;
+        finished.map(drop).map_err(|error| self.problem_of_proposal(error))
+    }
+
+    fn problem_of_proposal(&self, error: ProposeError) -> Problem {
+        match error {
+            ProposeError::Refused(reason) => ProblemKind::Refused.with(reason),
+            other => problem_of(self.broker().replica.store_error(&other)),
+        }
     }
 
     pub(super) async fn transfer_leadership(&self, node: u64) -> Result<(), Problem> {

@@ -62,16 +62,41 @@ impl LocalMember {
         }
     }
 
-    /// Returns a sentence for each restriction that the edit has lifted.
+    pub(super) fn all_users(&self) -> BrokerUsers {
+        let directory = self.state().users.directory();
+        BrokerUsers {
+            users: directory.users().map(|user| self.describe_user(user)).collect(),
+            trusted_addresses: directory.trusted_addresses().iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    pub(super) async fn import_users(&self, plain_acl: &str) -> Result<Vec<String>, Problem> {
+        let (acl, reports) = access::read_acl_file(plain_acl);
+        let errors = reports.iter().filter(|report| report.is_error).map(|report| format!("line {report}"));
+        let acl = acl.ok_or_else(|| ProblemKind::Invalid.with(errors.collect::<Vec<_>>().join("; ")))?;
+        let mut lifted = Vec::new();
+        for (at, part) in acl.into_parts().into_iter().enumerate() {
+            match self.change_users(|editor| part.edits(editor)).await {
+                // This class promises that nothing has changed.
+                Err(problem) if at > 0 && problem.kind == ProblemKind::Unavailable => {
+                    return Err(ProblemKind::OutcomeUnknown.with(format!("{problem}; import the file again")));
+                }
+                changed => lifted.extend(changed?),
+            }
+        }
+        Ok(lifted)
+    }
+
+    /// Returns a sentence for each restriction that the edits have lifted.
     pub(super) async fn change_users(
         &self,
-        edit: impl FnOnce(&Editor<'_>) -> Result<Edit, EditError>,
+        edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<Vec<String>, Problem> {
         let mut lifted = Vec::new();
         let changed = self.server.change_users(|editor| {
-            let edit = edit(editor)?;
-            lifted = editor.lifted_restrictions(&edit);
-            Ok(vec![edit])
+            let edits = edit(editor)?;
+            lifted = edits.iter().flat_map(|edit| editor.lifted_restrictions(edit)).collect();
+            Ok(edits)
         });
         changed.await.map(|()| lifted).map_err(|error| match error {
             UserChangeError::Edit(EditError::NoUser(_)) => ProblemKind::NotFound.with(error),
@@ -119,7 +144,7 @@ fn parse_rule(text: &str, allows: bool) -> Result<Rule, String> {
 ///
 /// # Errors
 /// A value is invalid, a new user exists with other values, or another one does not exist.
-pub fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> {
+pub(super) fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> {
     let (name, is_super) = (&put.name, put.role.map(|role| role == UserRole::Own));
     let update = UserUpdate { secret: put.secret.as_deref(), is_super, is_enabled: put.enabled };
     let old = if put.create {

@@ -181,6 +181,11 @@ fn drained_group_holds_orderly_consumers_back_until_it_is_empty() {
         site.folder.run(&entries).1.contains(&format!("lease_ms: {}", i64::MAX))
     });
     site.expect("migrate status", 0, "billing has a backlog of 1 in Orders on broker-a");
+    let status: serde_json::Value = site.expect("migrate status --json", 0, "").parse().unwrap();
+    assert!(
+        status["is_done"] == false && status["from"]["broker-a"]["backlog"].as_u64() > Some(0),
+        "{status}"
+    );
     site.expect("migrate finish --yes", 1, "held back in Orders");
     site.expect("cluster drain broker-b --yes", 1, "has a running migration from broker-a to broker-b");
 

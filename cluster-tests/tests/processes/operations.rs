@@ -141,7 +141,7 @@ fn trial_group_starts_fails_over_and_is_wiped() {
     folder.expect(&format!("send Orders coffee {namesrv}"), 0, "offset 0");
     folder.expect("cluster kill-leader", 0, "sent KILL to node");
     folder.expect("cluster stop 3", 0, "node 3 stopped");
-    folder.expect("cluster status", 0, "3     not up");
+    folder.expect("cluster status", 0, "3     down");
     folder.expect("cluster restart", 1, "node 3 is not running");
     folder.expect("cluster start 3", 0, "node 3 started");
     folder.expect("cluster start 3", 0, "node 3 is already running");
@@ -179,11 +179,10 @@ fn metrics_count_each_message_once_over_all_nodes() {
     folder.expect(&format!("receive Orders --group billing {namesrv}"), 0, "coffee");
     expect_sum("rocketmq_messages_out_total", "topic=\"Orders\",consumer_group=\"billing\"", 3.0);
     expect_sum("rocketmq_messages_in_total", orders, 3.0);
-    // Sizes are checked before the transfer, as they include sends that are repeated at the next leader.
-    expect_sum("rocketmq_message_size_sum", orders, 3.0 * "coffee".len() as f64);
     group.run_member_command(leader, &format!("transfer {}", leader % 3 + 1)).unwrap();
     send(2);
     expect_sum("rocketmq_messages_in_total", orders, 5.0);
+    expect_sum("rocketmq_message_size_sum", orders, 5.0 * "coffee".len() as f64);
     expect_sum("rocketmq_consumer_lag_messages", orders, 2.0);
     expect_sum("raftmq_lease_held", "", 1.0);
     for name in ["rocketmq_consumer_lag_latency_milliseconds", "raftmq_topic_delivery_seconds_count"] {

@@ -218,7 +218,7 @@ fn messages_of_other_topics_are_out_of_reach_and_revocation_ends_waiting_pulls()
         );
         boss.closed().await;
     });
-    wait_until("the audit log", || node.folder.read("data/audit/changes.log").contains("bytes_per_second"));
+    wait_until("the audit log", || node.folder.read("data/audit/changes.log").contains("1 bytes a second"));
     assert!(node.folder.read("data/audit/denied.log").contains(r#""user":"shop""#));
     let answers = node.manage("user list") + &node.manage("admin audit") + &node.manage("admin logs");
     let secret = token.split_once(':').unwrap().1;

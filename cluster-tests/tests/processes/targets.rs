@@ -11,9 +11,23 @@ use serde_json::Value;
 use crate::folder::Folder;
 use crate::{TIMEOUT, share_machine};
 
-/// These commands talk to no node's HTTP port, or have no `--json`.
-const OTHER_COMMANDS: [&str; 7] =
-    ["context", "completion", "migrate", "cluster drain", "backup", "restore", "log"];
+/// The examples with these words name files or name servers, and no node.
+const OTHER_PLACES: [&str; 6] = ["context", "completion", "--dir", "backup", "--from old", "cluster drain"];
+/// The commands that have no `--json`, or whose example names no node, with their status at a mapped leader.
+const PLAIN_COMMANDS: [(&str, i32); 12] = [
+    ("backup copy", 0),
+    ("log verify", 0),
+    ("config set retention_hours 500", 0),
+    ("config import acl.yml", 0),
+    ("cluster finish-upgrade", 0),
+    ("user list --broker broker-a", 0),
+    ("restore copy --topic Saved", 2),
+    ("cluster drain broker-a", 2),
+    ("migrate plan", 2),
+    ("migrate status --json", 2),
+    ("send Saved x", 2),
+    ("bench --seconds 1", 2),
+];
 
 /// Returns the words of each command in the table of tasks, which has an example of every command.
 fn documented_commands() -> Vec<Vec<&'static str>> {
@@ -24,7 +38,8 @@ fn documented_commands() -> Vec<Vec<&'static str>> {
         let parts = line.split('\'').enumerate();
         parts.flat_map(|(at, part)| if at % 2 == 1 { vec![part] } else { part.split_whitespace().collect() })
     };
-    let own = lines.filter(|line| !OTHER_COMMANDS.iter().any(|other| line.starts_with(other)));
+    let own = lines
+        .filter(|line| !line.starts_with("log ") && !OTHER_PLACES.iter().any(|other| line.contains(other)));
     own.map(|line| words(line).filter(|word| *word != "--json").collect()).collect()
 }
 
@@ -38,14 +53,18 @@ fn map_port(node: SocketAddr, reported: Vec<String>, other: SocketAddr) -> Strin
             let Ok(mut inner) = TcpStream::connect(node) else { return };
             let mut upwards = (client.try_clone().unwrap(), inner.try_clone().unwrap());
             std::thread::spawn(move || std::io::copy(&mut upwards.0, &mut upwards.1));
-            let mut answer = String::new();
-            inner.read_to_string(&mut answer).unwrap();
-            let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-            let body =
-                reported.iter().fold(body.to_owned(), |body, own| body.replace(own, &other.to_string()));
-            let status = head.lines().next().unwrap();
-            let chunks = format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
-            write!(client, "{status}\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}").unwrap();
+            let mut answer = Vec::new();
+            inner.read_to_end(&mut answer).unwrap();
+            // The bytes of the log pass as they are.
+            if let Some(text) = str::from_utf8(&answer).ok().filter(|text| text.ends_with('}')) {
+                let (head, body) = text.split_once("\r\n\r\n").unwrap();
+                let body =
+                    reported.iter().fold(body.to_owned(), |body, own| body.replace(own, &other.to_string()));
+                let status = head.lines().next().unwrap();
+                let chunks = format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
+                answer = format!("{status}\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}").into();
+            }
+            client.write_all(&answer).unwrap();
         }
     });
     mapped
@@ -54,7 +73,12 @@ fn map_port(node: SocketAddr, reported: Vec<String>, other: SocketAddr) -> Strin
 #[test]
 fn commands_reach_only_their_target_and_end_as_the_table_says() {
     let _shared = share_machine();
-    let mut group = Group::start(&GroupOptions::default()).unwrap();
+    let folder = Folder::new();
+    std::fs::write(folder.path("key"), "a key that is long enough for secrets").unwrap();
+    std::fs::write(folder.path("acl.yml"), "accounts:\n- accessKey: imported\n  secretKey: abcdefgh")
+        .unwrap();
+    let flags = vec!["--acl-key-file".to_owned(), folder.path("key").display().to_string()];
+    let mut group = Group::start(&GroupOptions { flags, ..GroupOptions::default() }).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     other.set_nonblocking(true).unwrap();
@@ -65,14 +89,25 @@ fn commands_reach_only_their_target_and_end_as_the_table_says() {
     let mapped = map_port(group.node(3).addr(PortKind::Admin), reported.collect(), other_addr);
     let unused = PortBlock::reserve().unwrap();
     let nobody = unused.addr(PortKind::Admin).to_string();
-    let folder = Folder::new();
     folder.expect(&format!("context add mapped --addr {mapped}"), 0, "mapped");
     folder.expect(&format!("context add other --addr {other_addr} --namesrv {other_addr}"), 0, "other");
     folder.expect("context select other", 0, "* other");
+    folder.expect("member transfer 3 --context mapped", 0, "leader");
+    folder.expect("topic create Saved --context mapped", 0, "created");
+    folder.expect(&format!("send Saved x --namesrv {}", group.name_servers()), 0, "offset 0");
+    for (line, status) in PLAIN_COMMANDS {
+        for (address, status) in [(&mapped, status), (&nobody, 5)] {
+            let output = folder.command(line).env("RAFTMQ_CLIENT_ADDR", address).output().unwrap();
+            assert_eq!(output.status.code(), Some(status), "{line}: {output:?}");
+        }
+        assert!(other.accept().is_err(), "{line} has reached the other cluster");
+    }
+    folder.expect(&format!("migrate status --from {nobody}"), 5, "name server");
     folder.expect("member transfer 1 --context mapped", 0, "leader");
     folder.expect("member remove 9 --context mapped", 3, "no member");
     folder.expect("config set retention_hours 500 --context mapped", 0, "has retention_hours = 500");
-    folder.expect("cluster finish-upgrade --context mapped", 2, "node 1, which leads");
+    folder.expect("cluster finish-upgrade --context mapped", 0, "is finished");
+    folder.expect("config import acl.yml --broker broker-a --context mapped", 0, "1 users are imported");
     folder.expect("admin health --context mapped", 0, "ok");
 
     let mut done = 0;
@@ -101,10 +136,30 @@ fn commands_reach_only_their_target_and_end_as_the_table_says() {
         assert_eq!(output.status.code(), Some(5), "{words:?}: {output:?}");
     }
     assert!(done >= 20, "only {done} commands have succeeded");
+    folder.expect("member remove 2 --context mapped", 0, &format!("DefaultCluster at {mapped}"));
+    assert!(other.accept().is_err());
 }
 
 #[test]
-fn group_consumes_only_the_messages_that_were_read() {
+fn variables_precede_the_selected_context_and_that_the_default() {
+    let mut folder = Folder::new();
+    folder.expect("context add a --addr a:1", 0, "");
+    folder.expect("context add b --addr http://b:1/", 0, "");
+    folder.expect("context add b --addr b:2", 6, "exists");
+    folder.expect("context select a", 0, "a:1, from the context a");
+    folder.expect("context unselect", 0, "127.0.0.1:8081, from the default");
+    folder.expect("context select a", 0, "");
+    folder.expect("context list", 0, "* a");
+    folder.set_variable("RAFTMQ_CLIENT_CONTEXT", "b");
+    folder.expect("context show", 0, "b:1, from the context b");
+    folder.expect("context remove b", 0, "");
+    folder.expect("context show", 3, "there is no context");
+    folder.set_variable("RAFTMQ_CLIENT_ADDR", "c:1");
+    folder.expect("context show", 0, "c:1, from RAFTMQ_CLIENT_ADDR");
+}
+
+#[test]
+fn commands_lose_no_message_unseen() {
     let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
@@ -120,4 +175,8 @@ fn group_consumes_only_the_messages_that_were_read() {
     assert_eq!(folder.expect("receive T --group g --limit 2", 0, "m1\t").matches('\t').count(), 2);
     assert_eq!(folder.expect("receive T --group g", 0, "m3\t").matches('\t').count(), 47);
     folder.expect("receive Unknown", 3, "there is no topic");
+    folder.expect("settings set expiry_paused true", 0, "");
+    for change in ["topic change T --attribute retention.ms=1", "settings set expiry_paused false"] {
+        folder.expect(change, 0, "This lets up to 50 messages expire.");
+    }
 }

@@ -54,7 +54,7 @@ pub(super) async fn user(visit: &mut Visit, get: GetUser) -> Result<View, Proble
                 (input("Remove permissions and denials for", "revoke").lines()
                     .hint("One resource on each line, such as Topic:orders"))
             }))
-            (visit.button("Delete the user", "", DeleteUser { name: user.name.clone() }))
+            (visit.button("Delete the user", "", DeleteUser { name: user.name.clone(), broker: None }))
         }
     };
     Ok(View::new("Users", format!("User {}", user.name), content))

@@ -236,7 +236,7 @@ fn backup_without_a_leader_fails_and_its_restored_group_deletes_nothing_until_to
     let leader = site.group.wait_ready(TIMEOUT).unwrap().node_id;
     wait_until("a scan", || site.group.node(leader).log().contains("nothing expires until"));
     assert_eq!(site.client("receive Orders", "").lines().count(), 100);
-    site.manage("settings set expiry_paused false --yes", "");
+    site.manage("settings set expiry_paused false --yes", "This lets up to 100 messages expire.");
     let has_expired = |group: &Group| (group.status(1)?.min_physical_offset > 0).then_some(());
     site.group.wait_for(TIMEOUT, "a segment to be deleted", has_expired).unwrap();
 }

@@ -5,8 +5,14 @@ use super::shop::{Shop, assert_inert};
 use crate::share_machine;
 
 const TRANSCRIPT: &str = include_str!("commands.txt");
-/// `operations`, `membership` and `migration` run these, as they need nodes of their own.
-const RUN_ELSEWHERE: [&str; 20] = [
+/// `operations`, `membership`, `targets` and `migration` run these, as they need nodes of their own.
+const RUN_ELSEWHERE: [&str; 26] = [
+    "context list",
+    "context show",
+    "context add",
+    "context select",
+    "context unselect",
+    "context remove",
     "cluster drain",
     "migrate plan",
     "migrate start",

@@ -171,6 +171,11 @@ fn every_operation_answers_as_the_description_says() {
     assert_eq!(column(&call("GET /transactions", none(), 200)["items"], "id"), json!(["T0", "T1"]));
     call("POST /transactions/broker-a/0", json!({ "end": "commit" }), 200);
     call("POST /transactions/broker-a/7", json!({ "end": "commit" }), 404);
+    let rollback = |id| {
+        let node = shop.group.node(id).addr(raftmq_cluster_tests::harness::PortKind::Admin);
+        shop.folder.run(&format!("admin rollback 1 --addr {node}")).0
+    };
+    assert_eq!([1, 2, 3].map(rollback).iter().sum::<i32>(), 2, "only the leader serves the released path");
     call("DELETE /topics/Orders", none(), 200);
     call("DELETE /topics/TBW102", none(), 409);
     call("PUT /settings/retention_hours", json!({ "value": "24", "broker": "broker-b" }), 200);
@@ -185,6 +190,12 @@ fn every_operation_answers_as_the_description_says() {
     assert_eq!(column(&call("GET /users", none(), 200)["items"], "role"), json!(["view"]));
     assert!(!call("GET /users/shop", none(), 200).to_string().contains("12345678"));
     call("DELETE /users/shop", none(), 200);
+    let acl =
+        "globalWhiteRemoteAddresses:\n- 10.0.0.1\naccounts:\n- accessKey: imported\n  secretKey: abcdefgh";
+    call("POST /users", json!({ "plain_acl": acl, "broker": "broker-b" }), 200);
+    assert_eq!(call("GET /brokers/broker-b/users", none(), 200)["trusted_addresses"], json!(["10.0.0.1"]));
+    assert_eq!(shop.get("/users/imported")["brokers"], json!(["broker-b"]));
+    call("POST /brokers/broker-a/finish-upgrade", json!({}), 200);
     call("GET /audit", none(), 409);
 
     call("PUT /brokers/broker-a/members/4", json!({ "role": "learner" }), 200);

@@ -1,12 +1,16 @@
-//! `raftmq admin`: queries a member's admin API.
+//! `raftmq admin`, which prints the answers of one node, and `raftmq config set`.
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
-use raftmq_api::percent_encoded;
 use raftmq_api::text::safe_json;
+use raftmq_api::{ChangeSetting, Request, percent_encoded};
 use raftmq_world::World;
 
 use crate::admin::client::send_request;
+use crate::admin::group_client::AdminClient;
+use crate::commands::operator::{CommonArgs, Operator};
+use crate::config::settings::Setting;
+use crate::config::{Assignment, ConfigError, Origin};
 use crate::output::print_line;
 use crate::target::TargetArgs;
 
@@ -15,7 +19,7 @@ use crate::target::TargetArgs;
 pub(crate) struct AdminArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// The broker name of one of the node's groups. Default: the first one
+    /// One of the node's broker groups. Default: the first one
     #[arg(long, value_name = "NAME")]
     broker: Option<String>,
     /// The query. `ready` and `health` exit with status 1 if the answer is no
@@ -54,27 +58,13 @@ enum AdminQuery {
 impl AdminQuery {
     /// Returns the URL path of the query. `name` identifies the group or transaction, if the query is about a single one.
     fn path(self, name: &str) -> String {
-        let path = match self {
-            Self::Group => return format!("/groups/{}", percent_encoded(name)),
-            Self::Commit | Self::Rollback => return format!("/transactions/{}", percent_encoded(name)),
-            Self::Brokers => "/brokers",
-            Self::Cluster => "/cluster",
-            Self::Members => "/members",
-            Self::Topics => "/topics",
-            Self::SystemTopics => "/topics?system=true",
-            Self::Groups => "/groups",
-            Self::Delay => "/delay",
-            Self::Transactions => "/transactions",
-            Self::Retention => "/retention",
-            Self::Stats => "/stats",
-            Self::Settings => "/settings",
-            Self::Metrics => "/metrics",
-            Self::Logs => "/logs",
-            Self::Audit => "/audit",
-            Self::Ready => "/health/ready",
-            Self::Health => "/health",
-        };
-        path.to_owned()
+        match self {
+            Self::Group => format!("/groups/{}", percent_encoded(name)),
+            Self::Commit | Self::Rollback => format!("/transactions/{}", percent_encoded(name)),
+            Self::SystemTopics => "/topics?system=true".to_owned(),
+            Self::Ready => "/health/ready".to_owned(),
+            word => format!("/{word:?}").to_lowercase(),
+        }
     }
 
     /// Returns the HTTP method and the JSON body of the request.
@@ -88,17 +78,45 @@ impl AdminQuery {
 }
 
 /// Sends the query and prints the answer. Every status except 200 is an error.
-pub(crate) async fn run(args: &AdminArgs, world: &World) -> anyhow::Result<()> {
+pub(crate) async fn run_admin(args: &AdminArgs, world: &World) -> anyhow::Result<()> {
     let target = args.target.resolve(world)?;
-    // Health checks of containers take no other exit status than 1 as a failure, so errors lose their class.
-    let node = target.node(args.broker.clone()).await.map_err(|problem| anyhow::anyhow!(problem.detail))?;
+    // Another node must not answer a health check in place of the first.
+    let addr = target.addresses[0].clone();
+    let node = AdminClient { network: &*target.world.network, addr, broker: args.broker.clone() };
     let path = node.path_of_group(&args.question.path(args.name.as_deref().unwrap_or_default()));
     let (method, json) = args.question.method_and_body();
     match send_request(node.network, method, &node.addr, &path, json).await {
         Ok((200, body)) => Ok(print_line(safe_json(body.trim_end()))?),
         Ok((status, body)) => bail!("{} answered {status}: {}", node.addr, body.trim()),
+        // Health checks of containers expect the exit status 1, so errors lose their class.
         Err(error) => bail!("{error}"),
     }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct SetArgs {
+    #[command(flatten)]
+    change: ChangeSetting,
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Do not ask at a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(crate) async fn set_config(args: &SetArgs, world: &World) -> anyhow::Result<()> {
+    let ChangeSetting { key, value, .. } = &args.change;
+    let setting = Setting::find(key).map_err(|problem| ConfigError::from(format!("{key:?}: {problem}")))?;
+    let given = Assignment { setting, value: value.clone().into(), origin: Origin::Flag };
+    given.group_value().map_err(ConfigError::from)?;
+    let common = CommonArgs { target: args.target.clone(), yes: args.yes, ..CommonArgs::default() };
+    let operator = Operator::new(&common, world)?;
+    let request = Request::from(ChangeSetting { key: setting.key.into(), ..args.change.clone() });
+    operator.preview_expiry(&request).await?;
+    for name in operator.change(&request).await? {
+        print_line(format_args!("{name} has {} = {}", setting.key, given.toml_value()))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
