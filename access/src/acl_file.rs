@@ -42,6 +42,8 @@ pub fn decode_text(bytes: &[u8]) -> String {
     match bytes {
         [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [1..=0x7F, 0, ..] => utf16(bytes, u16::from_le_bytes),
+        [0, 1..=0x7F, ..] => utf16(bytes, u16::from_be_bytes),
         [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
     }
 }
@@ -373,6 +375,8 @@ accounts:
             FILE.replace('\n', "  \r").into_bytes(),
             utf16(u16::to_le_bytes),
             utf16(u16::to_be_bytes),
+            utf16(u16::to_le_bytes).split_off(2),
+            utf16(u16::to_be_bytes).split_off(2),
             [b"# \xd6\xd0\xce\xc4\n---\n", FILE.trim_end().as_bytes()].concat(),
             format!("{FILE}dataVersion:\n- counter: 3\n  timestamp: 9\n---\n").into_bytes(),
         ] {

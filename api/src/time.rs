@@ -1,13 +1,13 @@
 //! Times, ages and positions in a queue, as people type and read them.
 
 use chrono::{DateTime, NaiveDate, NaiveDateTime, SecondsFormat};
+use raftmq_message::duration::{UNITS, parse_ms};
 
 use crate::problem::{Problem, ProblemKind};
 use crate::text::quoted;
 
 /// A number from this one on is a time in ms since 1970, as `mqadmin` takes it, and not an offset. It is in the year 2001.
 const TIME_MS_MIN: u64 = 1_000_000_000_000;
-const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
 /// A position in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,11 +58,7 @@ pub fn parse_time(text: &str) -> Result<i64, Problem> {
 /// # Errors
 /// The text has another form.
 pub fn parse_duration(text: &str) -> Result<u64, Problem> {
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit_ms = UNITS.iter().find(|(unit, _)| *unit == &text[number.len()..]).map(|(_, ms)| *ms);
-    let ms =
-        number.trim_end().parse::<u64>().ok().zip(unit_ms).and_then(|(number, ms)| number.checked_mul(ms));
-    ms.ok_or_else(|| invalid(text, "a number with the unit ms, s, m, h or d, such as 30s"))
+    parse_ms(text).ok_or_else(|| invalid(text, "a number with the unit ms, s, m, h or d, such as 30s"))
 }
 
 /// Converts an age or a time without a zone to RFC 3339. Returns `None` for any other text.

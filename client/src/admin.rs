@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftmq_message::java_properties;
 use raftmq_message::topic::{retry_topic, validate_group, validate_topic};
 use raftmq_remoting::body::{
     BrokerStatsData, ClusterInfo, ConsumeStats, ConsumerConnection, KvTable, OffsetTable,
@@ -12,7 +13,7 @@ use raftmq_remoting::header::{
     ConsumeStatsHeader, ConsumerGroupHeader, CreateTopicHeader, DeleteGroupHeader, DeleteTopicRouteHeader,
     ResetOffsetHeader, StatsHeader, TopicHeader,
 };
-use raftmq_remoting::{Command, Ext, fastjson, java_properties};
+use raftmq_remoting::{Command, Ext, fastjson};
 use serde::de::DeserializeOwned;
 
 use crate::client::{Client, RetryState};

@@ -9,6 +9,8 @@
 //! | [`id`] | offset message ids and unique keys |
 //! | [`hash`] | Java's string hash, for tags codes and index keys |
 //! | [`timer`] | due time of a delayed message |
+//! | [`duration`] | durations as text |
+//! | [`java_properties`] | settings as a text of Java properties |
 //! | [`topic`] | names of topics and groups: validation, retry, dead-letter and system topics |
 //! | [`kv`] | the KV configuration of name servers |
 //! | [`migration`] | names that brokers share with `raftmq migrate` |
@@ -17,8 +19,10 @@
 
 pub mod batch;
 pub mod builder;
+pub mod duration;
 pub mod hash;
 pub mod id;
+pub mod java_properties;
 pub mod kv;
 pub mod migration;
 pub mod properties;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
+use raftmq_message::java_properties;
 use raftmq_message::topic::is_system_group;
 use raftmq_remoting::body::{
     GroupList, KvTable, LockBatchRequest, LockBatchResponse, MessageQueue, MessageRequestModes,
@@ -10,7 +11,7 @@ use raftmq_remoting::body::{
 };
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::CreateTopicHeader;
-use raftmq_remoting::{Command, fastjson, java_properties};
+use raftmq_remoting::{Command, fastjson};
 use serde::Deserialize;
 
 use crate::cluster::{Cluster, body_of, command, successful};
@@ -30,8 +31,8 @@ pub(crate) fn queues_of(topic: &str, broker: &str, count: i32) -> Vec<MessageQue
 
 /// Reads the settings in the answer of a broker or name server.
 pub(crate) fn settings_in(answer: &Command) -> Table {
-    let text = String::from_utf8_lossy(&answer.body);
-    java_properties::read(&text).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    // Servers write their values without escapes, also paths of Windows.
+    java_properties::read(&String::from_utf8_lossy(&answer.body).replace('\\', r"\\")).collect()
 }
 
 impl Cluster {

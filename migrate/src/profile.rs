@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use anyhow::Context;
+use raftmq_message::duration::parse_ms;
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, validate_group};
 use raftmq_remoting::body::SubscriptionGroupConfig;
 
@@ -66,9 +67,9 @@ impl Profile {
     }
 
     pub(crate) fn level_delays_ms(&self) -> Option<Vec<i64>> {
-        const UNITS: [(char, i64); 4] = [('s', 1000), ('m', 60_000), ('h', 3_600_000), ('d', 86_400_000)];
-        let delay_ms = |level: &str| {
-            UNITS.iter().find_map(|(unit, ms)| ms.checked_mul(level.strip_suffix(*unit)?.parse().ok()?))
+        let delay_ms = |level: &str| match level.strip_prefix('-') {
+            Some(negated) => 0_i64.checked_sub_unsigned(parse_ms(negated)?),
+            None => parse_ms(level)?.try_into().ok(),
         };
         self.settings.get("messageDelayLevel")?.split_whitespace().map(delay_ms).collect()
     }

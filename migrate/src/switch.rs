@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use raftmq_message::java_properties;
 use raftmq_message::kv::ORDER_TOPIC_CONFIG;
 use raftmq_remoting::body::{QueueData, TopicRouteData};
 use raftmq_remoting::codes::{request, response};
-use raftmq_remoting::java_properties;
 use tokio::time::{Instant, sleep};
 
 use crate::brokers::{WRITE, settings_in};

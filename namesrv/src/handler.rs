@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use raftmq_message::java_properties;
 use raftmq_message::kv::{KvChange, KvConfig, ORDER_TOPIC_CONFIG};
 use raftmq_remoting::body::{BrokerData, DataVersion, KvTable, RegisterBrokerBody, TopicList};
 use raftmq_remoting::codes::{request, response};
@@ -10,7 +11,7 @@ use raftmq_remoting::header::{
     BrokerHeartbeatHeader, ClusterHeader, DeleteKvConfigHeader, DeleteTopicRouteHeader, HeaderError,
     PutKvConfigHeader, RegisterBrokerHeader, RegisterBrokerResponse, RouteHeader, UnregisterBrokerHeader,
 };
-use raftmq_remoting::{Command, fastjson, java_properties};
+use raftmq_remoting::{Command, fastjson};
 use serde::Serialize;
 
 use super::kv::KvStore;
@@ -326,7 +327,7 @@ impl RequestHandler {
             return refuse(response::SYSTEM_ERROR, reason);
         }
         for (name, value) in java_properties::read(text) {
-            self.change_kv(NAMESRV_CONFIG.to_owned(), name.to_owned(), Some(value.to_owned())).await?;
+            self.change_kv(NAMESRV_CONFIG.to_owned(), name, Some(value)).await?;
         }
         tracing::info!(settings = ?self.settings(), "settings changed");
         Ok(success(request))

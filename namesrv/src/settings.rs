@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use raftmq_remoting::java_properties;
+use raftmq_message::java_properties;
 
 /// Settings that affect responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl NamesrvSettings {
     pub(crate) fn with_changes(&self, text: &str) -> Result<Self, String> {
         let mut changed = self.clone();
         for (name, value) in java_properties::read(text) {
-            changed.set(name, value)?;
+            changed.set(&name, &value)?;
         }
         Ok(changed)
     }

@@ -10,7 +10,6 @@
 //! | [`header`] | fields of each request and response as Rust types |
 //! | [`body`] | JSON bodies |
 //! | [`fastjson`] | JSON as Java reads and writes it, for bodies and unusual headers |
-//! | [`java_properties`] | settings as a text of Java properties |
 //! | [`signature`] | signatures of requests |
 //! | `json` | fast JSON scanner for usual headers |
 //! | `other_protocol` | errors for clients that use gRPC or TLS |
@@ -28,7 +27,6 @@ pub mod ext;
 pub mod fastjson;
 pub mod frame;
 pub mod header;
-pub mod java_properties;
 mod json;
 mod other_protocol;
 mod pool;

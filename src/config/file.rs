@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use raftmq_access::decode_text;
 use toml::de::{DeTable, DeValue};
 
 use super::assignment::{Assignment, ConfigError, Origin, printable};
@@ -37,16 +38,7 @@ pub(crate) fn read_text(path: &Path, place: &str) -> Result<String, ConfigError>
 /// Decodes UTF-8 or UTF-16, and turns all line endings into line feeds. Invalid bytes become U+FFFD, which does no harm in a
 /// comment and is refused in a value.
 pub(super) fn decode(bytes: &[u8]) -> String {
-    let utf16 = |to_unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = bytes.as_chunks().0.iter().copied().map(to_unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xFF, 0xFE, ..] | [1..=0x7F, 0, ..] => utf16(u16::from_le_bytes),
-        [0xFE, 0xFF, ..] | [0, 1..=0x7F, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.trim_start_matches('\u{FEFF}').replace("\r\n", "\n").replace('\r', "\n")
+    decode_text(bytes).trim_start_matches('\u{FEFF}').replace("\r\n", "\n").replace('\r', "\n")
 }
 
 fn parse(path: &Path, text: &str) -> Result<(Vec<Assignment>, Vec<String>), ConfigError> {

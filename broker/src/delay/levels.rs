@@ -1,5 +1,7 @@
 //! The delay levels, as configured by RocketMQ's `messageDelayLevel`.
 
+use raftmq_message::duration::parse_ms;
+
 /// RocketMQ's default levels.
 pub const DEFAULT_LEVELS: &str = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h";
 /// There can be at most this many delay levels. Each has a queue of its own in the schedule topic.
@@ -52,21 +54,11 @@ impl std::fmt::Display for DelayLevels {
 }
 
 fn parse_delay_ms(level: &str) -> Result<i64, String> {
-    let wrong =
-        || format!("the delay level {level:?} is not a number with the unit s, m, h or d, such as 30s");
-    let number = level.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let seconds = match &level[number.len()..] {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        "d" => 24 * 3600,
-        _ => return Err(wrong()),
-    };
-    if !number.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(wrong());
-    }
-    let count: i64 = number.parse().map_err(|_| wrong())?;
-    count.checked_mul(seconds * 1000).ok_or_else(|| format!("the delay level {level:?} is too long"))
+    // RocketMQ's tools read the levels too, and know no ms.
+    let ms = parse_ms(level).filter(|_| !level.starts_with('+') && !level.ends_with("ms"));
+    ms.and_then(|ms| ms.try_into().ok()).ok_or_else(|| {
+        format!("the delay level {level:?} is not a time in s, m, h or d, such as 30s, or is too long")
+    })
 }
 
 #[cfg(test)]

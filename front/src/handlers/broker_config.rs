@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use raftmq_broker::config_manager::AUTO_CREATED_TOPIC_QUEUES_MAX;
 use raftmq_broker::dynamic_config::DynamicConfigStore;
+use raftmq_message::java_properties;
 use raftmq_message::topic::TRACE_TOPIC;
 use raftmq_raft::{FlushMode, Role};
-use raftmq_remoting::{Command, Ext, java_properties};
+use raftmq_remoting::{Command, Ext};
 
 use crate::group::group_context::GroupContext;
 use crate::group::registration_status::broker_id;
@@ -100,12 +101,13 @@ pub(crate) async fn update_broker_config(context: &GroupContext, command: &Comma
     let text = std::str::from_utf8(&command.body)
         .map_err(|_| Refusal::invalid_parameter("the settings are not valid UTF-8"))?;
     let changes = parse_changes(text)?;
+    let changes: Vec<_> = changes.iter().map(|(name, value)| (&**name, &**value)).collect();
     context.change_settings(&changes).await?;
     Reply::empty()
 }
 
 /// Parses settings in Java properties format. Returns an error if one of them cannot be changed at run time.
-fn parse_changes(text: &str) -> Result<Vec<(&str, &str)>, Refusal> {
+fn parse_changes(text: &str) -> Result<Vec<(String, String)>, Refusal> {
     let changes: Vec<_> = java_properties::read(text).collect();
     for (name, _) in &changes {
         let flag = START_ONLY_SETTINGS.iter().find(|(setting, _)| setting == name);
@@ -136,7 +138,7 @@ mod tests {
         assert!(refused("#x=1\n\n").contains("contains no settings"));
         assert_eq!(
             parse_changes("traceOn = true\r\nmaxMessageSize=7").unwrap(),
-            [("traceOn", "true"), ("maxMessageSize", "7")]
+            [("traceOn", "true"), ("maxMessageSize", "7")].map(|(name, value)| (name.into(), value.into()))
         );
     }
 }

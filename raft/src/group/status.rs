@@ -34,6 +34,14 @@ impl Group {
         parts.status()
     }
 
+    /// Waits until this member has applied the entry at `index`, or has stopped.
+    pub async fn wait_until_applied(&self, index: Option<u64>) {
+        let mut metrics = self.inner.raft.metrics();
+        while metrics.borrow_watched().last_applied.as_ref().map(|id| id.index) < index
+            && metrics.changed().await.is_ok()
+        {}
+    }
+
     pub fn counters(&self) -> RaftCounters {
         RaftCounters {
             commit_times: self.inner.proposer.commit_times.counts(),

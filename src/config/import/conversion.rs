@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::path::Path;
 
+use raftmq_message::java_properties::Property;
+
 use super::outcome::Outcome;
-use super::properties::Property;
 use super::unconverted;
 use crate::config::assignment::{Assignment, Origin};
 use crate::config::broker_args::BrokerArgs;

@@ -2,23 +2,22 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `properties` | the syntax of the files |
 //! | `outcome` | the result for one line |
 //! | `conversion` | the settings that have a counterpart |
 //! | `unconverted` | the reasons for the others |
 
 mod conversion;
 mod outcome;
-mod properties;
 #[cfg(test)]
 mod tests;
 mod unconverted;
 
 use std::path::{Path, PathBuf};
 
+use raftmq_message::java_properties::{self, Property};
+
 use self::conversion::{Converter, ServerKind, problem_of};
 use self::outcome::Outcome;
-use self::properties::Property;
 use super::assignment::{ConfigError, printable, toml_value};
 use super::settings::{SETTINGS, Setting};
 
@@ -50,7 +49,7 @@ impl Import {
     pub(crate) fn of_files(files: &[(PathBuf, String)]) -> Result<Self, ConfigError> {
         let (mut import, mut servers) = (Self { lines: Vec::new(), added: Vec::new() }, Vec::new());
         for (path, text) in files {
-            let properties = properties::parse(text);
+            let properties: Vec<_> = java_properties::parse(text).collect();
             let converter = Converter::new(path, &properties);
             let earlier = servers
                 .iter()

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use raftmq_message::java_properties;
 use raftmq_message::{RecordParts, properties, record};
+use raftmq_remoting::Command;
 use raftmq_remoting::body::{MessageQueue, TopicConfig, TopicOffset, TopicStatsTable};
 use raftmq_remoting::codes::{request, response};
-use raftmq_remoting::{Command, java_properties};
 use serde_json::{Value, json};
 
 #[derive(Default)]
