@@ -303,9 +303,9 @@ impl Member {
         }
     }
 
-    /// Logs each setting of the configuration file for which the group has another value, once the member is up to date.
+    /// Logs each given setting for which the group has another value, once the member is up to date.
     async fn report_ignored_settings(&self, running: &RunningMember) -> Infallible {
-        let given = &self.resources.args.file_group_values;
+        let given = &self.resources.args.group_values;
         // A new group takes the file's settings before it creates its first topic.
         let is_up_to_date = || running.group.status().ready && running.server.state().topics.count() > 0;
         while !given.is_empty() && !is_up_to_date() {

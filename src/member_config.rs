@@ -74,8 +74,9 @@ impl MemberConfig {
             delay_levels: args.message_delay_level.clone(),
             dynamic_config: args.dynamic_config.clone(),
             initial_settings: args
-                .file_group_values
+                .group_values
                 .iter()
+                .filter(|given| given.is_initial)
                 .map(|given| (given.name, given.value.clone()))
                 .collect(),
             histogram_topics: args.histogram_topics.clone(),

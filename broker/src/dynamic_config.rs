@@ -1,19 +1,21 @@
 //! Settings that operators change at run time. They are replicated through the Raft log, so all members have the same
 //! values. A replicated value overrides the one that a member was started with.
 //!
-//! To add a setting, add a field to [`DynamicConfig`] and an entry to [`SETTINGS`]. Its row in `src/config/settings.rs` gives it a
-//! key, a flag and a description.
+//! A setting is a field of [`DynamicConfig`], with its default, and a row of [`SETTINGS`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
 use raftmq_raft::Change;
+use raftmq_store::FRAME_PAYLOAD_BYTES_MAX;
 
 use crate::error::Error;
 use crate::limits::{TIMER_DELAY_MAX, TableLimits};
 use crate::perm;
 use crate::replica::Replica;
+use crate::setting_format::Format::{self, Choice, HoursOfDay, Number, Seconds, Size, Time};
+use crate::setting_format::{Field, HOUR_MS};
 use crate::state::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
 
 /// The values of all settings that can be changed at run time.
@@ -130,32 +132,6 @@ impl RetentionSettings {
     }
 }
 
-/// Parses hours of the day in RocketMQ's format, such as `04` or `04;16`.
-pub fn parse_hours(text: &str) -> Option<Vec<u8>> {
-    let hours = text.split(';').map(str::trim).filter(|hour| !hour.is_empty());
-    hours.map(|hour| hour.parse().ok().filter(|hour| *hour < 24)).collect()
-}
-
-/// Parses a duration such as `72h`, `90s`, `30m`, `7d` or `1500ms`. A number without a unit means hours.
-fn parse_time(text: &str) -> Option<Duration> {
-    let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let unit_ms = match &text[digits.len()..] {
-        "ms" => 1,
-        "s" => 1000,
-        "m" => 60_000,
-        "" | "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(unit_ms).map(Duration::from_millis)
-}
-
-/// Formats a time as a number of hours, as RocketMQ's tools expect it, or in ms if it is not a whole number of hours.
-fn format_time(time: Duration) -> String {
-    let ms = time.as_millis();
-    if ms.is_multiple_of(3_600_000) { (ms / 3_600_000).to_string() } else { format!("{ms}ms") }
-}
-
 /// When the broker checks back with producers about transactions that are neither committed nor rolled back.
 #[derive(Clone, Copy, Debug)]
 pub struct TransactionCheckTimes {
@@ -182,210 +158,168 @@ impl Default for TransactionSettings {
     }
 }
 
-/// The name of one setting, with the functions that format and parse its value.
-struct SettingSpec {
-    /// The name of the setting in RocketMQ's configuration.
-    name: &'static str,
-    /// Describes the accepted values, for error messages.
-    values: &'static str,
-    get: fn(&DynamicConfig) -> String,
-    /// Parses and sets the value. Returns `None` if the value is invalid.
-    set: fn(&mut DynamicConfig, &str) -> Option<()>,
+/// One setting of a group. Its flag, variable, help and documentation derive from this.
+#[derive(Debug)]
+pub struct GroupSetting {
+    pub key: &'static str,
+    /// The name in RocketMQ's configuration, and in the log.
+    pub name: &'static str,
+    pub meaning: &'static str,
+    format: Format,
+    field: fn(&mut DynamicConfig) -> &mut dyn Field,
 }
 
-/// Describes the valid values of a boolean setting.
-const BOOL_VALUES: &str = "true or false";
-/// Describes the valid values of a duration setting.
-const MS_VALUES: &str = "a number of ms above 0";
+impl GroupSetting {
+    pub fn unit(&self) -> String {
+        self.format.unit()
+    }
+
+    pub fn is_list(&self) -> bool {
+        matches!(self.format, HoursOfDay)
+    }
+
+    /// Returns the default as operators write it; nothing for a second key of a setting.
+    pub fn default_text(&self) -> String {
+        let value = self.get(&mut DynamicConfig::default());
+        if self.is_first_key() { self.format.to_own(&value) } else { String::new() }
+    }
+
+    /// Converts an operator's text to the value that the group would report.
+    ///
+    /// # Errors
+    /// The value is invalid. The error describes the valid ones.
+    pub fn to_rocketmq(&self, text: &str) -> Result<String, String> {
+        self.set(&mut DynamicConfig::default(), &self.format.to_rocketmq(text)?)
+    }
+
+    fn find(name: &str) -> Option<&'static Self> {
+        SETTINGS.iter().find(|setting| setting.name == name)
+    }
+
+    fn is_first_key(&self) -> bool {
+        Self::find(self.name).is_some_and(|first| first.key == self.key)
+    }
+
+    fn get(&self, config: &mut DynamicConfig) -> String {
+        (self.field)(config).get(&self.format)
+    }
+
+    fn set(&self, config: &mut DynamicConfig, value: &str) -> Result<String, String> {
+        (self.field)(config).set(&self.format, value).map(|()| self.get(config))
+    }
+}
 
 macro_rules! setting {
-    ($name:literal, $values:expr, $($field:ident).+) => {
-        SettingSpec {
-            name: $name,
-            values: $values,
-            get: |config| config.$($field).+.to_string(),
-            set: |config, value| {
-                config.$($field).+ = value.to_ascii_lowercase().parse().ok()?;
-                Some(())
-            },
-        }
-    };
-    ($name:literal, in ms, $($field:ident).+) => {
-        SettingSpec {
-            name: $name,
-            values: MS_VALUES,
-            get: |config| config.$($field).+.as_millis().to_string(),
-            set: |config, value| {
-                let ms = value.parse().ok().filter(|ms| *ms > 0)?;
-                config.$($field).+ = Duration::from_millis(ms);
-                Some(())
-            },
-        }
-    };
-    ($name:literal, in entries, $($field:ident).+) => {
-        SettingSpec {
-            name: $name,
-            values: "a number above 0",
-            get: |config| config.$($field).+.to_string(),
-            set: |config, value| {
-                config.$($field).+ = value.parse::<u32>().ok().filter(|entries| *entries > 0)? as usize;
-                Some(())
-            },
-        }
-    };
-    ($name:literal, in percent, $($field:ident).+) => {
-        SettingSpec {
-            name: $name,
-            values: "a number of percent from 10 to 95",
-            get: |config| config.$($field).+.to_string(),
-            set: |config, value| {
-                config.$($field).+ = value.parse().ok().filter(|percent| (10..=95).contains(percent))?;
-                Some(())
-            },
+    ($key:literal, $name:literal, $($field:ident).+, $format:expr, $meaning:literal) => {
+        GroupSetting {
+            key: $key, name: $name, meaning: $meaning, format: $format, field: |all| &mut all.$($field).+,
         }
     };
 }
 
-/// The settings that operators can change at run time.
-static SETTINGS: [SettingSpec; 27] = [
-    setting!("autoCreateTopicEnable", BOOL_VALUES, auto_create_topic),
-    setting!("autoCreateSubscriptionGroup", BOOL_VALUES, auto_create_group),
-    SettingSpec {
-        name: "brokerPermission",
-        values: "2 to write, 4 to read, 6 for both",
-        get: |config| config.permission.to_string(),
-        set: |config, value| {
-            let is_one = |bits: &u32| [perm::WRITE, perm::READ, perm::READ | perm::WRITE].contains(bits);
-            config.permission = value.parse().ok().filter(is_one)?;
-            Some(())
-        },
-    },
-    SettingSpec {
-        name: "maxMessageSize",
-        values: "a number of bytes from 1 to the largest size of a log entry",
-        get: |config| config.message_bytes.to_string(),
-        set: |config, value| {
-            let is_one = |bytes: &usize| (1..=raftmq_store::FRAME_PAYLOAD_BYTES_MAX).contains(bytes);
-            config.message_bytes = value.parse().ok().filter(is_one)?;
-            Some(())
-        },
-    },
-    SettingSpec {
-        name: "timerMaxDelaySec",
-        values: "a number of seconds from 1 to 31622400, which is 366 days",
-        get: |config| config.timer_delay_max.as_secs().to_string(),
-        set: |config, value| {
-            let seconds = value.parse().ok().filter(|own| (1..=TIMER_DELAY_MAX.as_secs()).contains(own))?;
-            config.timer_delay_max = Duration::from_secs(seconds);
-            Some(())
-        },
-    },
-    setting!("rejectTransactionMessage", BOOL_VALUES, rejects_transactions),
-    setting!("enableTopicMessageTypeCheck", BOOL_VALUES, checks_message_types),
-    SettingSpec {
-        name: "defaultMessageRequestMode",
-        values: "PULL or POP",
-        get: |config| if config.pops_by_default { "POP" } else { "PULL" }.to_owned(),
-        set: |config, value| {
-            config.pops_by_default =
-                ["PULL", "POP"].iter().position(|mode| mode.eq_ignore_ascii_case(value))? == 1;
-            Some(())
-        },
-    },
-    setting!("storeReplyMessageEnable", BOOL_VALUES, stores_replies),
-    setting!("traceOn", BOOL_VALUES, trace_on),
-    setting!("osPageCacheBusyTimeOutMills", in ms, busy_after),
-    SettingSpec {
-        name: "backlogReadPercent",
-        values: "a number of percent from 1 to 100",
-        get: |config| config.backlog_read_percent.to_string(),
-        set: |config, value| {
-            config.backlog_read_percent = value.parse().ok().filter(|percent| (1..=100).contains(percent))?;
-            Some(())
-        },
-    },
-    SettingSpec {
-        name: "transactionTimeOut",
-        values: "a number of ms",
-        get: |config| config.transactions.times.first.as_millis().to_string(),
-        set: |config, value| {
-            config.transactions.times.first = Duration::from_millis(value.parse().ok()?);
-            Some(())
-        },
-    },
-    setting!("transactionCheckInterval", in ms, transactions.times.interval),
-    setting!("transactionCheckMax", "a number", transactions.checks_max),
-    SettingSpec {
-        name: "fileReservedTime",
-        values: "a number of hours above 0, or a time like 90s, 30m, 7d",
-        get: |config| format_time(config.retention.time),
-        set: |config, value| {
-            config.retention.time = parse_time(value).filter(|time| !time.is_zero())?;
-            Some(())
-        },
-    },
-    SettingSpec {
-        name: "unconsumedReservedTime",
-        values: "the additional time for unconsumed messages: a number of hours, or a time like 90s, 30m, 7d",
-        get: |config| format_time(config.retention.unconsumed),
-        set: |config, value| {
-            config.retention.unconsumed = parse_time(value)?;
-            Some(())
-        },
-    },
-    setting!("expiryPaused", BOOL_VALUES, retention.is_paused),
-    setting!("cleanFileForciblyEnable", BOOL_VALUES, retention.is_forced),
-    SettingSpec {
-        name: "commitLogMaxBytes",
-        values: "a number of bytes, 0 for any",
-        get: |config| config.retention.bytes.unwrap_or(0).to_string(),
-        set: |config, value| {
-            config.retention.bytes = Some(value.parse().ok()?).filter(|bytes| *bytes > 0);
-            Some(())
-        },
-    },
-    SettingSpec {
-        name: "deleteWhen",
-        values: "hours of the day in UTC like 04 or 04;16, or nothing for all",
-        get: |config| {
-            config.retention.hours.iter().map(|hour| format!("{hour:02}")).collect::<Vec<_>>().join(";")
-        },
-        set: |config, value| {
-            config.retention.hours = parse_hours(value)?;
-            Some(())
-        },
-    },
-    setting!("diskMaxUsedSpaceRatio", in percent, retention.disk_used),
-    setting!("diskSpaceCleanForciblyRatio", in percent, retention.disk_forced),
-    setting!("maxTopicCount", in entries, tables.topics),
-    setting!("maxSubscriptionGroupCount", in entries, tables.groups),
-    setting!("maxConsumerOffsetCount", in entries, tables.offsets),
-    SettingSpec {
-        name: "unusedGroupReservedTime",
-        values: "the time until an unused group is deleted: a number of hours, or a time like 30m, 7d; 0 for never",
-        get: |config| format_time(config.unused_group_retention.unwrap_or_default()),
-        set: |config, value| {
-            config.unused_group_retention = Some(parse_time(value)?).filter(|time| !time.is_zero());
-            Some(())
-        },
-    },
+/// The longest time in hours, which is over a thousand years.
+const HOURS_MAX: u64 = 10_000_000;
+const HOURS: Format = Time(HOUR_MS, 0..=HOURS_MAX);
+const MS: Format = Number("MS", 1..=u64::MAX);
+const COUNT: Format = Number("NUMBER", 1..=u32::MAX as u64);
+const DISK_PERCENT: Format = Number("PERCENT", 10..=95);
+const ANY_SIZE: Format = Size(0..=u64::MAX, "a number of bytes, 0 for any");
+const ENTRY_SIZE: Format =
+    Size(1..=FRAME_PAYLOAD_BYTES_MAX as u64, "a number of bytes from 1 to the largest size of a log entry");
+const SWITCH: Format = Choice(&[("true", "true", 1), ("false", "false", 0)], "true or false");
+const OPPOSITE_SWITCH: Format = Choice(&[("true", "false", 0), ("false", "true", 1)], "true or false");
+const REQUEST_MODE: Format = Choice(&[("PULL", "PULL", 0), ("POP", "POP", 1)], "PULL or POP");
+const PERMISSION: Format =
+    Choice(&[("read", "4", 4), ("write", "2", 2), ("both", "6", 6)], "2 to write, 4 to read, 6 for both");
+
+/// The settings that operators can change at run time, in the order of the help and the documentation.
+#[rustfmt::skip]
+pub static SETTINGS: &[GroupSetting] = &[
+    setting!("retention_hours", "fileReservedTime", retention.time, Time(HOUR_MS, 1..=HOURS_MAX),
+        "The shortest time that messages are kept, unless the disk is full"),
+    setting!("retention_ms", "fileReservedTime", retention.time, Time(1, 1..=u64::MAX),
+        "The same in milliseconds, for short tests"),
+    setting!("retention_bytes", "commitLogMaxBytes", retention.bytes, ANY_SIZE,
+        "The largest size of the log, such as 500GiB; 0 for any. Older segments are deleted"),
+    setting!("delete_when", "deleteWhen", retention.hours, HoursOfDay,
+        "The hours of the day (UTC) at which expired messages are deleted, such as `04` or `04;16`. Without \
+         it, at any time"),
+    setting!("disk_max_used", "diskMaxUsedSpaceRatio", retention.disk_used, DISK_PERCENT,
+        "The disk usage from which expired messages are deleted at any hour"),
+    setting!("disk_clean_forcibly", "diskSpaceCleanForciblyRatio", retention.disk_forced, DISK_PERCENT,
+        "The disk usage from which the oldest messages are deleted, even if they have not expired"),
+    setting!("no_forced_cleaning", "cleanFileForciblyEnable", retention.is_forced, OPPOSITE_SWITCH,
+        "Refuse new messages when the disk is full, instead of deleting old ones early. RocketMQ's setting \
+         says the opposite"),
+    setting!("expiry_paused", "expiryPaused", retention.is_paused, SWITCH,
+        "Delete no message, open transaction or unused consumer group, even on a full disk. A restore or a \
+         forced recovery sets it"),
+    setting!("retain_unconsumed_hours", "unconsumedReservedTime", retention.unconsumed, HOURS,
+        "The additional time for which messages are kept that a consumer group has not consumed, unless the \
+         log exceeds `retention_bytes` or a disk is too full"),
+    setting!("auto_create_topics", "autoCreateTopicEnable", auto_create_topic, SWITCH,
+        "Let the first message create its topic"),
+    setting!("auto_create_groups", "autoCreateSubscriptionGroup", auto_create_group, SWITCH,
+        "Let the first consumer create its group"),
+    setting!("permission", "brokerPermission", permission, PERMISSION,
+        "The rights of clients in all topics. RocketMQ writes 4, 2 and 6"),
+    setting!("max_message_size", "maxMessageSize", message_bytes, ENTRY_SIZE,
+        "The largest body of a message or of a whole batch, up to 8MiB"),
+    setting!("busy_after_ms", "osPageCacheBusyTimeOutMills", busy_after, MS,
+        "New sends are refused as busy while an earlier one has waited this long to be stored"),
+    setting!("backlog_read_percent", "backlogReadPercent", backlog_read_percent, Number("PERCENT", 1..=100),
+        "The share of the time in which consumers may read old messages while producers send over 4 MiB/s; \
+         100 for no limit"),
+    setting!("timer_max_delay_seconds", "timerMaxDelaySec", timer_delay_max,
+        Seconds(1..=TIMER_DELAY_MAX.as_secs()),
+        "The longest delay of a message with a delivery time, up to 366 days"),
+    setting!("transaction_timeout_ms", "transactionTimeOut", transactions.times.first,
+        Number("MS", 0..=u64::MAX),
+        "The time after which a producer is asked for the outcome of an open transaction, unless the \
+         message sets another"),
+    setting!("transaction_check_interval_ms", "transactionCheckInterval", transactions.times.interval, MS,
+        "The time between two such checks"),
+    setting!("transaction_check_max", "transactionCheckMax", transactions.checks_max,
+        Number("TIMES", 0..=u32::MAX as u64),
+        "The number of checks after which a message is moved to `TRANS_CHECK_MAX_TIME_TOPIC`"),
+    setting!("reject_transactions", "rejectTransactionMessage", rejects_transactions, SWITCH,
+        "Refuse transactional messages"),
+    setting!("check_message_types", "enableTopicMessageTypeCheck", checks_message_types, SWITCH,
+        "Refuse a message if its topic's attribute `message.type` names another type"),
+    setting!("request_mode", "defaultMessageRequestMode", pops_by_default, REQUEST_MODE,
+        "The way in which consumers read if they let the broker assign their queues, unless `raftmq group \
+         mode` has set another"),
+    setting!("store_replies", "storeReplyMessageEnable", stores_replies, SWITCH,
+        "Also store the replies of request-reply messaging"),
+    setting!("trace", "traceOn", trace_on, SWITCH,
+        "Let clients that have tracing enabled send traces"),
+    setting!("max_topics", "maxTopicCount", tables.topics, COUNT,
+        "The largest number of topics, including the retry topic of each consumer group"),
+    setting!("max_groups", "maxSubscriptionGroupCount", tables.groups, COUNT,
+        "The largest number of consumer groups"),
+    setting!("max_offsets", "maxConsumerOffsetCount", tables.offsets, COUNT,
+        "The largest number of committed offsets, of which each consumer group has one for each of its \
+         queues"),
+    setting!("unused_group_hours", "unusedGroupReservedTime", unused_group_retention, HOURS,
+        "The time after which an unused consumer group is deleted, if its offsets precede all kept \
+         messages; 0 for never"),
 ];
 
 impl DynamicConfig {
     /// Returns the names and values of all settings, in RocketMQ's notation.
     pub fn values(&self) -> impl Iterator<Item = (&'static str, String)> {
-        SETTINGS.iter().map(|spec| (spec.name, (spec.get)(self)))
+        let mut copy = self.clone();
+        SETTINGS.iter().filter(|row| row.is_first_key()).map(move |row| (row.name, row.get(&mut copy)))
     }
 
-    /// Changes the setting that RocketMQ calls `name`.
+    /// Changes the setting that RocketMQ calls `name`. Returns its value in a form that every release reads.
     ///
     /// # Errors
     /// The setting does not exist or the value is invalid.
-    pub fn set(&mut self, name: &str, value: &str) -> Result<(), Error> {
-        let spec = SETTINGS.iter().find(|spec| spec.name == name);
-        let values = spec.map_or("nothing that can be set", |spec| spec.values);
-        spec.and_then(|spec| (spec.set)(self, value))
-            .ok_or_else(|| Error::Setting { name: name.to_owned(), values })
+    pub fn set(&mut self, name: &str, value: &str) -> Result<String, Error> {
+        let invalid = |values| Error::Setting { name: name.to_owned(), values };
+        let setting = GroupSetting::find(name).ok_or_else(|| invalid("nothing that can be set".into()))?;
+        setting.set(self, value).map_err(invalid)
     }
 }
 
@@ -431,7 +365,7 @@ impl DynamicConfigStore {
     }
 
     pub fn has_setting(name: &str) -> bool {
-        SETTINGS.iter().any(|spec| spec.name == name)
+        GroupSetting::find(name).is_some()
     }
 
     /// Sets the given (name, value) pairs atomically, in one log entry.
@@ -440,11 +374,12 @@ impl DynamicConfigStore {
     /// A setting does not exist, a value is invalid, or this member is not the leader. No setting is changed then.
     pub async fn change_settings(&self, replica: &Replica, requested: &[(&str, &str)]) -> Result<(), Error> {
         let mut trial = self.startup_config.clone();
-        requested.iter().try_for_each(|(name, value)| trial.set(name, value))?;
-        let settings = requested
-            .iter()
-            .map(|(name, value)| ConfigOverride { name: (*name).into(), value: (*value).into() });
-        match Change::from_commands::<ConfigOverrides>(settings.map(ConfigOverrideCommand::Put))? {
+        let mut commands = Vec::new();
+        for &(name, value) in requested {
+            let value = trial.set(name, value)?;
+            commands.push(ConfigOverrideCommand::Put(ConfigOverride { name: name.into(), value }));
+        }
+        match Change::from_commands::<ConfigOverrides>(commands)? {
             // This proposal is accepted even on a full disk, because a shorter retention time can free space.
             Some(change) => replica.propose_freeing_space(replica.leader_term()?, change).await.map(drop),
             None => Ok(()),

@@ -115,7 +115,7 @@ pub enum Error {
     Setting {
         name: String,
         /// Describes the values that the setting accepts.
-        values: &'static str,
+        values: String,
     },
     /// The setting `rejectTransactionMessage` is on.
     #[error("the broker sending transaction message is forbidden")]

@@ -6,7 +6,7 @@
 //! | [`state`] | replicated tables, and the ConsumeQueues and indexes derived from the commit log |
 //! | [`replica`] | this member's role in the Raft group, and proposals to its log |
 //! | [`config_manager`] | creation, change and deletion of topics and consumer groups |
-//! | [`dynamic_config`] | settings that operators change at run time |
+//! | [`dynamic_config`], [`setting_format`] | settings that operators change at run time; their notations |
 //! | [`send`] | checks, encoding and deduplication of sent messages |
 //! | [`pull`] | answers to pull requests, and long polling |
 //! | [`pop`] | leases of single messages, their acknowledgement and their expiry |
@@ -75,6 +75,7 @@ pub mod retention;
 mod retry_names;
 pub mod retry_queues;
 pub mod send;
+pub mod setting_format;
 pub mod state;
 mod table_usage;
 pub mod tasks;

@@ -4,8 +4,6 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use raftmq_broker::dynamic_config::DynamicConfig;
-
 use super::broker_args::{BrokerArgs, GroupValue};
 use super::settings::{SWITCH, Setting, Target};
 
@@ -57,11 +55,11 @@ impl Assignment {
             }
             Target::Group(_) => {
                 let value = self.group_value()?;
-                if matches!(self.origin, Origin::File { .. }) {
-                    args.file_group_values.push(value);
-                    return Ok(());
+                if !value.is_initial {
+                    args.dynamic_config.set(value.name, &value.value).map_err(|error| error.to_string())?;
                 }
-                args.dynamic_config.set(value.name, &value.value).map_err(|error| format!("{self}: {error}"))
+                args.group_values.extend((self.origin != Origin::Default).then_some(value));
+                Ok(())
             }
         }
     }
@@ -71,26 +69,20 @@ impl Assignment {
     /// # Errors
     /// The value is invalid, or the setting cannot change while a group runs.
     pub(crate) fn group_value(&self) -> Result<GroupValue, String> {
-        let Setting { key, rocketmq: name, target: Target::Group(convert), .. } = self.setting else {
+        let Setting { key, rocketmq: name, target: Target::Group(row), .. } = self.setting else {
             return Err(format!(
                 "{} cannot change while a node runs: set it in the node's file or flags",
                 self.setting.key
             ));
         };
         let text = self.text()?;
-        let mut trial = DynamicConfig::default();
-        trial.set(name, &convert(text).map_err(|expected| self.error(&expected))?).map_err(|error| {
-            match error {
-                raftmq_broker::Error::Setting { values, .. } => self.error(values),
-                other => format!("{self}: {other}"),
-            }
-        })?;
-        let value = trial.values().find(|(own, _)| own == name).map(|(_, value)| value).unwrap_or_default();
+        let value = row.to_rocketmq(text).map_err(|expected| self.error(&expected))?;
         // A valid value has no quotes in it.
         let is_one_word = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric());
         let quote = if is_one_word { "" } else { "'" };
-        let command = format!("raftmq config set {key} {quote}{text}{quote}");
-        Ok(GroupValue { name, value, assignment: self.to_string(), command })
+        let command = format!("raftmq settings set {key} {quote}{text}{quote}");
+        let is_initial = matches!(self.origin, Origin::File { .. });
+        Ok(GroupValue { name, value, is_initial, assignment: self.to_string(), command })
     }
 
     fn text(&self) -> Result<&str, String> {

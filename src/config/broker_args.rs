@@ -58,8 +58,8 @@ pub struct BrokerArgs {
     /// The defaults of the group's settings, changed by flags and environment variables. They apply where the group has no value
     /// of its own.
     pub(crate) dynamic_config: DynamicConfig,
-    /// The group's settings that the configuration file has. A new group makes them its own.
-    pub(crate) file_group_values: Vec<GroupValue>,
+    /// The group's settings that the file, variables and flags give.
+    pub(crate) group_values: Vec<GroupValue>,
 }
 
 /// A group that this node serves.
@@ -77,6 +77,8 @@ pub(crate) struct GroupValue {
     pub(crate) name: &'static str,
     /// The value in RocketMQ's notation, as the group reports it.
     pub(crate) value: String,
+    /// True for a value from the file, which a new group makes its own.
+    pub(crate) is_initial: bool,
     /// The place and the text of the assignment, such as `raftmq.toml:7: retention_hours = 24`.
     pub(crate) assignment: String,
     /// The command that gives this value to a running group.
@@ -90,7 +92,7 @@ impl GroupValue {
         broker_name: &str,
         current: &[(impl AsRef<str>, String)],
     ) -> Option<String> {
-        let Self { name, value, assignment, command } = self;
+        let Self { name, value, assignment, command, .. } = self;
         let (_, actual) = current.iter().find(|(own, actual)| own.as_ref() == *name && actual != value)?;
         Some(format!(
             "{assignment} does not apply, as {broker_name} has {name}={actual}. To apply it, run `{command}`"
@@ -141,7 +143,7 @@ impl BrokerArgs {
             histogram_topics: Vec::new(),
             client_metrics_collector: None,
             dynamic_config: DynamicConfig::default(),
-            file_group_values: Vec::new(),
+            group_values: Vec::new(),
         }
     }
 

@@ -59,12 +59,14 @@ impl SettingCatalog for Catalog {
                 .chain([value, value.trim_end_matches("ms")]);
             let text = candidates
                 .find(|text| convert(setting, text).is_ok_and(|(_, converted)| converted == value))?;
-            let origin = if is_stored { "broker".to_owned() } else { own.origin.clone() };
-            Some(raftmq_api::Setting { value: text.to_owned(), origin, ..own.clone() })
+            Some((own.clone(), text.to_owned()))
         };
-        self.rows()
-            .filter(|(setting, _)| setting.scope == Scope::Group && setting.rocketmq == name)
-            .find_map(in_own_notation)
+        let rows = || self.rows().filter(|(row, _)| row.scope == Scope::Group && row.rocketmq == name);
+        // mqadmin can set a time that no key can express, such as 30m for a key in hours.
+        let as_stored = || rows().next().map(|(_, own)| (own.clone(), value.to_owned()));
+        let (own, value) = rows().find_map(in_own_notation).or_else(as_stored)?;
+        let origin = if is_stored { "broker".to_owned() } else { own.origin };
+        Some(raftmq_api::Setting { value, origin, ..own })
     }
 
     fn to_rocketmq(&self, key: &str, value: &str) -> Result<(&'static str, String), String> {
@@ -98,6 +100,7 @@ mod tests {
             let shown = catalog.of_broker(name, &stored, true).unwrap();
             assert_eq!((&*shown.key, &*shown.value, &*shown.origin), (key, value, "broker"));
         }
+        assert_eq!(catalog.of_broker("unusedGroupReservedTime", "1500ms", true).unwrap().value, "1500ms");
         assert!(
             catalog
                 .to_rocketmq("retention_hours", "soon")

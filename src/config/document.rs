@@ -6,7 +6,7 @@ fn scope_text(scope: Scope) -> &'static str {
     match scope {
         Scope::Node => "this node; a change applies when the node starts again",
         Scope::Fixed => "the group; it cannot change after the group was created",
-        Scope::Group => "the group; `raftmq config set` changes it while the group runs",
+        Scope::Group => "the group; `raftmq settings set` changes it while the group runs",
     }
 }
 

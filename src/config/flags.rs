@@ -26,7 +26,7 @@ fn flag_of(setting: &Setting) -> Arg {
     let heading = match setting.scope {
         Scope::Node => "Settings of this node",
         Scope::Fixed => "Settings of the group that cannot change after it was created",
-        Scope::Group => "Settings of the group, for which a value of `raftmq config set` takes precedence",
+        Scope::Group => "Settings of the group, for which a value of `raftmq settings set` takes precedence",
     };
     let help = match setting.default {
         "" | "false" => setting.meaning.to_owned(),

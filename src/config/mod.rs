@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `settings` | the one definition of each setting |
+//! | `settings` | the definitions of a node's settings, joined with those of a group |
 //! | `values` | parsers for the values |
 //! | `broker_args` | all values in their types, as the node uses them |
 //! | `assignment` | one value with its origin, and the errors that name both |

@@ -1,10 +1,12 @@
-//! The definition of every setting. A row is the source of the setting's flag, its environment variable, its key in
-//! `raftmq.toml`, its help and its line in `docs/configuration.md`.
+//! The definition of a node's settings; those of a group come from the broker's table. A row is the source of
+//! a setting's flag, its variable, its key in `raftmq.toml`, its help and its line in the documentation.
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use raftmq_broker::delay::{DEFAULT_LEVELS, DelayLevels};
+use raftmq_broker::dynamic_config::{self, GroupSetting};
 use raftmq_raft::FlushMode;
 
 use super::broker_args::BrokerArgs;
@@ -12,14 +14,12 @@ use super::values::{self, choice, listen_address, number, size, switch};
 use crate::logging::{self, LogFormat};
 use crate::security::{parse_client_auth, parse_tls_mode};
 
-/// The longest time in hours, which is over a thousand years.
-const HOURS_MAX: u64 = 10_000_000;
 const COUNT_MAX: u64 = u32::MAX as u64;
 /// The unit of settings that are on or off.
 pub(super) const SWITCH: &str = "true|false";
 
 /// One setting.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Setting {
     /// The key in the file. The flag has hyphens in place of its underscores.
     pub(crate) key: &'static str,
@@ -48,12 +48,11 @@ pub(crate) enum Scope {
 }
 
 /// Stores the value of a setting. Errors say what was expected.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Target {
     Text(fn(&mut BrokerArgs, &str) -> Result<(), String>),
     Path(fn(&mut BrokerArgs, PathBuf)),
-    /// Converts the value to RocketMQ's notation, in which the group keeps it.
-    Group(fn(&str) -> Result<String, String>),
+    Group(&'static GroupSetting),
 }
 
 impl Setting {
@@ -136,16 +135,6 @@ macro_rules! node {
     };
 }
 
-/// Defines a setting of the group that can change at run time. `$value` converts `$text` for RocketMQ's setting `$name`.
-macro_rules! group {
-    ($key:literal, switch, $name:literal) => {
-        group!($key, SWITCH, $name, |text| switch(text)?)
-    };
-    ($key:literal, $unit:expr, $name:literal, |$text:ident| $value:expr) => {
-        Setting::new($key, $unit, Scope::Group, Target::Group(|$text| Ok($value.to_string()))).rocketmq($name)
-    };
-}
-
 /// Pairs of settings that exclude each other.
 pub(super) const CONFLICTS: [(&str, &str); 8] = [
     ("join", "peers"),
@@ -159,8 +148,20 @@ pub(super) const CONFLICTS: [(&str, &str); 8] = [
 ];
 
 /// All settings, in the order in which the help and the documentation list them.
+pub(crate) static SETTINGS: LazyLock<Vec<Setting>> = LazyLock::new(|| {
+    let of_group = dynamic_config::SETTINGS.iter().map(|row| {
+        Setting::new(row.key, row.unit().leak(), Scope::Group, Target::Group(row))
+            .default(row.default_text().leak())
+            .rocketmq(row.name)
+            .list(if row.is_list() { ";" } else { "" })
+            .means(row.meaning)
+    });
+    START_SETTINGS.iter().cloned().chain(of_group).collect()
+});
+
+/// The settings that a node reads only when it starts.
 #[rustfmt::skip]
-pub(crate) static SETTINGS: &[Setting] = &[
+static START_SETTINGS: &[Setting] = &[
     node!("id", "NUMBER", id, |text| values::node_id(text)?)
         .means("This node's number in its groups, from 1. Required"),
     Setting::new("dir", "PATH", Scope::Node, Target::Path(|args, path| args.dir = path)).rocketmq("storePathRootDir")
@@ -278,65 +279,4 @@ pub(crate) static SETTINGS: &[Setting] = &[
     node!("segment_size", "SIZE", segment_size, |text| values::segment_size(text)?).fixed().default("1GiB")
         .rocketmq("mappedFileSizeCommitLog")
         .means("The size of a log segment. Old messages are deleted in whole segments"),
-
-    group!("retention_hours", "HOURS", "fileReservedTime", |text| number(text, 1..=HOURS_MAX)?).default("72")
-        .means("The shortest time that messages are kept, unless the disk is full"),
-    group!("retention_ms", "MS", "fileReservedTime", |text| format!("{}ms", number(text, 1..=u64::MAX)?))
-        .means("The same in milliseconds, for short tests"),
-    group!("retention_bytes", "SIZE", "commitLogMaxBytes", |text| size(text)?).default("0")
-        .means("The largest size of the log, such as 500GiB; 0 for any. Older segments are deleted"),
-    group!("delete_when", "HOURS", "deleteWhen", |text| text).list(";")
-        .means("The hours of the day (UTC) at which expired messages are deleted, such as `04` or `04;16`. Without it, at any time"),
-    group!("disk_max_used", "PERCENT", "diskMaxUsedSpaceRatio", |text| number(text, 10..=95)?).default("75")
-        .means("The disk usage from which expired messages are deleted at any hour"),
-    group!("disk_clean_forcibly", "PERCENT", "diskSpaceCleanForciblyRatio", |text| number(text, 10..=95)?).default("85")
-        .means("The disk usage from which the oldest messages are deleted, even if they have not expired"),
-    group!("no_forced_cleaning", SWITCH, "cleanFileForciblyEnable", |text| !switch(text)?).default("false")
-        .means("Refuse new messages when the disk is full, instead of deleting old ones early. RocketMQ's setting says the opposite"),
-    group!("expiry_paused", switch, "expiryPaused").default("false")
-        .means("Delete no message, open transaction or unused consumer group, even on a full disk. \
-                A restore or a forced recovery sets it"),
-    group!("retain_unconsumed_hours", "HOURS", "unconsumedReservedTime", |text| number(text, 0..=HOURS_MAX)?).default("0")
-        .means("The additional time for which messages are kept that a consumer group has not consumed, unless the log exceeds \
-                `retention_bytes` or a disk is too full"),
-    group!("auto_create_topics", switch, "autoCreateTopicEnable").default("true")
-        .means("Let the first message create its topic"),
-    group!("auto_create_groups", switch, "autoCreateSubscriptionGroup").default("true")
-        .means("Let the first consumer create its group"),
-    group!("permission", "read|write|both", "brokerPermission", |text| choice(text, [("read", 4), ("write", 2), ("both", 6)])?)
-        .default("both")
-        .means("The rights of clients in all topics. RocketMQ writes 4, 2 and 6"),
-    group!("max_message_size", "SIZE", "maxMessageSize", |text| size(text)?).default("4MiB")
-        .means("The largest body of a message or of a whole batch, up to 8MiB"),
-    group!("busy_after_ms", "MS", "osPageCacheBusyTimeOutMills", |text| number(text, 1..=u64::MAX)?).default("2000")
-        .means("New sends are refused as busy while an earlier one has waited this long to be stored"),
-    group!("backlog_read_percent", "PERCENT", "backlogReadPercent", |text| number(text, 1..=100)?).default("40")
-        .means("The share of the time in which consumers may read old messages while producers send over 4 MiB/s; 100 for no limit"),
-    group!("timer_max_delay_seconds", "SECONDS", "timerMaxDelaySec", |text| number(text, 1..=31_622_400)?)
-        .default("31622400")
-        .means("The longest delay of a message with a delivery time, up to 366 days"),
-    group!("transaction_timeout_ms", "MS", "transactionTimeOut", |text| number(text, 0..=u64::MAX)?).default("6000")
-        .means("The time after which a producer is asked for the outcome of an open transaction, unless the message sets another"),
-    group!("transaction_check_interval_ms", "MS", "transactionCheckInterval", |text| number(text, 1..=u64::MAX)?).default("30000")
-        .means("The time between two such checks"),
-    group!("transaction_check_max", "TIMES", "transactionCheckMax", |text| number(text, 0..=COUNT_MAX)?).default("15")
-        .means("The number of checks after which a message is moved to `TRANS_CHECK_MAX_TIME_TOPIC`"),
-    group!("reject_transactions", switch, "rejectTransactionMessage").default("false")
-        .means("Refuse transactional messages"),
-    group!("check_message_types", switch, "enableTopicMessageTypeCheck").default("false")
-        .means("Refuse a message if its topic's attribute `message.type` names another type"),
-    group!("request_mode", "PULL|POP", "defaultMessageRequestMode", |text| ["PULL", "POP"].into_iter().find(|mode| mode.eq_ignore_ascii_case(text)).ok_or("PULL or POP")?).default("PULL")
-        .means("The way in which consumers read if they let the broker assign their queues, unless `raftmq group mode` has set another"),
-    group!("store_replies", switch, "storeReplyMessageEnable").default("true")
-        .means("Also store the replies of request-reply messaging"),
-    group!("trace", switch, "traceOn").default("true")
-        .means("Let clients that have tracing enabled send traces"),
-    group!("max_topics", "NUMBER", "maxTopicCount", |text| number(text, 1..=COUNT_MAX)?).default("50000")
-        .means("The largest number of topics, including the retry topic of each consumer group"),
-    group!("max_groups", "NUMBER", "maxSubscriptionGroupCount", |text| number(text, 1..=COUNT_MAX)?).default("40000")
-        .means("The largest number of consumer groups"),
-    group!("max_offsets", "NUMBER", "maxConsumerOffsetCount", |text| number(text, 1..=COUNT_MAX)?).default("1000000")
-        .means("The largest number of committed offsets, of which each consumer group has one for each of its queues"),
-    group!("unused_group_hours", "HOURS", "unusedGroupReservedTime", |text| number(text, 0..=HOURS_MAX)?).default("0")
-        .means("The time after which an unused consumer group is deleted, if its offsets precede all kept messages; 0 for never"),
 ];

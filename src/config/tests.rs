@@ -60,8 +60,12 @@ fn group_settings_in_a_file_are_only_for_a_new_group() {
         "{REQUIRED}retention_hours = 168\nno_forced_cleaning = true\nmax_topics = 7\ndelete_when = [4, 16]"
     );
     let args = resolve(file, &[], "--max-topics 9").unwrap().args;
-    let initial: Vec<_> =
-        args.file_group_values.iter().map(|given| (given.name, given.value.as_str())).collect();
+    let initial: Vec<_> = args
+        .group_values
+        .iter()
+        .filter(|given| given.is_initial)
+        .map(|given| (given.name, given.value.as_str()))
+        .collect();
     assert_eq!(
         initial,
         [("fileReservedTime", "168"), ("deleteWhen", "04;16"), ("cleanFileForciblyEnable", "false")]
@@ -69,10 +73,10 @@ fn group_settings_in_a_file_are_only_for_a_new_group() {
     assert_eq!(args.dynamic_config.retention, DynamicConfig::default().retention);
     assert_eq!(args.dynamic_config.tables.topics, 9);
     let current: Vec<_> = args.dynamic_config.values().collect();
-    let difference = args.file_group_values[1].difference("broker-a", &current).unwrap();
+    let difference = args.group_values[1].difference("broker-a", &current).unwrap();
     assert!(
         difference.contains("raftmq.toml:8: delete_when")
-            && difference.contains("config set delete_when '4;16'"),
+            && difference.contains("settings set delete_when '4;16'"),
         "{difference}"
     );
 }
@@ -90,6 +94,51 @@ fn defaults_are_those_of_the_broker_and_cover_all_its_settings() {
         );
     }
     assert!(CONFLICTS.iter().all(|(one, other)| Setting::find(one).and(Setting::find(other)).is_ok()));
+}
+
+#[test]
+fn value_of_the_group_is_reported_if_it_overrides_a_flag_or_variable() {
+    let args = resolve(REQUIRED, &[("RAFTMQ_TRACE", "false")], "--max-topics 9 --max-groups 5").unwrap().args;
+    let mut group = args.dynamic_config.clone();
+    for (name, value) in [("traceOn", "true"), ("maxTopicCount", "8"), ("fileReservedTime", "1")] {
+        group.set(name, value).unwrap();
+    }
+    let current: Vec<_> = group.values().collect();
+    let lines: Vec<_> = args.group_values.iter().filter_map(|own| own.difference("a", &current)).collect();
+    assert_eq!(lines.len(), 2, "{lines:?}");
+    assert!(lines[0].starts_with("RAFTMQ_TRACE=false does not apply, as a has traceOn=true"));
+    assert!(lines[1].starts_with("--max-topics 9 does not apply, as a has maxTopicCount=8"));
+}
+
+#[test]
+fn spellings_of_rocketmq_are_stored_in_a_form_that_every_release_reads() {
+    for (name, text, stored) in [
+        ("fileReservedTime", "+048", Some("48")),
+        ("fileReservedTime", "7d", Some("168")),
+        ("fileReservedTime", "90 s", Some("90000ms")),
+        ("fileReservedTime", "99999999", Some("99999999")),
+        ("fileReservedTime", "0s", None),
+        ("unusedGroupReservedTime", "0s", Some("0")),
+        ("deleteWhen", "16; 4;", Some("16;04")),
+        ("deleteWhen", "", Some("")),
+        ("brokerPermission", "06", Some("6")),
+        ("cleanFileForciblyEnable", "FALSE", Some("false")),
+        ("traceOn", "1", None),
+        ("defaultMessageRequestMode", "pop", Some("POP")),
+        ("timerMaxDelaySec", "60", Some("60")),
+    ] {
+        assert_eq!(DynamicConfig::default().set(name, text).ok().as_deref(), stored, "{name}={text}");
+    }
+}
+
+#[test]
+fn range_of_each_setting_fits_its_field() {
+    for (name, _) in DynamicConfig::default().values() {
+        for number in [256, 1 << 32, u64::MAX].map(|number| number.to_string()) {
+            let stored = DynamicConfig::default().set(name, &number).ok();
+            assert!(stored.is_none_or(|stored| stored == number), "{name}={number}");
+        }
+    }
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Parsers for the values of settings. Each error says what was expected, and fits behind the word "expected".
 
 use std::net::SocketAddr;
-use std::ops::RangeInclusive;
 
+pub(crate) use raftmq_broker::setting_format::{number, size};
 use raftmq_client::parse_name_servers;
 use raftmq_message::topic::validate_topic;
 use raftmq_raft::Member;
@@ -14,13 +14,6 @@ use super::broker_args::ServedGroup;
 const CLIENT_ADDRESS_MAX: usize = 255;
 /// At most this many topics have histograms of their own.
 const HISTOGRAM_TOPICS_MAX: usize = 1000;
-
-pub(super) fn number(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
-    text.parse().ok().filter(|number| range.contains(number)).ok_or_else(|| match range.into_inner() {
-        (min, u64::MAX) => format!("a whole number from {min} on, without a unit"),
-        (min, max) => format!("a whole number from {min} to {max}, without a unit"),
-    })
-}
 
 pub(super) fn name(text: &str) -> Result<String, String> {
     if text.is_empty() { Err("a name".to_owned()) } else { Ok(text.to_owned()) }
@@ -38,21 +31,6 @@ pub(super) fn choice<T, const N: usize>(text: &str, choices: [(&str, T); N]) -> 
         .find(|(word, _)| word.eq_ignore_ascii_case(text))
         .map(|(_, value)| value)
         .ok_or(expected)
-}
-
-/// Parses a number of bytes with an optional unit.
-pub(crate) fn size(text: &str) -> Result<u64, String> {
-    let expected = || "a whole number of bytes, KiB, MiB, GiB or TiB, such as 64MiB".to_owned();
-    let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let shift = match text[digits.len()..].trim_start() {
-        "" | "B" => 0,
-        "KiB" | "K" | "k" => 10,
-        "MiB" | "M" | "m" => 20,
-        "GiB" | "G" | "g" => 30,
-        "TiB" | "T" | "t" => 40,
-        _ => return Err(expected()),
-    };
-    digits.parse::<u64>().ok().and_then(|count| count.checked_mul(1 << shift)).ok_or_else(expected)
 }
 
 pub(super) fn segment_size(text: &str) -> Result<u64, String> {

@@ -63,6 +63,7 @@ mod recover;
 mod second_site;
 mod security;
 mod send_receive;
+mod settings;
 mod several_groups;
 mod shared_address;
 mod supervised;

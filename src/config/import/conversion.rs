@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::path::Path;
 
+use raftmq_broker::setting_format::with_unit;
 use raftmq_message::java_properties::Property;
 
 use super::outcome::Outcome;
@@ -11,7 +12,7 @@ use super::unconverted;
 use crate::config::assignment::{Assignment, Origin};
 use crate::config::broker_args::BrokerArgs;
 use crate::config::settings::{SETTINGS, SWITCH, Setting};
-use crate::config::values::{size, switch};
+use crate::config::values::switch;
 
 const UNREAD_NUMBER: &str = "RocketMQ could not read this number, and used its default";
 
@@ -213,15 +214,6 @@ impl<'a> Converter<'a> {
 
 fn with_port(host: &str, port: u16) -> String {
     if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// Writes a size in the largest unit that keeps it whole. Invalid text stays as it is.
-fn with_unit(text: &str) -> String {
-    let Ok(bytes) = size(text) else { return text.to_owned() };
-    let unit = [(30, "GiB"), (20, "MiB"), (10, "KiB")]
-        .into_iter()
-        .find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift);
-    unit.map_or_else(|| bytes.to_string(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
 }
 
 /// Returns the problem of a value for a setting, if it has one.

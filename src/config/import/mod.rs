@@ -187,7 +187,7 @@ impl Import {
     /// Returns the content of `raftmq.toml`.
     pub(crate) fn to_toml(&self) -> String {
         let mut text = comment("Settings imported from RocketMQ. `raftmq config check` checks this file.");
-        for setting in SETTINGS {
+        for setting in SETTINGS.iter() {
             let own: Vec<_> = self.assignments().filter(|(own, ..)| own.key == setting.key).collect();
             let Some((_, value, ..)) = own.first() else { continue };
             text += &format!("\n{}", comment(&format!("{}.", setting.meaning)));

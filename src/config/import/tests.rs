@@ -39,7 +39,7 @@ fn files_of_a_host_become_settings_that_start_a_node() {
         (vec!["a:9876".into(), "b:9876".into()], "/nowhere/store-raftmq".into())
     );
     let of_group: Vec<_> =
-        args.file_group_values.iter().map(|given| format!("{}={}", given.name, given.value)).collect();
+        args.group_values.iter().map(|given| format!("{}={}", given.name, given.value)).collect();
     assert_eq!(of_group, ["fileReservedTime=48", "autoCreateTopicEnable=false", "maxMessageSize=8388608"]);
     assert!(!args.found, "the old broker may still have this name");
 }
