@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use raftmq_broker::send::{EncodedSend, MissingTarget, RecordBuffer, SendTimes, StoredDuplicate, TopicCache};
 use raftmq_message::RecordView;
-use raftmq_message::properties::names;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{SendBackHeader, SendHeader};
 use raftmq_remoting::signature::ONE_WAY_FIELD;
@@ -173,24 +172,14 @@ impl SendDispatcher {
         let send_times = SendTimes { born_ms: first.born_timestamp_ms(), received_ms: self.last_read_ms() };
         let candidate = dedup.new_candidate(send_times, self.producer.group);
         self.finish(sends);
-        // The lock makes other sends with the same unique key wait until this one is answered or submitted to the log.
-        let _key_lock = self.context.wait_for_earlier_attempts(first.property(names::UNIQ_KEY)).await?;
-        let (records, earlier) = self.context.find_duplicates(records).await?;
         let connection = (&*self.channel, &self.context.connections);
-        let retried =
-            earlier.iter().position(|earlier| !dedup.is_intentional(earlier, connection, &candidate));
-        tracing::debug!(
-            peer = %self.channel.peer, key = records.keys, tried = ?send_times, ?earlier, ?retried,
-            "a send may be a duplicate"
-        );
-        if let Some(retried) = retried {
-            self.reply_to_retry(command, &records.keys, &candidate, &earlier[retried]);
+        let is_retry_of = |earlier: &StoredDuplicate| !dedup.is_intentional(earlier, connection, &candidate);
+        let attempt = self.context.recognise_attempt(records, is_retry_of).await?;
+        let records = attempt.records;
+        if let Some(stored) = &attempt.stored {
+            self.reply_to_retry(command, &records.keys, &candidate, stored);
             return Ok(());
         }
-        if !earlier.is_empty() {
-            self.context.stats.count_stored_duplicate();
-        }
-        self.context.leader_term()?;
         let start = sends.records(&self.context).end();
         sends.records(&self.context).append(&records);
         sends.add(&self.context, &self.channel, (command, false), &encoded, start);
@@ -216,7 +205,6 @@ impl SendDispatcher {
         stored: &StoredDuplicate,
     ) {
         let StoredDuplicate { queue_id, positions, .. } = stored;
-        self.context.stats.count_skipped_duplicate();
         self.context.dedup.record_duplicate_reply(
             positions[0].physical_offset,
             &self.channel,

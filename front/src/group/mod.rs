@@ -7,7 +7,7 @@
 //! | `dedup`, `producer_groups` | detection of retried sends, and the producer groups at each address |
 //! | `earlier_attempts` | search for the messages that earlier attempts of a send have stored |
 //! | `group_context` | all shared state of one Raft group |
-//! | `leader` | the member to which requests are forwarded |
+//! | `leader` | the leader, and the way of calls to it |
 //! | `other_groups` | queues and addresses of other broker groups |
 //! | `process_context` | resources that all groups of a process share |
 //! | `rebalance_notifier` | tells consumers to rebalance when their consumer group changes |
@@ -15,6 +15,7 @@
 //! | `refusal_log` | limit on log lines about refused requests |
 //! | `registration_status` | topics that each name server knows |
 //! | `stats` | counters and rates |
+//! | `submission` | the way of sends into the log |
 //! | `subscription_refreshes` | pulls that wait for a newer subscription of their client |
 //! | `users` | changes of the users, and revocation on open connections |
 
@@ -32,5 +33,6 @@ pub(crate) mod record_sources;
 pub(crate) mod refusal_log;
 pub(crate) mod registration_status;
 pub(crate) mod stats;
+pub(crate) mod submission;
 pub(crate) mod subscription_refreshes;
 pub(crate) mod users;

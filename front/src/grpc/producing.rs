@@ -1,29 +1,24 @@
 //! Handles the calls of producers: sends, the ends of transactions, and recalls.
 
-use std::sync::Arc;
-
 use futures_util::future::join_all;
 use raftmq_broker::Error;
 use raftmq_broker::delay::TimerMessage;
 use raftmq_broker::send::{RecordBuffer, SendError, SendRequest, TopicCache};
 use raftmq_broker::state::{MessageType, RecallOutcome, Topic};
-use raftmq_broker::traffic_histograms::BodySizes;
 use raftmq_broker::transactions::PRODUCER_ID_PROPERTY;
 use raftmq_grpc::pb::{self, Code, TransactionResolution};
 use raftmq_grpc::records::{SentRecord, queue_of_message_group};
 use raftmq_grpc::{ProtoMessage, name_of};
 use raftmq_message::properties;
 use raftmq_message::topic::validate_topic;
-use raftmq_raft::{BatchCompletion, MessageBatch, MessagePosition, ProposeError};
+use raftmq_raft::{MessagePosition, ProposeError};
 use raftmq_remoting::header::RecallHandle;
 use raftmq_world::Mutation;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::call::{Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use crate::group::group_context::GroupContext;
-use crate::network::in_flight::InFlightGuard;
 
 /// Stores no message unless all are valid. Those of one request go into one queue, in their order.
 pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallResult {
@@ -38,8 +33,7 @@ pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallR
     let records: Vec<_> =
         request.messages.iter().map(|message| check(context, &topic, message)).collect::<Result<_, _>>()?;
     let bytes = request.messages.iter().map(|message| message.body.len()).sum();
-    let admitted = context.process.admit_bytes(bytes).and_then(|()| context.check_overload());
-    admitted.map_err(|refusal| context.explain_overload(refusal))?;
+    context.admit_send(bytes, true)?;
     let shared_queue = (records.len() > 1)
         .then(|| (context.process.world.random.number() % u64::from(topic.write_queues.max(1))) as u32);
     let storing = records.iter().zip(&request.messages).map(|(record, message)| {
@@ -126,18 +120,14 @@ async fn store(
         SendError::Missing(_) => Failure::no_topic(topic),
     })?;
     let entry = |position: &MessagePosition, is_timer: bool| {
-        let (topic, broker_name, unique_key) =
-            (topic.to_owned(), context.config.broker_name.clone(), record.unique_key.to_owned());
         let is_half = record.message_type == pb::MessageType::Transaction;
         pb::SendResultEntry {
             status: Some(pb::Status::ok()),
             message_id: String::new(),
-            transaction_id: if is_half { unique_key.clone() } else { String::new() },
+            transaction_id: if is_half { record.unique_key.to_owned() } else { String::new() },
             offset: position.queue_offset.cast_signed(),
             recall_handle: match is_timer {
-                true => {
-                    RecallHandle { topic, broker_name, position: position.queue_offset, unique_key }.encode()
-                }
+                true => context.recall_handle(topic, record.unique_key, position.queue_offset),
                 false => String::new(),
             },
         }
@@ -145,81 +135,29 @@ async fn store(
     let mut key_lock = None;
     if encoded.may_be_duplicate && !Mutation::StoreEveryTry.is_on() {
         drop(in_flight);
-        key_lock = Some(Box::pin(context.wait_for_earlier_attempts(Some(record.unique_key))).await?);
-        let earlier;
-        (records, earlier) = Box::pin(context.find_duplicates(records)).await?;
-        if let Some((stored, position)) =
-            earlier.first().and_then(|stored| Some((stored, stored.positions.first()?)))
-        {
-            context.stats.count_skipped_duplicate();
-            return Ok(entry(position, stored.is_timer));
+        let attempt = Box::pin(context.recognise_attempt(records, |_| true)).await?;
+        if let Some(stored) = attempt.stored {
+            return Ok(entry(&stored.positions[0], stored.is_timer));
         }
+        records = attempt.records;
+        key_lock = Some(attempt.key_lock);
         in_flight = context.open_sends.begin();
     }
     // The message itself was counted when its call was admitted.
     context.charge(call.metadata.access_key(), records.bytes.len().saturating_sub(message.encoded_len()));
-    let outcome = submit(context, records, in_flight);
+    let (reply, outcome) = oneshot::channel();
+    context.replica.submit(context.batch_of_sends(records.bytes, (1, 1), move |context, outcome, _| {
+        // The message has stayed in flight even if its client has cancelled the call.
+        drop(in_flight);
+        let _ = reply.send(match outcome {
+            Ok([position]) if position.is_in_queue() => Ok(*position),
+            Ok(_) => Err(Error::TopicDeleted),
+            Err(error) => Err(context.replica.store_error(error)),
+        });
+    }));
     drop(key_lock);
     let position = outcome.await.unwrap_or_else(|_| Err((&ProposeError::OutcomeUnknown).into()))?;
     Ok(entry(&position, encoded.is_timer))
-}
-
-fn submit(
-    context: &Arc<GroupContext>,
-    records: RecordBuffer,
-    in_flight: InFlightGuard,
-) -> oneshot::Receiver<Result<MessagePosition, Error>> {
-    let ((reply, outcome), bytes) = (oneshot::channel(), records.bytes.len());
-    context.process.bytes_in_flight.add(bytes);
-    let completion = Box::new(PendingSend {
-        context: context.clone(),
-        bytes,
-        body_sizes: context.broker.traffic.histograms.body_sizes(&records.bytes),
-        submitted_at: Instant::now(),
-        in_flight,
-        reply,
-    });
-    context.replica.submit(MessageBatch {
-        records: records.bytes,
-        count: 1,
-        change: None,
-        term: None,
-        completion,
-    });
-    outcome
-}
-
-/// A message that was submitted to the log. It stays in flight even if its client cancels the call.
-struct PendingSend {
-    context: Arc<GroupContext>,
-    bytes: usize,
-    body_sizes: BodySizes,
-    submitted_at: Instant,
-    in_flight: InFlightGuard,
-    reply: oneshot::Sender<Result<MessagePosition, Error>>,
-}
-
-impl BatchCompletion for PendingSend {
-    /// *Invariant 5* of `ARCHITECTURE.md`: a send is acknowledged only with the position of its stored message.
-    fn complete(self: Box<Self>, outcome: Result<&[MessagePosition], &ProposeError>) {
-        let Self { context, bytes, body_sizes, submitted_at, in_flight, reply } = *self;
-        context.process.bytes_in_flight.sub(bytes);
-        drop(in_flight);
-        let outcome = match outcome {
-            Ok([position]) if position.is_in_queue() => {
-                let waited = submitted_at.elapsed();
-                context.stats.count_put(1, bytes as u64);
-                body_sizes.record();
-                context.stats.record_put_time(1, waited.as_millis() as u64);
-                context.stats.send_times.record_duration(waited, 1);
-                Ok(*position)
-            }
-            Ok(_) => Err(Error::TopicDeleted),
-            Err(error) => Err(context.replica.store_error(error)),
-        };
-        // The client may have cancelled the call.
-        let _ = reply.send(outcome);
-    }
 }
 
 pub(super) async fn end_transaction(call: &Call, request: &pb::EndTransactionRequest) -> CallResult {

@@ -1,21 +1,20 @@
 //! Batches the send requests that arrive in one socket read. They are submitted to the Raft log together, and answered together
 //! once their log entry is committed.
 
-use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use raftmq_broker::Error;
-use raftmq_broker::traffic_histograms::BodySizes;
 use raftmq_message::id::OffsetMessageId;
-use raftmq_raft::{BatchCompletion, MessageBatch, MessagePosition, ProposeError};
+use raftmq_raft::{MessageBatch, MessagePosition, ProposeError};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::{EncodeError, write_response, write_send_response};
-use raftmq_remoting::header::{RecallHandle, SendHeader, SendResponse};
+use raftmq_remoting::header::{SendHeader, SendResponse};
 use raftmq_remoting::{Command, Serialization};
-use tokio::time::Instant;
 
 use crate::group::group_context::GroupContext;
+use crate::group::submission::Outcome;
 use crate::limits::{BATCH_REPLY_IDS_MAX, LATE_REPLY_THRESHOLD, POOLED_BATCH_BYTES_MIN};
 use crate::network::buffers;
 use crate::network::channel::Channel;
@@ -62,15 +61,9 @@ impl SendBatch {
         self.replies.is_empty()
     }
 
-    /// Returns a refusal if `bytes` more would exceed the process's limit on the total size of unanswered requests, or if the
-    /// broker is overloaded. Has to be called before anything about the request is recorded, because the client repeats a refused
-    /// request.
+    /// Checks that the broker can take a send of `bytes` in addition to this batch.
     pub(crate) fn admit_send(&self, context: &GroupContext, bytes: usize) -> Result<(), Refusal> {
-        let admitted = context.process.admit_bytes(self.records.bytes.len() + bytes);
-        // The overload check runs only for the first send of each batch, which is when there is no guard yet.
-        let admitted = admitted
-            .and_then(|()| if self.in_flight_guard.is_some() { Ok(()) } else { context.check_overload() });
-        admitted.map_err(|refusal| context.explain_overload(refusal))
+        context.admit_send(self.records.bytes.len() + bytes, self.in_flight_guard.is_none())
     }
 
     /// Returns the buffer to which the next send has to be encoded.
@@ -132,51 +125,34 @@ impl SendBatch {
         self.capacity = capacity;
         let bytes = records.len();
         let buffer = (capacity >= POOLED_BATCH_BYTES_MIN).then(|| records.split_off(bytes));
-        let (own, channel) = (context.clone(), channel.clone());
-        let pending_sends = Box::new(PendingSends {
-            context: own,
-            body_sizes: context.broker.traffic.histograms.body_sizes(&records),
-            channel,
-            replies,
-            keys,
-            count,
-            bytes,
-            buffer,
-            in_flight_guard,
-            submitted_at: Instant::now(),
-        });
-        pending_sends.count_as_open();
-        context.replica.submit(MessageBatch {
-            records,
-            count,
-            change: None,
-            term: None,
-            completion: pending_sends,
-        });
+        let sends = PendingSends { channel: channel.clone(), replies, keys, bytes, buffer, in_flight_guard };
+        context.replica.submit(sends.into_batch(context, records, count));
     }
 }
 
 /// Sends that were submitted to the log and are not answered yet.
 struct PendingSends {
-    context: Arc<GroupContext>,
     channel: Arc<Channel>,
     replies: Vec<PendingReply>,
     keys: String,
-    /// Number of messages in all requests.
-    count: u32,
     /// Bytes of all encoded messages.
     bytes: usize,
-    body_sizes: BodySizes,
     /// The unused end of a large buffer of records. It keeps the whole buffer for the pool.
     buffer: Option<BytesMut>,
     /// Counts the sends as in flight. It is released before they are answered, as the client's next send would otherwise be refused
     /// for the age of one that no longer waits.
     in_flight_guard: Option<InFlightGuard>,
-    submitted_at: Instant,
 }
 
-impl BatchCompletion for PendingSends {
-    fn complete(mut self: Box<Self>, outcome: Result<&[MessagePosition], &ProposeError>) {
+impl PendingSends {
+    /// Counts the sends as open on their connection, and returns the batch whose completion answers them.
+    fn into_batch(self, context: &Arc<GroupContext>, records: BytesMut, count: u32) -> MessageBatch {
+        self.channel.begin_requests(self.replies.len(), self.bytes);
+        let counts = (count, self.replies.len() as u64);
+        context.batch_of_sends(records, counts, |own, outcome, waited| self.complete(own, outcome, waited))
+    }
+
+    fn complete(mut self, context: &GroupContext, outcome: Outcome<'_>, waited: Duration) {
         // The log has dropped the records after writing them.
         if let Some(mut buffer) = self.buffer.take()
             && buffer.try_reclaim(buffer.capacity() + 1)
@@ -184,53 +160,23 @@ impl BatchCompletion for PendingSends {
             buffers::recycle(buffer);
         }
         match outcome {
-            Ok(positions) => self.complete_stored(positions),
+            Ok(positions) => self.complete_stored(context, positions, waited),
             Err(error) => {
                 if matches!(error, ProposeError::OutcomeUnknown | ProposeError::Stopped(_)) {
-                    self.record_timely_replies(None);
+                    self.channel.record_timely_replies(context.replica.role().term, None);
                 }
-                let refusal = self.context.replica.store_error(error).into();
-                self.refuse(&refusal);
+                self.refuse(context, &context.replica.store_error(error).into());
             }
         }
-    }
-}
-
-impl PendingSends {
-    /// Adds the sends to the connection's and the process's counts of unanswered requests and bytes.
-    fn count_as_open(&self) {
-        self.channel.begin_requests(self.replies.len(), self.bytes);
-        self.context.process.bytes_in_flight.add(self.bytes);
-    }
-
-    /// Flushes the answers and undoes `count_as_open`.
-    fn finish_requests(&self) {
-        self.context.process.bytes_in_flight.sub(self.bytes);
         self.channel.flush();
         self.channel.end_requests(self.replies.len(), self.bytes);
     }
 
-    /// Answers the sends whose messages are stored. *Invariant 5* of `ARCHITECTURE.md`: a send is acknowledged only
-    /// with the position of its stored message.
-    fn complete_stored(&mut self, positions: &[MessagePosition]) {
-        if positions.len() != self.count as usize {
-            tracing::error!(
-                event = "internal-error",
-                places = positions.len(),
-                count = self.count,
-                "the log has returned a wrong number of message positions"
-            );
-            self.record_timely_replies(None);
-            return self.refuse(&Error::from(&ProposeError::OutcomeUnknown).into());
-        }
-        // The byte count includes messages whose topic was deleted in the meantime, because individual message
-        // sizes are unknown here.
-        let stored = positions.iter().filter(|position| position.is_in_queue()).count();
-        self.context.stats.count_put(stored as u64, self.bytes as u64);
-        self.body_sizes.record();
-        self.record_replies(positions);
+    /// Answers the sends whose messages are stored.
+    fn complete_stored(&mut self, context: &GroupContext, positions: &[MessagePosition], waited: Duration) {
+        self.record_replies(context, positions, waited);
         self.in_flight_guard = None;
-        let trace_on = self.context.broker.dynamic_config.current().trace_on;
+        let trace_on = context.broker.dynamic_config.current().trace_on;
         self.channel.append(|out| {
             let (mut at, mut key_start) = (0, 0);
             for reply in &self.replies {
@@ -239,35 +185,26 @@ impl PendingSends {
                 at += reply.records as usize;
                 key_start = reply.key_end;
                 if !reply.is_oneway {
-                    self.write_stored(out, reply, (own, key), trace_on);
+                    Self::write_stored(context, out, reply, (own, key), trace_on);
                 }
             }
         });
-        self.finish_requests();
     }
 
     /// Records for duplicate detection that the sends are answered. This must precede writing the answers: once a producer has
     /// its answer, an identical message from it is intentional and not a retry. See [`crate::group::dedup`].
-    fn record_replies(&self, positions: &[MessagePosition]) {
+    fn record_replies(&self, context: &GroupContext, positions: &[MessagePosition], waited: Duration) {
         let (Some(first), Some(last)) = (positions.first(), positions.last()) else { return };
         let stored = first.physical_offset..last.physical_offset + 1;
-        let waited = self.submitted_at.elapsed();
-        self.context.stats.record_put_time(self.replies.len() as u64, waited.as_millis() as u64);
-        self.context.stats.send_times.record_duration(waited, self.replies.len() as u64);
-        self.context.dedup.record_answered_until(stored.end);
-        self.record_timely_replies(Some(stored).filter(|_| waited < LATE_REPLY_THRESHOLD));
-    }
-
-    /// Records on the connection that the sends at the physical offsets `stored` were answered within `LATE_REPLY_THRESHOLD`.
-    /// `None` means that the answer was late or the outcome is unknown, so an identical message over this connection counts as a
-    /// retry.
-    fn record_timely_replies(&self, stored: Option<Range<u64>>) {
-        self.channel.record_timely_replies(self.context.replica.role().term, stored);
+        context.dedup.record_answered_until(stored.end);
+        // After a late answer, as after an unknown outcome, an identical message counts as a retry.
+        let timely = Some(stored).filter(|_| waited < LATE_REPLY_THRESHOLD);
+        self.channel.record_timely_replies(context.replica.role().term, timely);
     }
 
     /// Encodes the answer to one committed send: success, or a refusal if its topic was deleted in the meantime.
     fn write_stored(
-        &self,
+        context: &GroupContext,
         out: &mut BytesMut,
         reply: &PendingReply,
         (positions, key): (&[MessagePosition], &str),
@@ -276,9 +213,9 @@ impl PendingSends {
         // A message is in no queue if its topic was deleted in the meantime. All messages of a request have the same topic, so
         // the whole request fails.
         if !positions.iter().all(MessagePosition::is_in_queue) {
-            self.context.stats.count_put_failed(1);
+            context.stats.count_put_failed(1);
             let deleted = Refusal::from(Error::TopicDeleted);
-            self.context.stats.count_refusals(true, &deleted, 1);
+            context.stats.count_refusals(true, &deleted, 1);
             return deleted.write(out, reply.serialization, reply.opaque);
         }
         let written = if reply.is_code_only {
@@ -291,7 +228,7 @@ impl PendingSends {
                 trace_on,
                 timer_topic: reply.timer_topic.as_deref(),
             };
-            answer.write(&self.context, out, (reply.serialization, reply.opaque))
+            answer.write(context, out, (reply.serialization, reply.opaque))
         };
         if let Err(error) = written {
             tracing::warn!(%error, "the answer to a stored message cannot be encoded");
@@ -299,16 +236,15 @@ impl PendingSends {
     }
 
     /// Counts all of these sends as failed, and answers each with `refusal` unless it is one-way.
-    fn refuse(&mut self, refusal: &Refusal) {
+    fn refuse(&mut self, context: &GroupContext, refusal: &Refusal) {
         self.in_flight_guard = None;
-        self.context.stats.count_put_failed(self.replies.len() as u64);
-        self.context.stats.count_refusals(true, refusal, self.replies.len() as u64);
+        context.stats.count_put_failed(self.replies.len() as u64);
+        context.stats.count_refusals(true, refusal, self.replies.len() as u64);
         self.channel.append(|out| {
             for reply in self.replies.iter().filter(|reply| !reply.is_oneway) {
                 refusal.write(out, reply.serialization, reply.opaque);
             }
         });
-        self.finish_requests();
     }
 }
 
@@ -347,12 +283,8 @@ impl SendAnswer<'_> {
             joined = positions.iter().map(|position| id(position).to_string()).collect::<Vec<_>>().join(",");
             &joined
         };
-        let recall_handle = timer_topic.map(|topic| RecallHandle {
-            topic: topic.to_owned(),
-            broker_name: context.config.broker_name.clone(),
-            position: positions[0].queue_offset,
-            unique_key: key.to_owned(),
-        });
+        let recall_handle =
+            timer_topic.map(|topic| context.recall_handle(topic, key, positions[0].queue_offset));
         let fields = SendResponse {
             msg_id: msg_id.into(),
             queue_id,
@@ -361,7 +293,7 @@ impl SendAnswer<'_> {
             transaction_id: (!key.is_empty()).then(|| key.into()),
             region: Some(REGION_NAME.into()),
             trace_on,
-            recall_handle: recall_handle.map(|handle| handle.encode().into()),
+            recall_handle: recall_handle.map(Into::into),
         };
         write_send_response(out, serialization, opaque, response::SUCCESS, None, &fields)
     }
@@ -395,24 +327,13 @@ mod tests {
             timer_topic: None,
         };
         context.connections.add(channel.clone());
-        let (own, keys) = (context.clone(), String::new());
         let (replies, in_flight_guard) = (vec![reply], Some(context.open_sends.begin()));
-        let mut pending_sends = PendingSends {
-            context: own,
-            body_sizes: context.broker.traffic.histograms.body_sizes(&[]),
-            channel,
-            replies,
-            keys,
-            count: 2,
-            bytes: 0,
-            buffer: None,
-            in_flight_guard,
-            submitted_at: Instant::now(),
-        };
+        let sends =
+            PendingSends { channel, replies, keys: String::new(), bytes: 0, buffer: None, in_flight_guard };
         assert_eq!(context.connections.count_with_open_work(), 0);
-        pending_sends.count_as_open();
+        let batch = sends.into_batch(&context, BytesMut::new(), 2);
         assert_eq!(context.connections.count_with_open_work(), 1, "a stop waits for it");
-        pending_sends.complete_stored(&[MessagePosition { queue_offset: 0, physical_offset: 0 }]);
+        batch.completion.complete(Ok(&[MessagePosition { queue_offset: 0, physical_offset: 0 }]));
         assert_eq!((context.connections.count_with_open_work(), context.open_sends.count()), (0, 0));
         let mut input = BytesMut::new();
         let answer = loop {
