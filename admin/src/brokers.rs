@@ -7,14 +7,15 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_ok};
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind};
+use raftmq_front::BrokerServer;
 use raftmq_remoting::body::ClusterInfo;
 use raftmq_remoting::codes::request;
 use raftmq_remoting::{CallError, Command, Connection, ConnectionPool, Ext, fastjson};
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::call::{Answer, Call};
-use crate::member::{LocalMember, Members};
+use crate::member::Members;
 use crate::polling::{Polled, Poller};
 
 /// The time limit for connecting, and for the answer to a query.
@@ -164,24 +165,11 @@ impl Brokers {
         let deadline = Instant::now() + ACTION_RETRY_TIME;
         let mut addresses = addresses.iter().cycle();
         loop {
-            let own = self.members.running(broker);
-            let answer = match (&own, addresses.next()) {
-                (Some(own), _) if own.is_leader() => Ok(own.clone().execute(action.clone()).await),
-                // A request that is forwarded to a silent leader would have an unknown outcome.
-                (Some(own), _)
-                    if own.status().leader_id.is_none_or(|leader| leader == self.members.node.node_id) =>
-                {
-                    Err(ProblemKind::Unavailable
-                        .with("there is no leader: start the nodes that are down, and try again"))
-                }
-                // A member forwards the action to its leader, like the request of any client.
-                (Some(own), _) => self.act_at(&own.server.address().to_string(), action).await,
+            let answer = match (self.members.running(broker), addresses.next()) {
+                (Some(own), _) => act_through(&own.server, action, deadline).await,
                 (None, Some(address)) => self.act_at(address, action).await,
                 (None, None) => return Err(no_member(broker)),
             };
-            if let (Some(own), Ok(answer)) = (&own, &answer) {
-                wait_until_applied(own, answer.applied_index).await;
-            }
             match answer.and_then(|answer| answer.result) {
                 Err(problem) if problem.kind == ProblemKind::Unavailable && Instant::now() < deadline => {
                     sleep(ACTION_RETRY_PAUSE).await;
@@ -226,12 +214,13 @@ async fn call(pool: &ConnectionPool, address: &str, request: Command) -> Result<
     answer
 }
 
-async fn wait_until_applied(member: &LocalMember, index: Option<u64>) {
-    const POLL_INTERVAL: Duration = Duration::from_millis(2);
-    let deadline = Instant::now() + APPLY_TIMEOUT;
-    while member.status().applied_index < index && Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
-    }
+/// Has this node's member take an action to its leader.
+async fn act_through(own: &BrokerServer, action: &Call, deadline: Instant) -> Result<Answer, Problem> {
+    let answer = Answer::read("the leader's node", own.act(&action.to_command(), deadline).await)?;
+    let applied = own.broker().replica.group().wait_until_applied(answer.applied_index);
+    // The action is done even if this member lags.
+    let _ = timeout(APPLY_TIMEOUT, applied).await;
+    Ok(answer)
 }
 
 #[cfg(test)]

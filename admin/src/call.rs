@@ -1,7 +1,9 @@
 //! The requests and answers by which a node has a member execute its part of an operation. Both are JSON.
 
+use bytes::Bytes;
 use raftmq_api::{Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput};
 use raftmq_broker::tasks::Stall;
+use raftmq_front::Refusal;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};
 use serde::{Deserialize, Serialize};
@@ -70,14 +72,19 @@ pub(crate) struct Answer {
 
 impl Answer {
     pub(crate) fn from_command(address: &str, answer: Command) -> Result<Self, Problem> {
-        let remark = answer.remark.unwrap_or_default();
-        Err(match answer.code {
-            response::SUCCESS => {
-                let unreadable = |error| {
-                    ProblemKind::Failed.with(format!("the answer of {address} cannot be read: {error}"))
-                };
-                return serde_json::from_slice(&answer.body).map_err(unreadable);
-            }
+        Self::read(address, Refusal::check(answer).map(|answer| answer.body))
+    }
+
+    pub(crate) fn read(address: &str, body: Result<Bytes, Refusal>) -> Result<Self, Problem> {
+        let unreadable =
+            |error| ProblemKind::Failed.with(format!("the answer of {address} cannot be read: {error}"));
+        let Refusal { code, remark, needs_leader, .. } = match body {
+            Ok(body) => return serde_json::from_slice(&body).map_err(unreadable),
+            Err(refusal) => refusal,
+        };
+        Err(match code {
+            _ if needs_leader => ProblemKind::Unavailable
+                .with("there is no leader: start the nodes that are down, and try again"),
             response::REQUEST_CODE_NOT_SUPPORTED | response::INVALID_PARAMETER => {
                 ProblemKind::Refused.with(format!(
                     "the broker at {address} is RocketMQ or an earlier release: upgrade it, or use mqadmin"

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_access::{Edit, EditError, Editor};
 use raftmq_broker::Broker;
@@ -15,15 +16,19 @@ use raftmq_broker::retention::Retention;
 use raftmq_broker::state::{State, Views};
 use raftmq_message::kv::KvChange;
 use raftmq_raft::Group;
+use raftmq_remoting::Command;
 use raftmq_remoting::body::{MessageRequestMode, TopicConfig};
 use raftmq_world::{Acceptor, Stream};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use crate::group::config::BrokerConfig;
 use crate::group::group_context::GroupContext;
+use crate::group::leader::RemoteLeader;
 use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
 use crate::group::users::{self, UserChangeError};
+use crate::handlers::admin;
 use crate::handlers::assignment::{mode_name, put_request_mode};
 use crate::handlers::convert::topic_config;
 use crate::handlers::topic_and_group_config::{delete_named_group, delete_named_topic, put_topics};
@@ -224,9 +229,18 @@ impl BrokerServer {
         &self.context.config
     }
 
-    /// Returns the address on which this member listens for clients.
-    pub fn address(&self) -> SocketAddr {
-        self.address
+    /// Has the leader execute an operator's action (request 100006), and returns the body of its answer.
+    ///
+    /// # Errors
+    /// There is no leader by `deadline`, it refuses, or it is lost. The action is not repeated then.
+    pub async fn act(&self, action: &Command, deadline: Instant) -> Result<Bytes, Refusal> {
+        let attempt = |leader: Option<RemoteLeader>| async move {
+            match leader {
+                Some(leader) => leader.call(&self.context, action.clone()).await,
+                None => admin::execute(self.context.clone(), action.clone()).await,
+            }
+        };
+        Ok(self.context.at_leader(deadline, |refusal: &Refusal| refusal.needs_leader, attempt).await?.body)
     }
 
     /// Returns the refused sends a second over the last 10 s, 1 min and 10 min, and their totals by reason.
@@ -348,7 +362,7 @@ impl BrokerServer {
     /// # Errors
     /// The change failed or its outcome is unknown; the error names the reason.
     pub async fn change_kv(&self, change: KvChange) -> Result<(), String> {
-        kv_config::change_through_leader(&self.context, self.address, change).await
+        kv_config::change_through_leader(&self.context, change).await
     }
 
     /// If this member is the leader, transfers leadership to another member [without failing a

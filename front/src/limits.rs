@@ -178,6 +178,8 @@ pub(crate) const ROUTE_QUERY_TIMEOUT: Duration = Duration::from_millis(200);
 /// Longest time that a consumer offset query waits for a leader. Waiting longer is useless, because official clients time out
 /// after 5 s (Java, C++) or 3 s (Go).
 pub(crate) const OFFSET_QUERY_LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A member waits this long for the leader's answer to an operator's action.
+pub(crate) const OWN_REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Pause before retrying a request that was forwarded to a member that is not, or not yet, the leader.
 pub(crate) const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// After a leader change, the former leader gets this long to answer the requests that were already forwarded to it. After a

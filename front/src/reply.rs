@@ -23,7 +23,7 @@ pub struct Refusal {
     pub code: i32,
     pub remark: Cow<'static, str>,
     /// True if nothing was done and the leader can serve the request instead.
-    pub(crate) needs_leader: bool,
+    pub needs_leader: bool,
     pub reason: RefusalReason,
 }
 
@@ -118,6 +118,19 @@ impl Refusal {
     /// Returns a refusal with the response code that every client takes as "try again": the request itself is valid.
     pub(crate) fn unavailable(remark: impl Into<Cow<'static, str>>) -> Self {
         Self::new(response::SERVICE_NOT_AVAILABLE, remark)
+    }
+
+    /// Returns the refusal of a request that a lost leader may have executed.
+    pub(crate) fn leader_gone() -> Self {
+        Self::unavailable("the outcome is unknown: the leader is gone").because(RefusalReason::OutcomeUnknown)
+    }
+
+    /// Returns another server's answer if it is a success, and its refusal otherwise.
+    pub fn check(answer: Command) -> Result<Command, Self> {
+        match answer.code {
+            response::SUCCESS => Ok(answer),
+            code => Err(Self::new(code, answer.remark.unwrap_or_default())),
+        }
     }
 
     /// Returns a "busy" refusal for a limit that is temporarily reached. Clients treat it as retryable.

@@ -1,15 +1,22 @@
-//! Finds the member to which a request has to be forwarded, and notices when there is none.
+//! Finds the leader and takes calls to it, and notices when there is none.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
+use raftmq_broker::NotServing;
 use raftmq_raft::Role;
-use tokio::time::{Instant, sleep_until, timeout};
+use raftmq_remoting::codes::response;
+use raftmq_remoting::encode::encode_command;
+use raftmq_remoting::{Command, frame, signature};
+use raftmq_world::Stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::group::group_context::GroupContext;
-use crate::limits::{MEMBER_CHECK_INTERVAL, OLD_LEADER_TIMEOUT};
+use crate::limits::{FORWARD_RETRY_DELAY, MEMBER_CHECK_INTERVAL, OLD_LEADER_TIMEOUT, OWN_REQUEST_TIMEOUT};
 use crate::network::mux::MuxSession;
-use crate::reply::Refusal;
+use crate::reply::{HandlerResult, Refusal, Reply};
 
 /// The group's current leader, as far as this member knows.
 pub(crate) enum CurrentLeader {
@@ -38,6 +45,93 @@ impl CurrentLeader {
         match self {
             Self::Local | Self::Remote(..) => None,
             Self::Unknown(reason) => Some(reason),
+        }
+    }
+}
+
+/// The leader, if that is another member.
+pub(crate) struct RemoteLeader {
+    member: u64,
+    pub(crate) mux: Arc<MuxSession>,
+}
+
+impl GroupContext {
+    /// Runs `attempt` with the leader, which is `None` if this member leads. Until `deadline`, it waits while
+    /// there is none, and repeats an attempt whose error `needs_leader`.
+    pub(crate) async fn at_leader<T, E: From<Refusal>, F: Future<Output = Result<T, E>>>(
+        &self,
+        deadline: Instant,
+        needs_leader: impl Fn(&E) -> bool,
+        attempt: impl Fn(Option<RemoteLeader>) -> F,
+    ) -> Result<T, E> {
+        loop {
+            let result = match CurrentLeader::find(self) {
+                CurrentLeader::Local => attempt(None).await,
+                CurrentLeader::Remote(member, mux) => attempt(Some(RemoteLeader { member, mux })).await,
+                CurrentLeader::Unknown(refusal) => {
+                    Box::pin(wait_for_leader(self, deadline)).await;
+                    Err(refusal.into())
+                }
+            };
+            if !result.as_ref().is_err_and(&needs_leader) || Instant::now() >= deadline {
+                return result;
+            }
+            sleep(FORWARD_RETRY_DELAY).await;
+        }
+    }
+}
+
+impl RemoteLeader {
+    /// Waits for `answer`, unless this leader is replaced before.
+    pub(crate) async fn wait_for<F: Future>(&self, context: &GroupContext, answer: F) -> Option<F::Output> {
+        tokio::select! {
+            biased;
+            answer = answer => Some(answer),
+            () = wait_for_successor(context, self.member) => None,
+        }
+    }
+
+    /// Sends a request of this node. It is signed, as the leader checks it like that of a client.
+    pub(crate) async fn call(&self, context: &GroupContext, mut request: Command) -> HandlerResult {
+        // A request that is sent to a silent leader would have an unknown outcome.
+        if !context.replica.group().hears_leader() {
+            return Err(NotServing::NoLeader.into());
+        }
+        if let Some(own) = context.process.world.network.credentials() {
+            signature::sign(&mut request, &own.access_key, own.secret_key.as_bytes());
+        }
+        let stream = self.mux.open_stream(context.process.next_connection_id(), context.config.store_host);
+        let answer = timeout(OWN_REQUEST_TIMEOUT, self.wait_for(context, exchange(stream, &request))).await;
+        let answer = answer.ok().flatten().flatten().ok_or_else(Refusal::leader_gone)?;
+        match answer.code {
+            response::NOT_LEADER_FOR_QUEUE => Err(NotServing::NoLeader.into()),
+            _ => Refusal::check(answer).map(|Command { ext, body, .. }| Reply { ext, body }),
+        }
+    }
+}
+
+async fn exchange(mut stream: Stream, request: &Command) -> Option<Command> {
+    let mut bytes = BytesMut::new();
+    encode_command(request, &mut bytes).ok()?;
+    stream.write_all_buf(&mut bytes).await.ok()?;
+    loop {
+        stream.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;
+        if let Some(frame) = frame::decode(&mut bytes, frame::FRAME_LEN_MAX).ok()? {
+            return Command::decode(frame).ok();
+        }
+    }
+}
+
+/// Waits until a leader may be known. Thousands of calls may wait, and must not keep the member from its election.
+async fn wait_for_leader(context: &GroupContext, deadline: Instant) {
+    let (mut role, mut sessions) = (context.replica.watch_role(), context.mux_sessions.subscribe());
+    role.mark_unchanged();
+    if CurrentLeader::find(context).unknown_reason().is_some() {
+        tokio::select! {
+            _ = role.changed() => {}
+            _ = sessions.changed() => {}
+            // A leadership transfer that fails changes no role.
+            () = sleep_until(deadline.min(Instant::now() + OLD_LEADER_TIMEOUT)) => {}
         }
     }
 }

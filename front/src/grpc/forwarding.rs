@@ -14,18 +14,16 @@ use raftmq_remoting::codes::response;
 use raftmq_remoting::{Command, Ext};
 use raftmq_world::hash::HashMap;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::Instant;
 
 use super::authorization::Caller;
 use super::call::{Call, CallResult, Origin, holder_of};
 use super::failure::Failure;
 use super::methods::{self, ServedBy, Traffic, spec_of};
 use crate::group::group_context::GroupContext;
-use crate::group::leader::{CurrentLeader, wait_for_successor};
+use crate::group::leader::RemoteLeader;
 use crate::group::record_sources::RecordSources;
-use crate::limits::{
-    FORWARD_RETRY_DELAY, GRPC_FORWARD_TIME_MAX, GRPC_REFUSAL_TIME, OLD_LEADER_TIMEOUT, SEND_LEADER_WAIT_MAX,
-};
+use crate::limits::{GRPC_FORWARD_TIME_MAX, GRPC_REFUSAL_TIME, SEND_LEADER_WAIT_MAX};
 use crate::network::calls::CallError;
 use crate::network::grpc_outlet::Outlet;
 use crate::network::mux::MuxSession;
@@ -137,38 +135,13 @@ pub(super) async fn execute_at_leader(
     if polls {
         call.wait_to_write().await;
     }
-    loop {
-        let result = match CurrentLeader::find(context) {
-            CurrentLeader::Local => execute_here(call, caller, request).await,
-            CurrentLeader::Remote(member, mux) => {
-                Box::pin(forward(call, (member, &mux), (method, encoded))).await
-            }
-            CurrentLeader::Unknown(refusal) => {
-                Box::pin(wait_for_leader(context, deadline)).await;
-                Err(refusal.into())
-            }
-        };
-        match result {
-            Err(failure) if failure.needs_leader && Instant::now() < deadline => {
-                sleep(FORWARD_RETRY_DELAY).await
-            }
-            result => return result,
+    let attempt = |leader| async move {
+        match leader {
+            None => execute_here(call, caller, request).await,
+            Some(leader) => Box::pin(forward(call, leader, (method, encoded))).await,
         }
-    }
-}
-
-/// Waits until a leader may be known. Thousands of calls may wait, and must not keep the member from its election.
-async fn wait_for_leader(context: &GroupContext, deadline: Instant) {
-    let (mut role, mut sessions) = (context.replica.watch_role(), context.mux_sessions.subscribe());
-    role.mark_unchanged();
-    if CurrentLeader::find(context).unknown_reason().is_some() {
-        tokio::select! {
-            _ = role.changed() => {}
-            _ = sessions.changed() => {}
-            // A leadership transfer that fails changes no role.
-            () = sleep_until(deadline.min(Instant::now() + OLD_LEADER_TIMEOUT)) => {}
-        }
-    }
+    };
+    context.at_leader(deadline, |failure: &Failure| failure.needs_leader, attempt).await
 }
 
 async fn execute_here(call: &Call, caller: &Caller, request: &Request) -> CallResult {
@@ -203,13 +176,9 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
-async fn forward(
-    call: &Call,
-    (member, mux): (u64, &MuxSession),
-    (method, request): (Method, &Bytes),
-) -> CallResult {
+async fn forward(call: &Call, leader: RemoteLeader, (method, request): (Method, &Bytes)) -> CallResult {
     let polls = spec_of(method).traffic == Traffic::Polls;
-    let mut cancel = CancelOnDrop(mux, polls.then(|| call.context.process.next_call_number()));
+    let mut cancel = CancelOnDrop(&leader.mux, polls.then(|| call.context.process.next_call_number()));
     let command = {
         let forwarded = ForwardedCall {
             method: method.name().to_owned(),
@@ -230,17 +199,11 @@ async fn forward(
         Command::request(GRPC_CALL, Ext::new()).with_body(forwarded.encode_to_vec())
     };
     let sent_at = Instant::now();
-    let answer = tokio::select! {
-        biased;
-        answer = mux.call(command, GRPC_FORWARD_TIME_MAX) => answer,
-        () = wait_for_successor(&call.context, member) => Err(CallError::Closed),
-    };
-    let answer = answer.map_err(|error| match error {
+    let answer = leader.wait_for(&call.context, leader.mux.call(command, GRPC_FORWARD_TIME_MAX)).await;
+    let answer = answer.unwrap_or(Err(CallError::Closed)).map_err(|error| match error {
         CallError::Congested | CallError::TooMany(_) => Refusal::busy(error).into(),
         _ if polls => Failure::interrupted(),
-        _ => Refusal::unavailable("the outcome is unknown: the leader is gone")
-            .because(RefusalReason::OutcomeUnknown)
-            .into(),
+        _ => Refusal::leader_gone().into(),
     })?;
     cancel.1 = None;
     if !polls {
@@ -255,7 +218,7 @@ async fn forward(
     drop(answer.ext);
     result
         .map_err(|error| Failure::new(Code::InternalServerError, error.to_string()))?
-        .complete(call, mux)
+        .complete(call, &leader.mux)
         .await
 }
 

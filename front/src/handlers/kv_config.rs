@@ -1,8 +1,6 @@
 //! Handles changes to the name servers' KV configuration. The Raft group replicates it, so that the name servers embedded in its
 //! members all serve the same values.
 
-use std::net::SocketAddr;
-
 use raftmq_broker::state::{KvCommand, KvConfigTable};
 use raftmq_message::kv::{KvChange, KvLimits};
 use raftmq_remoting::codes::request;
@@ -11,8 +9,8 @@ use raftmq_remoting::{Command, Ext, deadline_in};
 use tokio::time::timeout_at;
 
 use crate::group::group_context::GroupContext;
-use crate::limits::KV_CHANGE_TIMEOUT;
-use crate::name_servers::peer::{self, PeerError};
+use crate::group::leader::RemoteLeader;
+use crate::limits::{KV_CHANGE_TIMEOUT, LEADER_WAIT_MAX};
 use crate::reply::{HandlerResult, Refusal, Reply};
 
 /// Ext field of the answer: the version of the KV configuration that contains the change. RocketMQ has no such field.
@@ -49,14 +47,7 @@ async fn change_and_reply(context: &GroupContext, command: &KvCommand) -> Handle
 
 /// Changes the KV configuration through the leader, and returns once this member has applied the change, because the name server
 /// embedded in this member answers reads from the local copy.
-///
-/// The request is sent to `address`, this member's own client address, so it is forwarded and waits for a leader like any
-/// client's request. If that is a wildcard address such as 0.0.0.0, Linux connects over loopback.
-pub(crate) async fn change_through_leader(
-    context: &GroupContext,
-    address: SocketAddr,
-    change: KvChange,
-) -> Result<(), String> {
+pub(crate) async fn change_through_leader(context: &GroupContext, change: KvChange) -> Result<(), String> {
     let KvChange { namespace, key, value } = change;
     let command = match value {
         Some(value) => {
@@ -69,12 +60,19 @@ pub(crate) async fn change_through_leader(
         }
     };
     let deadline = deadline_in(KV_CHANGE_TIMEOUT);
-    let answer =
-        peer::call_server(&context.process.peers, &address.to_string(), command, KV_CHANGE_TIMEOUT).await;
-    let answer = answer.map_err(|error| match error {
-        PeerError::Refused { remark, .. } => remark,
-        error => format!("the KV configuration may or may not have changed, try again: {error}"),
-    })?;
+    let attempt = |leader: Option<RemoteLeader>| async {
+        match leader {
+            Some(leader) => leader.call(context, command.clone()).await,
+            None if command.code == request::PUT_KV_CONFIG => put_kv(context, &command).await,
+            None => delete_kv(context, &command).await,
+        }
+    };
+    // The same change can be made twice.
+    let needs_leader = |refusal: &Refusal| refusal.needs_leader || *refusal == Refusal::leader_gone();
+    let answer = timeout_at(deadline, context.at_leader(deadline_in(LEADER_WAIT_MAX), needs_leader, attempt))
+        .await
+        .map_err(|_| "the KV configuration may or may not have changed, try again")?
+        .map_err(|refusal| refusal.remark)?;
     let version = answer.ext.get_i64(VERSION_FIELD).ok().flatten().unwrap_or_default();
     // The change is already committed, so a timeout is not an error: it only means that this member lags far behind.
     let _ = timeout_at(deadline, context.state.kv.wait_for_version(version.unsigned_abs())).await;

@@ -35,6 +35,7 @@ use super::*;
 use crate::broker_server::vip_address;
 use crate::network::shares::Budget;
 
+mod actions;
 mod added_queue;
 mod clocks;
 mod cpp;

@@ -25,7 +25,7 @@ use crate::network::buffers;
 use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
 use crate::network::pieces::ANSWER_IN_PIECES;
-use crate::reply::{Refusal, RefusalReason, may_be_refused};
+use crate::reply::{Refusal, may_be_refused};
 
 /// A client's stream to a member that leads or has led the group.
 pub(super) struct LeaderStream {
@@ -203,8 +203,7 @@ fn refuse_lost(queue: &ForwardQueue, lost: Vec<Request>) {
     for request in lost {
         let refusal = match request.reply_to.code {
             request::POP_MESSAGE => Refusal::no_popped_message(),
-            _ => Refusal::unavailable("the outcome is unknown: the leader is gone")
-                .because(RefusalReason::OutcomeUnknown),
+            _ => Refusal::leader_gone(),
         };
         queue.refuse(&request.reply_to, &refusal);
     }
