@@ -165,19 +165,11 @@ pub struct GroupSetting {
     /// The name in RocketMQ's configuration, and in the log.
     pub name: &'static str,
     pub meaning: &'static str,
-    format: Format,
+    pub format: Format,
     field: fn(&mut DynamicConfig) -> &mut dyn Field,
 }
 
 impl GroupSetting {
-    pub fn unit(&self) -> String {
-        self.format.unit()
-    }
-
-    pub fn is_list(&self) -> bool {
-        matches!(self.format, HoursOfDay)
-    }
-
     /// Returns the default as operators write it; nothing for a second key of a setting.
     pub fn default_text(&self) -> String {
         let value = self.get(&mut DynamicConfig::default());
@@ -192,7 +184,7 @@ impl GroupSetting {
         self.set(&mut DynamicConfig::default(), &self.format.to_rocketmq(text)?)
     }
 
-    fn find(name: &str) -> Option<&'static Self> {
+    pub fn find(name: &str) -> Option<&'static Self> {
         SETTINGS.iter().find(|setting| setting.name == name)
     }
 
@@ -362,10 +354,6 @@ impl DynamicConfigStore {
         let config = Arc::new(config);
         *self.cached.write() = (version, config.clone());
         config
-    }
-
-    pub fn has_setting(name: &str) -> bool {
-        GroupSetting::find(name).is_some()
     }
 
     /// Sets the given (name, value) pairs atomically, in one log entry.

@@ -10,7 +10,7 @@ pub(crate) const HOUR_MS: u64 = 3_600_000;
 
 /// The type and the range of a setting.
 #[derive(Debug)]
-pub(crate) enum Format {
+pub enum Format {
     /// Each choice has RaftMQ's word, RocketMQ's word and the field's number. The text explains RocketMQ's.
     Choice(&'static [(&'static str, &'static str, u64)], &'static str),
     /// A number with the name of its unit. A duration is in ms.
@@ -24,7 +24,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    pub(crate) fn unit(&self) -> String {
+    pub fn unit(&self) -> String {
         match self {
             Self::Choice(all, _) => all.iter().map(|(own, ..)| *own).collect::<Vec<_>>().join("|"),
             Self::Number(unit, _) => (*unit).into(),
@@ -47,8 +47,8 @@ impl Format {
         }))
     }
 
-    /// Converts a default from RocketMQ's notation.
-    pub(crate) fn to_own(&self, text: &str) -> String {
+    /// Converts a word or a size from RocketMQ's notation. Any other text stays as it is.
+    pub fn to_own(&self, text: &str) -> String {
         match self {
             Self::Choice(all, _) => all.iter().find(|one| one.1 == text).map_or(text, |one| one.0).into(),
             Self::Size(..) => with_unit(text),

@@ -1,9 +1,10 @@
 //! Describes settings for the HTTP API, the web UI and `raftmq settings`, and converts the values that they change.
 
 use raftmq_admin::SettingCatalog;
+use raftmq_api::text::quoted;
 
 use super::assignment::{Assignment, Origin};
-use super::settings::{SETTINGS, Scope, Setting};
+use super::settings::{SETTINGS, Scope, Setting, Target};
 
 /// Describes every setting with the value that a node has read at its start.
 pub(super) fn describe_all(effective: &[Assignment]) -> Vec<raftmq_api::Setting> {
@@ -37,28 +38,18 @@ impl Catalog {
     }
 }
 
-fn convert(setting: &'static Setting, value: &str) -> Result<(&'static str, String), String> {
-    let given = Assignment { setting, value: value.into(), origin: Origin::Flag };
-    let converted = given
-        .group_value()
-        .map_err(|problem| problem.replacen(&format!("--{}", setting.flag()), setting.key, 1))?;
-    Ok((converted.name, converted.value))
-}
-
 impl SettingCatalog for Catalog {
     fn of_node(&self) -> Vec<raftmq_api::Setting> {
         self.rows().filter(|(setting, _)| setting.scope != Scope::Group).map(|(_, own)| own.clone()).collect()
     }
 
     fn of_broker(&self, name: &str, value: &str, is_stored: bool) -> Option<raftmq_api::Setting> {
-        // Two keys can stand for one setting, in different units. The first one that can express the value is shown.
-        let in_own_notation = |(setting, own): (&'static Setting, &raftmq_api::Setting)| {
-            let mut candidates = [setting.default, &own.value]
-                .into_iter()
-                .chain(setting.unit.split('|'))
-                .chain([value, value.trim_end_matches("ms")]);
-            let text = candidates
-                .find(|text| convert(setting, text).is_ok_and(|(_, converted)| converted == value))?;
+        // Two keys can stand for one setting, in different units. The first that fits the value is shown.
+        let in_own_notation = |(setting, own): (&Setting, &raftmq_api::Setting)| {
+            let Target::Group(row) = setting.target else { return None };
+            let texts =
+                [setting.default, &own.value, value.trim_end_matches("ms"), &row.format.to_own(value)];
+            let text = texts.into_iter().find(|text| row.to_rocketmq(text).as_deref() == Ok(value))?;
             Some((own.clone(), text.to_owned()))
         };
         let rows = || self.rows().filter(|(row, _)| row.scope == Scope::Group && row.rocketmq == name);
@@ -70,10 +61,10 @@ impl SettingCatalog for Catalog {
     }
 
     fn to_rocketmq(&self, key: &str, value: &str) -> Result<(&'static str, String), String> {
-        convert(
-            Setting::find(key).map_err(|problem| format!("{}: {problem}", raftmq_api::text::quoted(key)))?,
-            value,
-        )
+        let setting = Setting::find(key).map_err(|problem| format!("{}: {problem}", quoted(key)))?;
+        let given = Assignment { setting, value: value.into(), origin: Origin::Flag };
+        let with_key = |problem: String| problem.replacen(&format!("--{}", setting.flag()), setting.key, 1);
+        given.group_value().map(|converted| (converted.name, converted.value)).map_err(with_key)
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raftmq_broker::delay::{DEFAULT_LEVELS, DelayLevels};
 use raftmq_broker::dynamic_config::{self, GroupSetting};
+use raftmq_broker::setting_format::Format;
 use raftmq_raft::FlushMode;
 
 use super::broker_args::BrokerArgs;
@@ -150,10 +151,10 @@ pub(super) const CONFLICTS: [(&str, &str); 8] = [
 /// All settings, in the order in which the help and the documentation list them.
 pub(crate) static SETTINGS: LazyLock<Vec<Setting>> = LazyLock::new(|| {
     let of_group = dynamic_config::SETTINGS.iter().map(|row| {
-        Setting::new(row.key, row.unit().leak(), Scope::Group, Target::Group(row))
+        Setting::new(row.key, row.format.unit().leak(), Scope::Group, Target::Group(row))
             .default(row.default_text().leak())
             .rocketmq(row.name)
-            .list(if row.is_list() { ";" } else { "" })
+            .list(if matches!(row.format, Format::HoursOfDay) { ";" } else { "" })
             .means(row.meaning)
     });
     START_SETTINGS.iter().cloned().chain(of_group).collect()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftmq_broker::config_manager::AUTO_CREATED_TOPIC_QUEUES_MAX;
-use raftmq_broker::dynamic_config::DynamicConfigStore;
+use raftmq_broker::dynamic_config::GroupSetting;
 use raftmq_message::java_properties;
 use raftmq_message::topic::TRACE_TOPIC;
 use raftmq_raft::{FlushMode, Role};
@@ -112,7 +112,7 @@ fn parse_changes(text: &str) -> Result<Vec<(String, String)>, Refusal> {
     for (name, _) in &changes {
         let flag = START_ONLY_SETTINGS.iter().find(|(setting, _)| setting == name);
         let reason = match flag {
-            _ if DynamicConfigStore::has_setting(name) => continue,
+            _ if GroupSetting::find(name).is_some() => continue,
             Some((_, flag)) => {
                 format!("{name} cannot be changed while the broker runs: start it with {flag}")
             }
