@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use raftmq_broker::send::{EncodedSend, MissingTarget, RecordBuffer, SendTimes, StoredDuplicate, TopicCache};
+use raftmq_broker::send::{EncodedSend, RecordBuffer, SendTimes, StoredDuplicate, TopicCache};
 use raftmq_message::RecordView;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{SendBackHeader, SendHeader};
@@ -59,38 +59,20 @@ impl SendDispatcher {
         command: &Command,
         sends: &mut SendBatch,
     ) -> Result<(), Refusal> {
-        match self.encode(spec, command, sends) {
-            Ok(()) => Ok(()),
-            Err(SendRejection::Refused(refusal)) => Err(refusal),
-            Err(SendRejection::Missing(missing)) => {
-                self.finish(sends);
-                Box::pin(self.send_to_new_topic(spec, command, missing, sends)).await
-            }
-            Err(SendRejection::PossibleDuplicate(records, encoded)) => {
-                Box::pin(self.send_deduplicated(command, (records, encoded), sends)).await
-            }
-        }
-    }
-
-    /// Creates what `missing` names, and then retries the send.
-    async fn send_to_new_topic(
-        &mut self,
-        spec: &RequestSpec,
-        command: &Command,
-        mut missing: MissingTarget,
-        sends: &mut SendBatch,
-    ) -> Result<(), Refusal> {
-        // A message that is sent back may need two new topics: its group's retry topic, and then the dead-letter topic.
-        for _ in 0..2 {
-            create_missing_target(&self.context, command, &missing).await?;
-            missing = match self.encode(spec, command, sends) {
+        // A message that is sent back may need two new topics: its group's retry and dead-letter topics.
+        for created in 0.. {
+            match self.encode(spec, command, sends) {
                 Ok(()) => return Ok(()),
                 Err(SendRejection::Refused(refusal)) => return Err(refusal),
-                Err(SendRejection::Missing(next)) => next,
-                Err(SendRejection::PossibleDuplicate(records, encoded)) => {
-                    return self.send_deduplicated(command, (records, encoded), sends).await;
+                Err(SendRejection::Missing(_)) if created == 2 => break,
+                Err(SendRejection::Missing(missing)) => {
+                    self.finish(sends);
+                    Box::pin(create_missing_target(&self.context, command, &missing)).await?;
                 }
-            };
+                Err(SendRejection::PossibleDuplicate(records, encoded)) => {
+                    return Box::pin(self.send_deduplicated(command, (records, encoded), sends)).await;
+                }
+            }
         }
         Err(Refusal::unavailable("the topic was deleted while the message was sent"))
     }

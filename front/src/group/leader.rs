@@ -122,8 +122,8 @@ async fn exchange(mut stream: Stream, request: &Command) -> Option<Command> {
     }
 }
 
-/// Waits until a leader may be known. Thousands of calls may wait, and must not keep the member from its election.
-async fn wait_for_leader(context: &GroupContext, deadline: Instant) {
+/// Waits until a leader may be known. Thousands of calls may wait, and must not delay the election.
+pub(crate) async fn wait_for_leader(context: &GroupContext, deadline: Instant) {
     let (mut role, mut sessions) = (context.replica.watch_role(), context.mux_sessions.subscribe());
     role.mark_unchanged();
     if CurrentLeader::find(context).unknown_reason().is_some() {

@@ -2,9 +2,8 @@
 
 use futures_util::future::join_all;
 use raftmq_broker::Error;
-use raftmq_broker::delay::TimerMessage;
 use raftmq_broker::send::{RecordBuffer, SendError, SendRequest, TopicCache};
-use raftmq_broker::state::{MessageType, RecallOutcome, Topic};
+use raftmq_broker::state::{MessageType, Topic};
 use raftmq_broker::transactions::PRODUCER_ID_PROPERTY;
 use raftmq_grpc::pb::{self, Code, TransactionResolution};
 use raftmq_grpc::records::{SentRecord, queue_of_message_group};
@@ -12,13 +11,13 @@ use raftmq_grpc::{ProtoMessage, name_of};
 use raftmq_message::properties;
 use raftmq_message::topic::validate_topic;
 use raftmq_raft::{MessagePosition, ProposeError};
-use raftmq_remoting::header::RecallHandle;
 use raftmq_world::Mutation;
 use tokio::sync::oneshot;
 
 use super::call::{Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use crate::group::group_context::GroupContext;
+use crate::handlers::recall::recall_message;
 
 /// Stores no message unless all are valid. Those of one request go into one queue, in their order.
 pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallResult {
@@ -182,31 +181,7 @@ pub(super) async fn end_transaction(call: &Call, request: &pb::EndTransactionReq
 }
 
 pub(super) async fn recall(call: &Call, request: &pb::RecallMessageRequest) -> CallResult {
-    let context = &call.context;
-    let topic = context.state.topics.existing_topic(name_of(&request.topic))?;
-    // Only the topic in the request was checked against the caller's rights.
-    let is_own = |handle: &RecallHandle| {
-        handle.topic == topic.name && handle.broker_name == context.config.broker_name
-    };
-    let invalid =
-        || Failure::new(Code::BadRequest, "the handle is invalid, or belongs to another topic or broker");
-    let RecallHandle { topic, position, unique_key, .. } =
-        RecallHandle::decode(&request.recall_handle).filter(is_own).ok_or_else(invalid)?;
-    match context
-        .broker
-        .delay
-        .recall(TimerMessage { topic, unique_key: unique_key.clone(), offset: position })
-        .await?
-    {
-        RecallOutcome::Recalled => {
-            answer(&pb::RecallMessageResponse { status: Some(pb::Status::ok()), message_id: unique_key })
-        }
-        RecallOutcome::Delivered => {
-            Err(Failure::new(Code::BadRequest, "recall failed, the message is already delivered"))
-        }
-        RecallOutcome::Unknown => Err(Failure::new(
-            Code::BadRequest,
-            "recall failed, the message is unknown: it does not wait on this broker",
-        )),
-    }
+    let outcome = recall_message(&call.context, name_of(&request.topic), &request.recall_handle).await?;
+    let message_id = outcome.map_err(|reason| Failure::new(Code::BadRequest, reason))?;
+    answer(&pb::RecallMessageResponse { status: Some(pb::Status::ok()), message_id })
 }

@@ -9,7 +9,7 @@ use crate::dispatch::forwarding::leader_stream::LeaderStream;
 use crate::dispatch::forwarding::queue::ForwardQueue;
 use crate::dispatch::forwarding::request::Request;
 use crate::dispatch::request_dispatcher::{ForwardAlone, RequestDispatcher};
-use crate::group::leader::CurrentLeader;
+use crate::group::leader::{CurrentLeader, wait_for_leader};
 use crate::handlers::send_batch::SendBatch;
 use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX};
 use crate::network::mux::MuxSession;
@@ -19,15 +19,11 @@ type LeaderStreams = HashMap<u64, LeaderStream>;
 
 /// Forwards queued requests until the client has disconnected and needs no more answers.
 pub(super) async fn forward_requests(queue: Arc<ForwardQueue>, forward_alone: ForwardAlone) {
-    let mut role = queue.context.replica.watch_role();
-    let mut mux_changes = queue.context.mux_sessions.subscribe();
     let dispatcher = RequestDispatcher::new(queue.context.clone(), queue.channel.clone(), forward_alone);
     let mut dispatcher = dispatcher.without_capacity_wait();
     let mut streams = LeaderStreams::default();
     let mut ends_at = None;
     while wait_for_request(&queue, &streams, &mut ends_at).await {
-        role.borrow_and_update();
-        mux_changes.borrow_and_update();
         // The whole iteration uses one `now`, so a send cannot be refused as expired without having been considered for an
         // extension of its deadline.
         let now = Instant::now();
@@ -38,12 +34,10 @@ pub(super) async fn forward_requests(queue: Arc<ForwardQueue>, forward_alone: Fo
             _ if !former_leaders_give_way(&queue, &leader, &streams, now) => sleep(FORWARD_RETRY_DELAY).await,
             CurrentLeader::Local => serve_locally(&queue, &mut dispatcher).await,
             CurrentLeader::Remote(member, mux) => send_to_leader(&queue, &mut streams, member, &mux).await,
-            CurrentLeader::Unknown(_) => tokio::select! {
-                _ = role.changed() => {}
-                _ = mux_changes.changed() => {}
-                // Sleep until the earliest deadline, but at least `FORWARD_RETRY_DELAY`, as each iteration scans the whole queue.
-                () = sleep_until(until.max(Instant::now() + FORWARD_RETRY_DELAY)) => {}
-            },
+            // The wait has a minimum, as each iteration scans the whole queue.
+            CurrentLeader::Unknown(_) => {
+                wait_for_leader(&queue.context, until.max(Instant::now() + FORWARD_RETRY_DELAY)).await
+            }
         }
     }
 }
