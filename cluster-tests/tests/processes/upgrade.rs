@@ -93,6 +93,8 @@ fn rollback_works_until_the_upgrade_is_finished() {
     }
     group.finish_upgrade(1).unwrap();
     assert!(group.wait_ready(TIMEOUT).unwrap().feature_level > released_level);
+    let has_new_level = |group: &Group| group.status(3).filter(|own| own.feature_level > released_level);
+    group.wait_for(TIMEOUT, "node 3 to use the new level", has_new_level).unwrap();
     group.stop_node(3, TIMEOUT).unwrap();
     group.set_binary(3, &released).unwrap();
     let exit = group.run_until_exit(3, &[], TIMEOUT).unwrap();

@@ -93,7 +93,8 @@ impl MemberTableUpdater {
         let mut members = self.members.all();
         members.extend(self.peer_registry.member_infos());
         let level_of = |node: &u64| members.get(node).map(|member| member.max_feature_level);
-        let nodes = self.nodes();
+        let mut nodes = self.nodes();
+        nodes.sort_unstable();
         let highest =
             nodes.iter().filter_map(level_of).fold(self.members.max_feature_level, FeatureLevel::max);
         let behind = nodes.iter().filter(|node| level_of(node) != Some(highest));
