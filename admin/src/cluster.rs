@@ -134,6 +134,12 @@ impl Admin {
                 details => json!(details),
             },
             Request::ResetOffsets(_) => json!(operation.merged::<Reset>().await?),
+            Request::CancelDelayed(_) => {
+                let parts = operation.parts::<Cancelled>().await?;
+                let cancelled = parts.iter().map(|part| part.cancelled).sum();
+                // A broker that has got further skips the messages that it has cancelled.
+                json!(Cancelled { cancelled, after: parts.into_iter().filter_map(|part| part.after).min() })
+            }
             Request::SendMessage(send) => json!(Box::pin(self.sender.send(&fan_out, send)).await?),
             Request::ResendDeadLetters(resend) => json!(operation.resend(resend, caller).await?),
             _ => json!(operation.change().await?),

@@ -151,7 +151,10 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
 
 fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>>) -> Vec<Finding> {
     let (node, mut found) = (member.node, Vec::new());
-    let more_space = "Free or add disk space, or shorten retention_hours.";
+    let more_space = match report.and_then(|report| report.retention_hold.as_deref()) {
+        Some(PAUSED_HOLD) => "Free or add disk space, or run `raftmq settings set expiry_paused false`.",
+        _ => "Free or add disk space, or shorten retention_hours.",
+    };
     match &member.disk {
         Some(disk) if disk.is_full => {
             found.push(finding(Critical, format!("The disk of node {node} is full."), more_space))

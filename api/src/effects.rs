@@ -40,7 +40,9 @@ impl Request {
             ),
             Self::ChangeTopic(change) => topic_effect(change),
             Self::DeleteTopic(old) => format!(
-                "Delete the topic {}{} with all its messages and the offsets of its consumer groups. This cannot be undone.",
+                "Delete the topic {}{} with all its messages and the offsets of its consumer groups. \
+                 This cannot be undone. Its open transactions and delayed messages stay: see \
+                 `raftmq delay cancel`.",
                 old.topic,
                 on(&old.broker)
             ),
@@ -97,6 +99,12 @@ impl Request {
                 set.group,
                 name_of(&set.mode),
                 set.topic
+            ),
+            Self::CancelDelayed(cancel) => format!(
+                "Cancel the delayed messages of the topic {}, except those with a delay level. \
+                 This cannot be undone.{}",
+                cancel.topic,
+                only_on(&cancel.broker)
             ),
             Self::EndLease(end) => lease_effect(end),
             Self::ResendDeadLetters(resend) => format!(
@@ -197,6 +205,7 @@ impl Request {
             Self::ResetOffsets(_) | Self::CopyOffsets(_) | Self::EndTransaction(_) | Self::EndLease(_) => {
                 true
             }
+            Self::CancelDelayed(_) => true,
             Self::ResendDeadLetters(resend) => resend.all,
             Self::ChangeTopic(change) => change.read_queues.is_some(),
             _ => self.spec().method == "DELETE",

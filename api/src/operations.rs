@@ -156,6 +156,7 @@ operations! {
     ListDeadLetters: GET "/groups/{group}/dead-letters", Permission::DeadLetters => Page<Message>;
     ResendDeadLetters: POST "/groups/{group}/dead-letters/resend", UPDATE_GROUP => Resent;
     ListDelayed: GET "/delayed-messages", VIEW => Page<DelayedMessage>;
+    CancelDelayed: POST "/delayed-messages/cancel", Permission::Topic(&[Action::Delete]) => Cancelled;
     ListTransactions: GET "/transactions", VIEW => Page<Transaction>;
     EndTransaction: POST "/transactions/{broker}/{offset}", OPERATE => Done;
     ListClients: GET "/clients", VIEW => Page<Client>;

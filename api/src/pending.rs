@@ -22,6 +22,33 @@ pub struct ListDelayed {
     pub sort: Option<String>,
 }
 
+/// Cancel the delayed messages of a topic, except those with a delay level
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct CancelDelayed {
+    /// The topic, which may be deleted already
+    pub topic: String,
+    /// Only on this broker. Default: on all
+    #[arg(long)]
+    pub broker: Option<String>,
+    /// Continue after this position, which the previous answer has named
+    #[arg(skip)]
+    pub after: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Cancelled {
+    pub cancelled: u64,
+    /// The value of the parameter `after` for the next messages, or null if there are none.
+    pub after: Option<String>,
+}
+
+impl Cancelled {
+    pub fn summary(&self) -> String {
+        format!("Cancelled {}.", crate::text::counted(self.cancelled, "message"))
+    }
+}
+
 /// List the messages that wait to be delivered to a consumer group again
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]

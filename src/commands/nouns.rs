@@ -58,7 +58,7 @@ pub(crate) enum Noun {
     Offset(With<OffsetVerb>),
     /// List, resend or delete the dead letters of a consumer group
     Dlq(With<DeadLetterVerb>),
-    /// List delayed messages
+    /// List or cancel delayed messages
     Delay(With<DelayVerb>),
     /// List, commit or roll back open transactions
     Transaction(With<TransactionVerb>),
@@ -200,6 +200,7 @@ pub(crate) enum DeadLetterVerb {
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum DelayVerb {
     List(ListDelayed),
+    Cancel(CancelDelayed),
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -340,6 +341,7 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
             },
         ),
         Noun::Delay(With { verb: DelayVerb::List(list), common }) => (common, list.into()),
+        Noun::Delay(With { verb: DelayVerb::Cancel(cancel), common }) => (common, cancel.into()),
         Noun::Client(With { verb: ClientVerb::List(list), common }) => (common, list.into()),
         Noun::Settings(With { verb: SettingsVerb::List(list), common }) => (common, list.into()),
         Noun::Settings(With { verb: SettingsVerb::Set(change), common }) => (common, change.into()),

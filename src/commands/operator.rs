@@ -191,6 +191,7 @@ impl Operator {
         }
         let answer = match &request {
             Request::ResendDeadLetters(resend) => json!(self.resend(resend).await?),
+            Request::CancelDelayed(cancel) => json!(self.cancel(cancel.clone()).await?),
             _ => self.fetch(request.clone()).await?,
         };
         match request.table_of(&answer)? {
@@ -253,6 +254,29 @@ impl Operator {
                 resent => problem
                     .kind
                     .with(format!("{problem}; {resent} were resent before, and --all goes on with the rest")),
+            }
+        })
+    }
+
+    async fn cancel(&self, mut cancel: CancelDelayed) -> Result<Cancelled, Problem> {
+        let total = parking_lot::Mutex::new(Cancelled::default());
+        let batches = async {
+            loop {
+                let (batch, warnings) =
+                    split_answer::<Cancelled>(&self.service.execute(cancel.clone().into()).await?)?;
+                total.lock().cancelled += batch.cancelled;
+                cancel.after = batch.after;
+                if cancel.after.is_none() {
+                    warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+                    return Ok(total.lock().clone());
+                }
+            }
+        };
+        with_progress(batches, || total.lock().summary()).await.map_err(|problem| {
+            match total.lock().cancelled {
+                0 => problem,
+                done => ProblemKind::OutcomeUnknown
+                    .with(format!("{problem}; {done} were cancelled before: run this again")),
             }
         })
     }

@@ -151,6 +151,18 @@ async fn execute(visit: &mut Visit, action: Request) -> Result<Response, Problem
             }
             (resent.summary(), None)
         }
+        Request::CancelDelayed(cancel) => {
+            let done = visit.call(cancel).await?;
+            if let Some(after) = &done.after {
+                let rest = confirmation(visit, &action.with("after", after)?, "Cancel the next ones");
+                return Ok(page(
+                    Some(visit),
+                    Some(&done.summary()),
+                    &View::new("", "Delayed messages", rest),
+                ));
+            }
+            (done.summary(), None)
+        }
         _ => (split_answer::<Done>(&visit.execute(action.clone()).await?)?.0.message, page_after(action)),
     };
     let notice = [notice].into_iter().chain(visit.warnings.clone()).collect::<Vec<_>>().join(" ");

@@ -155,7 +155,8 @@ mod tests {
                 let Ok(request) = spec.request(given, &[]) else { continue };
                 let Some(effect) = request.effect() else { continue };
                 let text = CHINESE.translate(&format!("{effect} {}", request.outcome("A, B")));
-                let mut words = text.split(|c: char| !c.is_ascii_alphabetic());
+                let prose: String = text.split('`').step_by(2).collect();
+                let mut words = prose.split(|c: char| !c.is_ascii_alphabetic());
                 assert!(!words.any(|word| word.starts_with(char::is_lowercase)), "{text}");
                 actions += 1;
             }

@@ -104,6 +104,7 @@ impl LocalMember {
             Request::CopyOffsets(copy) => json_of(self.copy_offsets(&copy).await),
             Request::ResendDeadLetters(resend) => json_of(self.resend_dead_letters(resend).await),
             Request::SetRequestMode(set) => json_of(self.set_request_mode(&set).await),
+            Request::CancelDelayed(cancel) => json_of(self.cancel_delayed(cancel).await),
             Request::EndLease(end) => json_of(self.end_lease(end).await),
             Request::EndTransaction(end) => json_of(self.end_transaction(&end).await),
             Request::ChangeSetting(change) => json_of(self.change_setting(&change).await),

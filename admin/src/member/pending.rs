@@ -1,11 +1,12 @@
-//! Lists the delayed messages, retries and open transactions of one broker.
+//! Lists the delayed messages, retries and open transactions of one broker, and ends them.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use futures_util::future::join_all;
 use raftmq_api::*;
 use raftmq_broker::retry_queues::{is_retry_queue, is_retry_queue_of};
-use raftmq_broker::state::Recall;
+use raftmq_broker::state::{Recall, RecallOutcome};
 use raftmq_broker::whole_queue::{WholeQueue, record_at};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
@@ -19,6 +20,8 @@ use crate::merge::{Listed, merge_pages};
 
 /// A page looks at this many messages of each delay level, and at as many timer messages.
 const SCANNED_MESSAGES_MAX: usize = 2000;
+/// One request to cancel looks at this many timer messages, so that it ends in time on a slow disk.
+const CANCELLED_MESSAGES_MAX: usize = 500;
 
 /// Returns the result of a search for `count` messages as a page. If it found that many, the next page begins after the last one.
 fn page_of(items: Vec<DelayedMessage>, count: usize) -> Page<DelayedMessage> {
@@ -72,6 +75,34 @@ impl LocalMember {
             }
         }
         Ok(merge_pages(pages, size, Listed::key, |_, _| {}))
+    }
+
+    pub(super) async fn cancel_delayed(&self, cancel: CancelDelayed) -> Result<Cancelled, Problem> {
+        if cancel.topic.is_empty() || is_retry_queue(&cancel.topic) {
+            return Err(
+                ProblemKind::Invalid.with("name an application's topic; `offset reset` drops retries")
+            );
+        }
+        let term = self.leader_term()?;
+        let found = self.on_thread(move |member| {
+            let cursor = cancel.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst));
+            let page = member.next_timers(cursor.transpose()?, CANCELLED_MESSAGES_MAX)?;
+            let recalls = page.items.iter().filter(|own| own.topic == cancel.topic).filter_map(|own| {
+                let slice = record_at(&member.broker().replica, own.physical_offset)?;
+                let offset = RecordView::parse(&slice).ok()?.queue_offset().cast_unsigned();
+                Some(Recall { due_ms: own.due_ms, offset })
+            });
+            Ok((Vec::from_iter(recalls), page.after))
+        });
+        let (recalls, after) = found.await?;
+        let outcomes = join_all(recalls.into_iter().map(|own| self.broker().delay.cancel(term, own))).await;
+        let cancelled =
+            outcomes.iter().filter(|own| matches!(own, Ok(RecallOutcome::Recalled))).count() as u64;
+        match outcomes.into_iter().find_map(Result::err).map(problem_of) {
+            None => Ok(Cancelled { cancelled, after }),
+            Some(problem) if cancelled == 0 => Err(problem),
+            Some(problem) => Err(ProblemKind::OutcomeUnknown.with(problem)),
+        }
     }
 
     fn is_cancelled(&self, message: &DelayedMessage) -> bool {

@@ -98,6 +98,11 @@ impl DelayDelivery {
         self.driver.recall(message).await
     }
 
+    /// Like [`Self::recall`], for an operator, who has found the message in `term` and needs no proof.
+    pub async fn cancel(&self, term: u64, recall: crate::state::Recall) -> Result<RecallOutcome, Error> {
+        self.driver.cancel(term, recall).await
+    }
+
     /// Wakes the delivery tasks for which delayed messages have arrived. The store's dispatching thread calls this.
     pub fn messages_arrived(&self, arrivals: &[Arrival]) {
         for Arrival { topic, queue_id, .. } in arrivals {

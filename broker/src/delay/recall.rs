@@ -43,7 +43,7 @@ impl TimerMessage {
 
 impl DeliveryDriver {
     pub(super) async fn recall(&self, message: TimerMessage) -> Result<RecallOutcome, Error> {
-        let (replica, recalls) = (self.replica.clone(), &self.replica.state().recalls);
+        let replica = self.replica.clone();
         if !replica.wait_until_visible().await {
             return Err(NotServing::NotReady.into());
         }
@@ -52,6 +52,11 @@ impl DeliveryDriver {
         let Some(recall) = found.map_err(|error| NotServing::Corrupt(error.to_string()))? else {
             return Ok(RecallOutcome::Unknown);
         };
+        self.cancel(term, recall).await
+    }
+
+    pub(super) async fn cancel(&self, term: u64, recall: Recall) -> Result<RecallOutcome, Error> {
+        let recalls = &self.replica.state().recalls;
         if let Some(outcome) = recalls.settled_outcome(recall) {
             return Ok(outcome);
         }

@@ -13,10 +13,12 @@ use crate::layout::View;
 use crate::visit::Visit;
 
 pub(super) async fn delayed(visit: &mut Visit, list: ListDelayed) -> Result<View, Problem> {
+    let cancel = list.topic.clone().map(|topic| CancelDelayed { topic, ..Default::default() });
     let content = html! {
         @if let Some(topic) = &list.topic { (topic_tabs(visit, topic, "Delayed")) }
         (visit.filter("Filter", html! { (input("Topic", "topic").value(&list.topic)) }))
         (live_list(visit, "delayed messages", list).await?)
+        @if let Some(cancel) = cancel { (visit.button("Cancel the delayed messages", "", cancel)) }
     };
     Ok(View::new("Delayed", "Delayed messages", content))
 }

@@ -177,6 +177,7 @@ fn every_operation_answers_as_the_description_says() {
     };
     assert_eq!([1, 2, 3].map(rollback).iter().sum::<i32>(), 2, "only the leader serves the released path");
     call("DELETE /topics/Orders", none(), 200);
+    assert_eq!(call("POST /delayed-messages/cancel", json!({ "topic": "Other" }), 200)["cancelled"], 0);
     call("DELETE /topics/TBW102", none(), 409);
     call("PUT /settings/retention_hours", json!({ "value": "24", "broker": "broker-b" }), 200);
     assert_eq!(
@@ -294,6 +295,19 @@ fn list_of_delayed_messages_continues_behind_recalled_ones() {
     let whole = json!(["R0", "R5", "D0", "A1"]);
     wait_until("the recalls", || column(&shop.get("/delayed-messages")["items"], "id") == whole);
     assert_eq!(column(&json!(all_items(&shop, "/delayed-messages?topic=", 1)), "id"), whole);
+
+    // Each broker has more than one request cancels.
+    shop.ok("POST /topics", json!({ "topic": "Many" }));
+    std::fs::write(shop.folder.path("lines"), "x\n".repeat(1100)).unwrap();
+    shop.folder.expect(&format!("send Many --file lines --delay 3h --addr {}", shop.address), 0, "delayed");
+    wait_until("the timers", || all_items(&shop, "/delayed-messages?topic=Many", 1000).len() == 1100);
+    shop.ok("DELETE /topics/Many", Value::Null);
+    let cancel = format!("delay cancel Many --addr {}", shop.address);
+    shop.folder.expect(&cancel, 2, "--yes");
+    shop.folder.expect(&format!("{cancel} --yes --json"), 0, "\"cancelled\": 1100");
+    shop.folder.expect(&format!("{cancel} --yes"), 0, "Cancelled 0 messages.");
+    let listed = || column(&json!(all_items(&shop, "/delayed-messages?topic=", 1000)), "id");
+    wait_until("the others to remain", || listed() == whole);
 }
 
 #[test]
