@@ -34,6 +34,10 @@ export async function checkActions(tab, cluster) {
   await page.getByRole("link", { name: "Cancel" }).click();
   await tab.press("Delete the consumer group");
   await tab.confirm("with its offsets", "is deleted on");
+  await cluster.api("POST", `/topics/${name}/messages`, { body: "later", delay: "3h" });
+  await tab.visit(`/ui/delayed-messages?topic=${name}`, "Cancel the delayed messages");
+  await tab.press("Cancel the delayed messages");
+  await tab.confirm("cannot be undone", "Cancelled 1 message");
   await tab.visit(`/ui/topics/${name}`, "Delete the topic");
   await tab.press("Delete the topic");
   await tab.confirm("cannot be undone", "is deleted on");

@@ -82,7 +82,7 @@ fn commands_print_what_the_transcript_says() {
         };
         let mut lines = run();
         // A follower shows a message a moment after the leader has acknowledged it.
-        let is_query = [" list", " show", " overview", " brokers", " in-flight", " timeline"]
+        let is_query = [" list", " show", " overview", " brokers", " in-flight", " timeline", " retries"]
             .iter()
             .any(|verb| command.contains(verb));
         for _ in (0..50).take_while(|_| is_query) {
