@@ -68,8 +68,8 @@ pub(crate) fn explain(error: ClientError) -> Problem {
              autoCreateTopicEnable off"
         ),
         ClientError::NameServer { .. } => format!(
-            "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv HOST:PORT; \
-             a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
+            "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv \
+             HOST:PORT; a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
         ),
         _ => crate::causes::with_causes(&error.into()),
     })

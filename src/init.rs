@@ -95,7 +95,8 @@ impl InitArgs {
              namesrv = {name_servers:?}\n\
              secret_file = \"secret\"\n\
              found = true\n{security}\n\
-             # Settings of the group, such as this one, apply when it is created. Afterwards `raftmq settings set` changes them.\n\
+             # Settings of the group, such as this one, apply when it is created.\n\
+             # Afterwards `raftmq settings set` changes them.\n\
              # retention_hours = 72\n"
         )
     }

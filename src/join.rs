@@ -121,8 +121,8 @@ fn write_settings(disk: &dyn Disk, dir: &Path, joined: &JoinedGroup) -> anyhow::
     Ok(())
 }
 
-/// Sets the desired role of a node through any member's admin API: `voter`, `learner` or `nothing`. The group then changes its
-/// membership by itself.
+/// Sets the desired role of a node through any member's admin API: `voter`, `learner` or `nothing`.
+/// The group then changes its membership by itself.
 ///
 /// # Errors
 /// The member does not answer or knows no leader, or the leader refuses the role.

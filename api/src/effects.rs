@@ -296,7 +296,11 @@ fn topic_effect(change: &ChangeTopic) -> String {
     ]);
     let caution =
         change.read_queues.map(|_| " Consumers do not get the messages of queues beyond the read queues.");
-    format!("Change the topic {}{}{given}.{}", change.topic, on(&change.broker), caution.unwrap_or_default())
+    let moved = change
+        .write_queues
+        .map(|_| " Keys may move to other queues, so let orderly consumers catch up first.");
+    let cautions: String = caution.into_iter().chain(moved).collect();
+    format!("Change the topic {}{}{given}.{cautions}", change.topic, on(&change.broker))
 }
 
 fn user_effect(user: &PutUser) -> String {

@@ -274,10 +274,7 @@ const PATHS: [(&str, &str); 24] = [
         "the extent of the committed log; /commitlog/OFFSET and /snapshots/OFFSET return its bytes, for `raftmq backup`",
     ),
     ("/stats", "counters since the start, and rates per second"),
-    (
-        "/settings",
-        "the group's settings; POST {\"name\": NAME, \"value\": TEXT} changes one, as `raftmq settings set` does",
-    ),
+    ("/settings", "the group's settings; POST {\"name\": NAME, \"value\": TEXT} changes one"),
     ("/upgrade", "POST {\"finish\": true} finishes an upgrade, as `raftmq cluster finish-upgrade` does"),
     ("/users", "the users and their rules; POST and DELETE on /users/NAME change one, as `raftmq user` does"),
     ("/login", "with access control: POST with a password sets a cookie, and POST to /logout removes it"),

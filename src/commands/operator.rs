@@ -97,7 +97,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Names the cluster and the effect. It asks only a person, as scripts run these commands without `--yes`.
+    /// Names the cluster and the effect. It asks only a person, as scripts run these without `--yes`.
     pub(crate) async fn confirm_at_terminal(&self, effect: &str) -> anyhow::Result<()> {
         if !self.args.yes {
             self.name_cluster().await?;
@@ -186,6 +186,11 @@ impl Operator {
             self.name_cluster().await?;
             self.expiry(&request).await.inspect(|expiry| note(expiry));
             confirm(&effect)?;
+        } else if !self.args.yes
+            && matches!(&request, Request::ChangeTopic(own) if own.write_queues.is_some())
+        {
+            self.expiry(&request).await.inspect(|expiry| note(expiry));
+            self.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
         } else {
             self.preview_expiry(&request).await?;
         }

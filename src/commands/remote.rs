@@ -25,7 +25,7 @@ fn with_remedy(Problem { kind, detail }: Problem) -> Problem {
     Problem { kind, detail: if detail.starts_with("connect to") { detail + remedy } else { detail } }
 }
 
-/// Returns the first node that serves. An action must go to a single node, so the choice is made with a query.
+/// Returns the first node that serves. An action must go to a single node, so a query makes the choice.
 pub(crate) async fn first_answering(network: &dyn Network, addresses: &[String]) -> Result<String, Problem> {
     if let [only] = addresses {
         return Ok(only.clone());

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 /// A waiting reader takes a line within this time, which is too short for a sleep.
 const SPIN_TIME: Duration = Duration::from_micros(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// A program that reads nothing for this long may be waiting for the end of this one, so it is not waited for.
+/// A program that reads nothing for this long may be waiting for the end of this one, so the wait ends.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct OutputPipe {

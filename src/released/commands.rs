@@ -56,7 +56,7 @@ enum AdminQuery {
 }
 
 impl AdminQuery {
-    /// Returns the URL path of the query. `name` identifies the group or transaction, if the query is about a single one.
+    /// Returns the URL path of the query. `name` identifies the group or transaction.
     fn path(self, name: &str) -> String {
         match self {
             Self::Group => format!("/groups/{}", percent_encoded(name)),

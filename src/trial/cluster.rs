@@ -87,7 +87,7 @@ enum ClusterAction {
         #[arg(long)]
         wipe: bool,
     },
-    /// Let broker groups use the features of the release that all their members run. This rules out a rollback
+    /// Let broker groups use the features of the release that all their members run. There is no way back
     FinishUpgrade {
         #[command(flatten)]
         target: TargetArgs,
