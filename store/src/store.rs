@@ -23,7 +23,6 @@ use crate::dispatch::snapshot::SegmentSnapshot;
 use crate::dispatch::snapshots::{SegmentSnapshots, StateEncoder};
 use crate::error::StoreError;
 use crate::files::directory::{self, Identity};
-use crate::files::space_need::SpaceNeed;
 use crate::log::commit_log::{AppendedFrame, CommitLog, NewEntry};
 use crate::log::disk_space::{DiskFull, DiskSpace, DiskState};
 use crate::log::flush::{FlushMode, FlushStep, Flusher};
@@ -32,7 +31,7 @@ use crate::log::frame_index::EntryPositionHints;
 use crate::log::frame_reader::FrameReader;
 use crate::log::integrity::{CorruptFrame, ReplacementFrames};
 use crate::log::lost_watermarks::{UNBOUNDED_LOSS, open_watermarks};
-use crate::log::preallocate::PreallocateStep;
+use crate::log::preallocate::{PreallocateStep, UnwrittenViews};
 use crate::log::queue_offsets::{MessagePosition, NO_QUEUE_OFFSET};
 use crate::log::recovery::{CorruptionPolicy, RecoveredLog, RecoveryInput, open_log};
 use crate::log::segment::{LogSlice, Segments};
@@ -260,8 +259,7 @@ impl Store {
             failures.reporter(),
         );
         let reput_step = ReputStep::new(reput.clone(), checkpoints.clone(), clock, failures.reporter());
-        let unwritten =
-            Box::new(move || views.iter().fold(SpaceNeed::default(), |sum, view| sum + view.unwritten()));
+        let unwritten = unwritten_space(log.clone(), snapshots.clone(), views);
         let preallocate_step = PreallocateStep::new(
             log.clone(),
             disk_space.clone(),
@@ -762,6 +760,21 @@ impl Store {
         self.snapshots.next_first_segment(self.log.prefix_end().tail.end)
     }
 
+    /// Lets the dispatched messages below a physical offset expire on this member alone.
+    pub fn expire_below(&self, physical_offset: u64) {
+        self.queues.expire(physical_offset.min(self.dispatched_physical_offset()));
+    }
+
+    /// The physical offset below which the views are durable.
+    pub fn checkpointed_physical_offset(&self) -> u64 {
+        self.snapshots.checkpoint_position()
+    }
+
+    /// Returns the bytes by which the log can grow while half of the reserve stays free, if that is known.
+    pub fn spare_bytes(&self) -> Option<u64> {
+        Some(self.disk_space.spare_bytes()?.saturating_add(self.log.preallocated_bytes()))
+    }
+
     /// Removes the ConsumeQueue files whose messages have all expired. May block on disk I/O.
     pub fn remove_expired_queue_files(&self) -> Result<(), StoreError> {
         self.queues.drop_below(self.queues.expired_end().min(self.snapshots.checkpoint_position()))
@@ -793,6 +806,10 @@ impl Store {
 
     /// Makes the next startup replace the log and all views by a snapshot, or by an empty log if it is `None`.
     pub fn schedule_restore(&self, snapshot: Option<&SegmentSnapshot>) -> Result<(), StoreError> {
+        if self.check_disk_space().is_err() {
+            // The restore writes its snapshot twice before it deletes anything.
+            self.snapshots.remove_after(self.min_physical_offset())?;
+        }
         restore::schedule_restore(&*self.disk, &self.dir, snapshot)
     }
 
@@ -904,6 +921,18 @@ fn tail_after(
         )));
     }
     Ok(Some(tail))
+}
+
+/// Returns the function that measures the files which the next checkpoints will write.
+fn unwritten_space(
+    log: Arc<CommitLog>,
+    snapshots: Arc<SegmentSnapshots>,
+    views: Vec<Arc<dyn View>>,
+) -> UnwrittenViews {
+    Box::new(move || {
+        let of_snapshots = snapshots.unwritten(log.end(), log.segment_bytes());
+        views.iter().fold(of_snapshots, |sum, view| sum + view.unwritten())
+    })
 }
 
 /// Makes the next startup rebuild the views, and reports that to the failure listener.

@@ -16,6 +16,7 @@ use crate::leadership::leadership_transfer::FullDiskStepDown;
 use crate::leadership::lease_renewal::LeaseRenewal;
 use crate::leadership::outage::OutageWatch;
 use crate::log::log_purger::LogPurger;
+use crate::log::missed_expiry::MissedExpiry;
 use crate::membership::group_discovery::{GroupDiscovery, RaftIdChange};
 use crate::membership::member_table_updater::MemberTableUpdater;
 use crate::membership::membership_reconciler::MembershipReconciler;
@@ -33,6 +34,7 @@ impl GroupInner {
         let foreign_hellos = handshake.foreign_hellos.clone();
         let membership_reconciler = Arc::new(self.membership_reconciler());
         self.spawn(self.log_purger().run());
+        self.spawn(self.missed_expiry().run());
         self.spawn(clock_file::save_corrections(
             self.clocks.clone(),
             self.store.clone(),
@@ -113,6 +115,15 @@ impl GroupInner {
             store: self.store.clone(),
             threads: self.threads.clone(),
             restarting_members: self.transport.restarting_members(),
+        }
+    }
+
+    fn missed_expiry(&self) -> MissedExpiry {
+        MissedExpiry {
+            raft: self.raft.clone(),
+            transport: self.transport.clone(),
+            store: self.store.clone(),
+            clocks: self.clocks.clone(),
         }
     }
 

@@ -6,6 +6,7 @@
 //! | `change_proposer` | proposals that change the replicated tables |
 //! | `log_storage` | openraft's log storage on the CommitLog |
 //! | `log_purger` | removal of expired segments, and installation of snapshots |
+//! | `missed_expiry` | expiry on a follower that is too full to receive it |
 //! | `log_repair`, `repair_server` | replacement of corrupt frames by those of other members: the client and the server |
 //! | `catch_up_throttle` | bandwidth limit for followers that lag far behind |
 //! | `store_callback` | an `async` interface to the store's callbacks |
@@ -15,6 +16,7 @@ pub(crate) mod change_proposer;
 pub(crate) mod log_purger;
 pub(crate) mod log_repair;
 pub(crate) mod log_storage;
+pub(crate) mod missed_expiry;
 pub(crate) mod proposer;
 pub(crate) mod repair_server;
 pub(crate) mod store_callback;

@@ -16,6 +16,7 @@ use raftmq_world::Disk;
 use crate::dispatch::snapshot::SegmentSnapshot;
 use crate::error::StoreError;
 use crate::files::mapped_file_queue::{offset_name, parse_offset};
+use crate::files::space_need::{DISK_BLOCK_BYTES, SpaceNeed};
 use crate::log::watermarks::LogEnd;
 use crate::views::consume_queues::ConsumeQueues;
 
@@ -58,6 +59,8 @@ struct State {
     checkpointed: u64,
     /// The physical offset below which the views were last asked to remove expired data.
     expired: u64,
+    /// The size of the snapshot that was last read or written.
+    last_bytes: u64,
 }
 
 impl SegmentSnapshots {
@@ -155,6 +158,7 @@ impl SegmentSnapshots {
     /// Reads a snapshot, and checks that it belongs to the segment at the physical offset `start`.
     fn read_file(&self, path: &Path, start: u64) -> Result<SegmentSnapshot, StoreError> {
         let bytes = self.disk.read(path).map_err(StoreError::io("read", path))?;
+        self.state.lock().last_bytes = bytes.as_ref().map_or(0, Vec::len) as u64;
         let corrupt = |what: String| StoreError::Corrupt {
             path: path.to_owned(),
             position: 0,
@@ -236,9 +240,10 @@ impl SegmentSnapshots {
                 snapshot.state = state()?.into();
             }
             let path = self.path_of(snapshot.start());
-            let written =
-                self.disk.replace(&path, &snapshot.encode()).map_err(StoreError::io("write", &path));
+            let bytes = snapshot.encode();
+            let written = self.disk.replace(&path, &bytes).map_err(StoreError::io("write", &path));
             let mut locked = self.state.lock();
+            locked.last_bytes = bytes.len() as u64;
             if let Err(error) = written {
                 pending.push_front((snapshot, None));
                 pending.extend(locked.pending.drain(..));
@@ -325,6 +330,20 @@ impl SegmentSnapshots {
             self.disk.remove(&path).map_err(StoreError::io("remove", &path))?;
         }
         Ok(())
+    }
+
+    /// Removes the snapshots of all segments after `start`, so that the log cannot begin there.
+    pub(crate) fn remove_after(&self, start: u64) -> Result<(), StoreError> {
+        let later = self.state.lock().written.split_off(&(start + 1));
+        let mut paths = later.into_keys().map(|start| self.path_of(start));
+        paths.try_for_each(|path| self.disk.remove(&path).map_err(StoreError::io("remove", &path)))
+    }
+
+    /// Estimates the snapshots that are missing up to the log's end. A member that catches up lacks many.
+    pub(crate) fn unwritten(&self, log_end: u64, segment_bytes: u64) -> SpaceNeed {
+        let state = self.state.lock();
+        let inodes = (log_end / segment_bytes).saturating_sub(state.checkpointed / segment_bytes);
+        SpaceNeed { bytes: inodes * state.last_bytes.max(1).next_multiple_of(DISK_BLOCK_BYTES), inodes }
     }
 
     /// Writes a backup copy of the snapshot that the log begins with, unless one exists. A failure, such as a full disk, is only

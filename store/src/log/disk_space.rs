@@ -269,6 +269,12 @@ impl DiskSpace {
             || needed <= preallocated.saturating_add(last_check.allocatable_with_reserve)
     }
 
+    /// Returns the space that the log may allocate while half of the reserve stays free, if that is known.
+    pub(crate) fn spare_bytes(&self) -> Option<u64> {
+        let last_check = self.last_check.read();
+        last_check.state.map(|_| last_check.allocatable_with_half_reserve)
+    }
+
     /// Returns whether the log can grow by `bytes` while half of the reserve stays free.
     pub(crate) fn has_spare_space_for(&self, bytes: u64, preallocated: u64) -> bool {
         let last_check = self.last_check.read();

@@ -26,7 +26,7 @@ use crate::files::open_files::OpenFiles;
 use crate::files::space_need::SpaceNeed;
 use crate::views::view::{CommittedRecord, Extractor, View, ViewCounters};
 pub use entry::TimerEntry;
-use entry::{ENTRY_BYTES, slot_of};
+use entry::{ENTRY_BYTES, slot_of, slot_start_ms};
 use files::{read, write_at};
 use recovery::{RecoveredSlot, SlotStorage};
 
@@ -302,6 +302,11 @@ impl TimerIndex {
     /// Counts the entries in the minute of `due_ms` and in later ones.
     pub fn count_due_from(&self, due_ms: i64) -> u64 {
         self.state.lock().needed_slots(slot_of(due_ms)).map(|(_, slot)| slot.len()).sum()
+    }
+
+    /// Returns the start time of the first slot that has entries, searching from the slot of `due_ms` on.
+    pub fn next_slot_ms(&self, due_ms: i64) -> Option<i64> {
+        self.state.lock().needed_slots(slot_of(due_ms)).next().map(|(slot, _)| slot_start_ms(slot))
     }
 }
 

@@ -115,7 +115,7 @@ impl TimerCluster {
     /// Such a message is allowed to hold up those behind it in the queue, so they are left out of the check.
     fn check_wait(&self, wait: WaitCondition) {
         assert!(wait.for_arrivals);
-        let shown = self.log.queue_end(TIMER_TOPIC, 0);
+        let shown = self.log.queue_range(TIMER_TOPIC, 0).end;
         let bound = last_delivered_key(&self.progress);
         let held = (self.progress.scanned..shown).find(|offset| {
             (self.due[*offset as usize], *offset) <= bound && self.due[*offset as usize] > self.now_ms
@@ -311,13 +311,24 @@ fn timer_index_is_read_before_its_messages_are_due() {
         Ok(DeliveryAction::Wait(wait)) => wait.until_ms.map(|until_ms| until_ms - cluster.now_ms),
         action => panic!("{action:?}"),
     };
-    cluster.add_message(Some(60_000));
+    assert_eq!(wait(&mut cluster), None);
+    cluster.add_message(Some(3_600_000));
+    // The timer index was empty, so the cache's horizon is unlimited. The new message goes straight into the cache, and the
+    // schedule can sleep until exactly its due time.
+    assert_eq!(wait(&mut cluster), Some(3_600_000));
+    cluster.restart();
+    let first_wait_ms = wait(&mut cluster).unwrap();
+    assert!((3_600_000 - EARLY_WAKE_MAX_MS..3_600_000).contains(&first_wait_ms), "{first_wait_ms}");
+    cluster.now_ms += first_wait_ms;
     let mut plans = 0;
-    while cluster.now_ms < START_MS + 60_000 {
+    while cluster.now_ms < START_MS + 3_600_000 {
         cluster.now_ms += wait(&mut cluster).unwrap();
         plans += 1;
     }
-    assert_eq!(cluster.now_ms, START_MS + 60_000);
+    assert_eq!(cluster.now_ms, START_MS + 3_600_000);
     assert!(plans <= 8, "{plans} plans within a minute");
     assert!(cluster.plan_and_apply(1));
 }
+
+/// The schedule may wake up this long before a message is due, to read the message's one-minute slot from the timer index.
+const EARLY_WAKE_MAX_MS: i64 = 60_000 + CACHE_REFILL_MARGIN_MS;

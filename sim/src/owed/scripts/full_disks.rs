@@ -122,8 +122,7 @@ pub(super) async fn run(script: &mut Script, kind: FaultKind) -> Result<()> {
     run.await_service().await?;
     run.decide_transactions().await?;
     run.script.require_idle_log().await?;
-    run.collect_the_rest().await?;
-    run.await_all_members().await
+    run.collect_the_rest().await
 }
 
 impl Run<'_> {
@@ -271,7 +270,7 @@ impl Run<'_> {
         }
     }
 
-    /// Waits until all due messages have arrived, and the group takes a segment of new ones.
+    /// Waits until all due messages have arrived, and all members take a segment of new ones.
     async fn await_service(&mut self) -> Result<()> {
         const PAUSE_S: u32 = 5;
         let mut obstacle = String::new();
@@ -299,6 +298,11 @@ impl Run<'_> {
         if self.plan.keeps_retries() && self.plan.tiny_limit.is_none() {
             ensure!(self.abandoned.is_empty(), "{} popped messages do not come again", self.abandoned.len());
         }
+        for node in 0..MEMBER_COUNT {
+            script.actors.session.api_node = node;
+            let health = script.actors.session.http("GET /health/ready", "").await?;
+            ensure!(health.is_some(), "member {node} is not ready");
+        }
         for _ in 0..SEGMENT_BYTES as usize / BODY_BYTES {
             ensure!(script.send_filler((FILLER_TOPIC, 0), BODY_BYTES).await, "sends are refused");
         }
@@ -323,22 +327,6 @@ impl Run<'_> {
             }
         }
         bail!(Promise::Transactions.broken("an open transaction cannot be committed"))
-    }
-
-    /// A full follower may lack the entry that has freed the others. It then needs their log to expire beyond
-    /// its own end, so this takes one more retention period.
-    async fn await_all_members(&mut self) -> Result<()> {
-        self.script.leap(self.plan.retention_s).await?;
-        for node in 0..MEMBER_COUNT {
-            self.script.actors.session.api_node = node;
-            let mut seconds = 0..PATIENCE_S;
-            while !matches!(self.script.actors.session.http("GET /health/ready", "").await, Ok(Some(_))) {
-                let what = format!("member {node} is not ready; {:?}", self.plan);
-                ensure!(seconds.next().is_some(), Promise::FreesItself.broken(what));
-                self.script.wait(1).await?;
-            }
-        }
-        Ok(())
     }
 
     /// Lifts the limit and lets the far timers become due. Then nothing may hold the log any longer.

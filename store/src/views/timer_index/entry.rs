@@ -70,3 +70,9 @@ pub(super) fn slot_of(due_ms: i64) -> u64 {
     // The cast is safe, because `max(0)` excludes negative values.
     ((due_ms.max(0) / SLOT_MS) as u64).min(LAST_SLOT)
 }
+
+/// Returns the earliest due time that belongs to a slot.
+pub(super) fn slot_start_ms(slot: u64) -> i64 {
+    // The cast is safe, because slots have at most 32 bits.
+    if slot == 0 { i64::MIN } else { slot as i64 * SLOT_MS }
+}

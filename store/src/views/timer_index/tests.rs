@@ -133,6 +133,8 @@ proptest! {
             prop_assert_eq!(first_slot_and_count(&index), (first_slot, model.len() as u64));
             prop_assert_eq!(all_entries(&index), model.iter().copied().collect::<Vec<_>>());
             for at in [i64::MIN, 0, 2 * SLOT_MS, i64::MAX] {
+                let next = model.iter().find(|e| e.slot() >= slot_of(at)).map(|e| slot_start_ms(e.slot()));
+                prop_assert_eq!(index.next_slot_ms(at), next);
                 let count = model.iter().filter(|e| e.slot() >= slot_of(at)).count();
                 prop_assert_eq!(index.count_due_from(at), count as u64);
             }
@@ -350,7 +352,7 @@ fn checkpoint_removes_slots_whose_messages_have_left_log() {
         assert_eq!((first_slot_and_count(&index), all_entries(&index)), ((0, 9), entries(2..9)));
         index.drop_below(entry(0, 3).physical_offset).unwrap();
         assert_eq!((first_slot_and_count(&index), all_entries(&index)), ((0, 6), entries(3..9)));
-        assert_eq!(index.count_due_from(0), 6);
+        assert_eq!((index.count_due_from(0), index.next_slot_ms(0)), (6, Some(SLOT_MS)));
         let (recorded, slot) = (index.counters(), index.dir_of(0));
         assert_eq!(open_with_counters(dir.path(), NO_LIMIT, &before).unwrap().counters(), before);
         if removed {
