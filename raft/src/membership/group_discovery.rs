@@ -230,6 +230,14 @@ impl GroupDiscovery {
                 self.peer_registry.node_id()
             ));
         }
+        let is_restored = group.forced_ms().is_some() && !group.is_copy();
+        if is_restored && own.forced_ms().is_none() && self.peer_registry.own_claim()?.last_message_ms == 0 {
+            return Some(format!(
+                "node {} has restored or recovered {name} as the group {group}. This directory belongs to \
+                 the group {own}, which was founded empty, and no longer serves. {RETIRED_REMEDY}",
+                theirs.node()
+            ));
+        }
         if warned.insert(group) {
             tracing::error!(
                 event = "two-groups",

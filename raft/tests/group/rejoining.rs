@@ -334,3 +334,24 @@ async fn removed_member_that_returns_does_not_vote() {
     groups.push(back);
     stop_all(&groups).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_that_was_founded_empty_stops_beside_a_recovered_one() {
+    let [dir, empty_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let members = members();
+    let groups = start_all(&members, dir.path()).await;
+    send_messages(&wait_for_leader(&groups).await.group, 0, &bodies("a", 5)).await;
+    stop_all(&groups).await;
+    force_new_group(dir.path(), &members[0]);
+    let mut empty = start_all(&members, empty_dir.path()).await;
+    wait_for_leader(&empty).await;
+    empty.remove(0).shutdown().await;
+
+    let recovered = start(1, &members, dir.path()).await;
+    for member in &empty {
+        let reason = wait_for_permanent_stop(member).await;
+        assert!(reason.contains("founded empty"), "{reason}");
+    }
+    send_messages(&wait_for_leader(std::slice::from_ref(&recovered)).await.group, 0, &bodies("b", 1)).await;
+    recovered.shutdown().await;
+}
