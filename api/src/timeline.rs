@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use raftmq_message::properties::names;
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
+use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, WAITING_TOPICS};
 
 use crate::messages::Message;
 
@@ -15,7 +15,7 @@ impl Message {
 
     /// Returns the topic in which consumers get the message, once it no longer waits.
     fn target_topic(&self) -> &str {
-        let waits = [SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC].contains(&self.topic.as_str());
+        let waits = WAITING_TOPICS.contains(&self.topic.as_str());
         self.properties.get(names::REAL_TOPIC).filter(|_| waits).unwrap_or(&self.topic)
     }
 }

@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_message::RecordView;
-use raftmq_message::properties::names;
-use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
 use raftmq_world::Histogram;
 
 /// The upper bounds of the buckets for body sizes, in bytes. They are those of RocketMQ's `rocketmq_message_size`.
@@ -51,9 +49,7 @@ impl TrafficHistograms {
         while !self.by_topic.is_empty()
             && let Ok(record) = RecordView::parse(records)
         {
-            let is_waiting = [SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC].contains(&record.topic());
-            let real_topic = is_waiting.then(|| record.property(names::REAL_TOPIC)).flatten();
-            let histograms = self.by_topic.get(real_topic.unwrap_or(record.topic()));
+            let histograms = self.by_topic.get(record.real_topic());
             sizes.extend(histograms.map(|own| (own.sizes.clone(), record.body().len() as u64)));
             records = &records[record.total_size()..];
         }

@@ -6,3 +6,5 @@ pub const LOCK_HOLDER: &str = "raftmq-migration";
 
 /// The key in a broker's runtime info with the number of transactions that are not decided.
 pub const OPEN_TRANSACTIONS_KEY: &str = "raftOpenTransactions";
+/// The key of a broker's runtime information that has the reason while its disks take no messages.
+pub const DISK_FULL_KEY: &str = "raftDiskFull";

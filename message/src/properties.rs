@@ -61,6 +61,8 @@ pub mod names {
     pub const FIRST_POP_TIME: &str = "1ST_POP_TIME";
     /// The group for which a popped message was copied to a retry topic.
     pub const ORIGIN_GROUP: &str = "ORIGIN_GROUP";
+    /// Counts the last deliveries of a pop retry that no listener may have seen.
+    pub const INTERRUPTED_DELIVERIES: &str = "INTERRUPTED_DELIVERIES";
     pub const LITE_TOPIC: &str = "__LITE_TOPIC";
     pub const PRIORITY: &str = "_SYS_MSG_PRIORITY_";
     /// Time at which a delayed message is due, in milliseconds since 1970. The broker sets it.

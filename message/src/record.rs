@@ -282,6 +282,13 @@ impl<'a> RecordView<'a> {
         crate::properties::get(self.properties, name)
     }
 
+    /// Returns the topic to which the message was sent, although it may wait in an internal one.
+    pub fn real_topic(&self) -> &'a str {
+        let is_waiting = crate::topic::WAITING_TOPICS.contains(&self.topic());
+        let real = is_waiting.then(|| self.property(crate::properties::names::REAL_TOPIC));
+        real.flatten().unwrap_or(self.topic())
+    }
+
     /// Reads the big-endian field at byte offset `at` of the record.
     fn i32(&self, at: usize) -> i32 {
         i32::from_be_bytes(self.field_at(at))

@@ -21,7 +21,6 @@ use serde::de::DeserializeOwned;
 
 use crate::dispatch::requests::{Handler, ProtectedResource, RequestSpec};
 use crate::group::group_context::GroupContext;
-use crate::group::users::real_topic;
 use crate::network::channel::Channel;
 use crate::reply::{Refusal, RefusalReason};
 
@@ -190,7 +189,7 @@ impl Authorization<'_> {
             let require = |need| principal.require(need, source);
             Some(match Pair::of_retry(&record) {
                 Some(pair) => pair.needs(actions).into_iter().try_for_each(require),
-                None => require(Need::topic(real_topic(&record), actions)),
+                None => require(Need::topic(record.real_topic(), actions)),
             })
         });
         let missing = || Refusal::error(format!("can not find message by the offset, {offset}"));

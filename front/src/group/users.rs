@@ -6,9 +6,7 @@ use std::time::Duration;
 use raftmq_access::{AccessControl, Action, Actions, DirectoryChange, Edit, EditError, Editor, Need};
 use raftmq_broker::Error;
 use raftmq_broker::state::{UserCommand, Users};
-use raftmq_message::properties::names;
 use raftmq_message::record::RecordView;
-use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
 use raftmq_raft::Change;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, signature};
@@ -157,15 +155,9 @@ impl GroupContext {
             return true;
         }
         let Ok(record) = RecordView::parse(&request.body) else { return false };
-        let need = Need::topic(real_topic(&record), Actions::of(&[Action::Pub]));
+        let need = Need::topic(record.real_topic(), Actions::of(&[Action::Pub]));
         channel.grants.lock().include(&self.state.users.directory(), need, channel.peer.ip())
     }
-}
-
-/// Returns the topic to which a message was sent, although it may wait in an internal one.
-pub(crate) fn real_topic<'a>(record: &RecordView<'a>) -> &'a str {
-    let is_waiting = [SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC].contains(&record.topic());
-    record.property(names::REAL_TOPIC).filter(|_| is_waiting).unwrap_or(record.topic())
 }
 
 /// Closes the connections that lose a right, after each change of the users. Runs until the task is aborted.
