@@ -114,6 +114,7 @@ impl Migration<'_> {
         self.check_name_servers(findings).await?;
         for broker in &self.record.to {
             let new = self.cluster.profile(broker).await?;
+            new.full_disk().into_iter().for_each(|text| findings.refuse(text));
             // `start` sets the permission of a broker that refuses sends.
             if new.number("brokerPermission").is_some_and(|bits| bits as i32 & (READ | WRITE) == WRITE) {
                 findings.refuse(format!("{broker} refuses consumers; set its brokerPermission to 6"));

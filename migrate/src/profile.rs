@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::Context;
 use raftmq_message::duration::parse_ms;
+use raftmq_message::migration::DISK_FULL_KEY;
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, validate_group};
 use raftmq_remoting::body::SubscriptionGroupConfig;
 
@@ -57,6 +58,12 @@ impl Profile {
     pub(crate) fn counter(&self, key: &str) -> anyhow::Result<u64> {
         let count = self.counters.get(key).and_then(|text| text.parse().ok());
         count.with_context(|| format!("{} reports no valid {key}", self.name))
+    }
+
+    /// Returns a sentence for operators if the broker reports that it has no space for messages.
+    pub(crate) fn full_disk(&self) -> Option<String> {
+        let reason = self.counters.get(DISK_FULL_KEY)?;
+        Some(format!("{} refuses sends: {reason}; free disk space there", self.name))
     }
 
     /// Returns the longest delay of a timer, which is 0 on a broker without timers.

@@ -11,7 +11,7 @@ use raftmq_message::topic::{group_of_retry_topic, validate_topic};
 use raftmq_remoting::body::{MessageQueue, TopicOffset};
 use serde::Serialize;
 
-use crate::brokers::READ;
+use crate::brokers::{READ, WRITE};
 use crate::findings::Findings;
 use crate::ledger::Fingerprint;
 use crate::migration::{Migration, listed};
@@ -72,6 +72,13 @@ impl Migration<'_> {
             }
         }
         self.check_switches(&mut account.findings);
+        for broker in self.record.to.iter().filter(|_| !self.record.is_undone) {
+            let new = self.cluster.profile(broker).await?;
+            if new.number("brokerPermission").is_some_and(|bits| !bits as i32 & (READ | WRITE) != 0) {
+                account.findings.wait(format!("{broker} refuses clients; set its brokerPermission to 6"));
+            }
+            new.full_disk().into_iter().for_each(|text| account.findings.wait(text));
+        }
         for broker in self.record.from.iter().filter(|_| !self.record.is_undone) {
             account.idle_groups.extend(self.cluster.groups(broker).await?.into_keys());
         }

@@ -200,6 +200,12 @@ fn drained_group_holds_orderly_consumers_back_until_it_is_empty() {
         site.expect("migrate status", 0, "").contains("backlog 0, retries 0, delayed 1, half messages 0")
     });
     site.expect("migrate finish --yes", 1, "not done yet");
+    for permission in [4, 6] {
+        let change = Command::request(request::UPDATE_BROKER_CONFIG, Default::default());
+        site.call(NEW, change.with_body(format!("brokerPermission={permission}")));
+        let is_refused = || site.expect("migrate status", 0, "").contains("broker-b refuses clients");
+        wait_until("the permission", || is_refused() == (permission == 4));
+    }
     site.expect("migrate finish --yes --force", 0, "broker-a can be stopped");
     site.expect("migrate undo --yes", 1, "has no running migration");
     site.expect("migrate plan --brokers broker-b", 0, "let broker-a take sends again");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_message::migration::OPEN_TRANSACTIONS_KEY;
+use raftmq_message::migration::{DISK_FULL_KEY, OPEN_TRANSACTIONS_KEY};
 use raftmq_raft::GroupStatus;
 use raftmq_remoting::body::KvTable;
 
@@ -57,6 +57,8 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
     let mut table: BTreeMap<_, _> = own.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
     table.insert(format!("commitLogDiskRatio_{}", dir.display()), disk_ratio);
     table.extend(status.group_id.map(|group| (GROUP_KEY.to_owned(), group)));
+    let disk_full = context.replica.group().check_disk_space().err();
+    table.extend(disk_full.map(|reason| (DISK_FULL_KEY.to_owned(), reason.to_string())));
     table.extend(traffic_table(context));
     // Tools expect statistics about RocketMQ's thread pool queues. This broker has no such queues, so all values are 0.
     for name in ["send", "pull", "query", "ack", "litePull"] {
