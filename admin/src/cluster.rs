@@ -21,6 +21,7 @@ use crate::node::NodeParts;
 use crate::overview::Reports;
 use crate::permissions::Caller;
 use crate::sender::Sender;
+use crate::turns::Turns;
 use crate::{consumption, findings};
 
 /// Executes operations for the operators who talk to this node, and for other nodes.
@@ -28,6 +29,7 @@ pub struct Admin {
     brokers: Brokers,
     reports: Reports,
     sender: Sender,
+    pub(crate) turns: Turns,
 }
 
 impl Admin {
@@ -36,6 +38,7 @@ impl Admin {
             brokers: Brokers::new(Members::new(node)),
             reports: Reports::new(),
             sender: Sender::default(),
+            turns: Turns::default(),
         })
     }
 

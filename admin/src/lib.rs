@@ -6,7 +6,7 @@
 //! | module | content |
 //! |---|---|
 //! | `node` | the parts of this process that operations use |
-//! | `session`, `permissions` | the caller's permissions, and the audit log |
+//! | `session`, `permissions`, `turns` | the caller's permissions and share, and the audit log |
 //! | `cluster`, `fan_out` | execute an operation on all brokers that it concerns |
 //! | `sender` | sends a message |
 //! | `brokers`, `polling` | find and call the members of brokers; answers that a silent peer cannot delay |
@@ -33,6 +33,7 @@ mod permissions;
 mod polling;
 mod sender;
 mod session;
+mod turns;
 
 pub use cluster::Admin;
 pub use node::{NodeMember, NodeParts, SettingCatalog};

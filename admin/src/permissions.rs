@@ -84,6 +84,9 @@ impl Caller {
         let (topic, group) = (named("topic").unwrap_or_default(), named("group").unwrap_or_default());
         let dead_letters = dlq_topic(group);
         match permission {
+            Permission::ReadableTopics if !topic.is_empty() => {
+                require_named_topic(topic, Actions::of(Permission::READ))
+            }
             Permission::Role(_) | Permission::ReadableTopics => Ok(()),
             Permission::Topic(actions) => require_named_topic(topic, Actions::of(actions)),
             Permission::DeadLetters => require(Need::topic(&dead_letters, Actions::of(Permission::READ))),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use raftmq_access::Principal;
 use raftmq_api::{Problem, ProblemKind, Request, Service, Session};
 use serde_json::{Value, json};
 
@@ -69,12 +70,6 @@ impl CallerSession {
                 limited.map_or(Ok(()), |(access, principal)| access.admit(principal, || bytes() as u64));
             admitted.map_err(|limit| ProblemKind::TooManyRequests.with(limit))
         };
-        match &request {
-            Request::SendMessage(send) => admit(&|| json!(send).to_string().len())?,
-            // The copies are counted when the brokers have reported their size.
-            Request::ResendDeadLetters(_) => admit(&|| 0)?,
-            _ => {}
-        }
         let reads_messages = matches!(
             request,
             Request::ListMessages(_)
@@ -82,9 +77,20 @@ impl CallerSession {
                 | Request::GetMessage(_)
                 | Request::ListDeadLetters(_)
         );
+        // The size of these is known only afterwards, and each takes a thread and memory that all users share.
+        let is_costly = reads_messages || matches!(request, Request::ResendDeadLetters(_));
+        let _turn = match limited {
+            Some((_, Principal::User(user))) if is_costly => Some(self.admin.turns.take(&user.name).await),
+            _ => None,
+        };
+        match &request {
+            Request::SendMessage(send) => admit(&|| json!(send).to_string().len())?,
+            _ if is_costly => admit(&|| 0)?,
+            _ => {}
+        }
         let answer = self.admin.execute(request, &self.caller).await?;
-        if reads_messages {
-            admit(&|| answer.to_string().len())?;
+        if let Some((access, _)) = limited.filter(|_| reads_messages) {
+            self.caller.charge(Some(access), answer.to_string().len());
         }
         Ok(answer)
     }

@@ -1,7 +1,7 @@
 //! Lists, finds and shows the messages of one broker.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -28,6 +28,8 @@ const LISTED_BODY_BYTES_MAX: usize = 1024;
 pub(super) const BODY_BYTES_MAX: usize = 4 << 20;
 /// A page ends after this much work, even if a filter has left it empty. A unit is about 4 ns, as in [`Filter::matches`].
 pub(super) const PAGE_WORK_MAX: usize = 10_000_000;
+/// A search gives each topic the work of a page, so that it hides no other, and all topics this much.
+const SEARCH_WORK_MAX: usize = 8 * PAGE_WORK_MAX;
 /// The work of reading a record, and that of copying and decompressing a byte of a body.
 const RECORD_WORK: usize = 500;
 const BODY_BYTES_PER_WORK: usize = 4;
@@ -52,7 +54,7 @@ fn property_bytes_of(message: &Message) -> usize {
 
 fn contains(message: &MessageExt, text: &str) -> bool {
     message.keys().into_iter().flat_map(split_keys).any(|key| key.contains(text))
-        || String::from_utf8_lossy(&message.body).contains(text)
+        || message.body.utf8_chunks().any(|chunk| chunk.valid().contains(text))
 }
 
 /// The offsets of a queue that a list has not reached yet.
@@ -292,11 +294,20 @@ impl LocalMember {
         }
         records.sort_by_key(|record| Reverse(store_timestamp_ms(record)));
         let (mut messages, mut work, mut bytes) = (Vec::new(), 0, 0);
+        let mut work_by_topic = BTreeMap::new();
         for record in &records {
-            if messages.len() == size || work >= PAGE_WORK_MAX || bytes > PAGE_PROPERTY_BYTES_MAX {
+            if messages.len() == size || work >= SEARCH_WORK_MAX || bytes > PAGE_PROPERTY_BYTES_MAX {
                 return Ok(Found { messages, is_complete: false });
             }
-            let message = self.decode(record, LISTED_BODY_BYTES_MAX, &mut work)?;
+            let topic = raftmq_message::RecordView::parse(record).map_or("", |record| record.real_topic());
+            let topic_work = work_by_topic.entry(topic).or_default();
+            let before = *topic_work;
+            if before >= PAGE_WORK_MAX {
+                is_complete = false;
+                continue;
+            }
+            let message = self.decode(record, LISTED_BODY_BYTES_MAX, topic_work)?;
+            work += *topic_work - before;
             bytes += property_bytes_of(&message);
             messages.extend(
                 Some(message)

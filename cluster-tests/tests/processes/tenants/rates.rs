@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::all_rows;
 use super::client::{Attempt, Client, pull, send, send_back};
-use super::scene::{A_GROUP, A_TOPIC, BROKER, Scene};
+use super::scene::{A_GROUP, A_TOPIC, B_TOPIC, BROKER, Scene};
 use crate::folder::wait_until;
 use crate::share_machine;
 
@@ -95,4 +95,43 @@ fn delivered_messages_count_although_their_connection_ends() {
         let user = scene.connect(name);
         wait_until(name, || user.run(&probe).bytes.starts_with(b"HTTP/1.1 429"));
     }
+}
+
+#[test]
+fn requests_that_run_together_pass_the_limit_once() {
+    let _shared = share_machine();
+    let scene = Scene::start();
+    let stored = scene.root.store(send(A_TOPIC, "KEYS=k", vec![b'x'; LARGE_BYTES]));
+    scene.root.call_ok(send_back(A_GROUP, stored, -1));
+    scene.wait_for_message(&format!("%DLQ%{A_GROUP}"));
+    let positions = json!({"positions": [format!("{BROKER}/0/0")]});
+    for (name, attempt) in [
+        ("resend", Attempt::http("POST", &format!("/groups/{A_GROUP}/dead-letters/resend"), &positions)),
+        ("show", Attempt::http("GET", &format!("/topics/{A_TOPIC}/messages/{BROKER}/0/0"), &json!({}))),
+    ] {
+        scene.add_user(name, &RULES, &[], BYTES_PER_SECOND);
+        let attempt = &attempt;
+        let answers = std::thread::scope(|scope| {
+            let users = [(); 4].map(|()| scene.connect(name));
+            users.map(|user| scope.spawn(move || user.run(attempt))).map(|run| run.join().unwrap())
+        });
+        let served = answers.iter().filter(|answer| answer.bytes.starts_with(b"HTTP/1.1 200"));
+        assert_eq!(served.count(), 1, "{name}");
+    }
+}
+
+#[test]
+fn search_neither_tells_of_nor_pays_for_a_forbidden_topic() {
+    let _shared = share_machine();
+    let scene = Scene::start();
+    let user = scene.add_user("a", &RULES, &[], 0);
+    user.store(send(A_TOPIC, "KEYS=k", "mine"));
+    scene.wait_for_message(A_TOPIC);
+    let mut undecodable = send(B_TOPIC, "KEYS=k", "not compressed");
+    undecodable.ext.set("f", "1");
+    scene.root.store(undecodable);
+    scene.wait_for_message(B_TOPIC);
+    assert_eq!(user.get("/messages?key=k")["items"].as_array().unwrap().len(), 1);
+    let named = Attempt::http("GET", &format!("/messages?key=k&topic={B_TOPIC}"), &json!({}));
+    assert!(user.run(&named).bytes.starts_with(b"HTTP/1.1 403"));
 }
