@@ -19,7 +19,7 @@ use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
 use crate::group_cleaner::GroupCleaner;
 use crate::group_clock::GroupClock;
-use crate::limits::{Limits, SUBMIT_BATCH_BYTES};
+use crate::limits::{COPY_ROOM_BYTES, Limits, SUBMIT_BATCH_BYTES};
 use crate::locks::QueueLockManager;
 use crate::message_search::MessageSearch;
 use crate::offsets::PendingOffsets;
@@ -132,7 +132,7 @@ impl<C: Connection> Broker<C> {
             (&limits, env.threads.clone()),
         ));
         let half_message_limit = Arc::new(HalfMessageLimit::new(limits.pending_half_messages));
-        let bytes = (dynamic_config.clone(), entry_bytes);
+        let bytes = (dynamic_config.clone(), entry_bytes - COPY_ROOM_BYTES);
         let member = replica.group().clone();
         let waiting_room = Arc::new(WaitingRoom::new(move || member.feature_level()));
         let timers = Arc::new(WaitingTimers::new(
@@ -292,7 +292,20 @@ impl<C: Connection> Broker<C> {
     }
 
     async fn watch_tasks(&self) {
-        self.replica.tasks().run(|| self.replica.role().role == Role::Leader).await;
+        let tasks = self.replica.tasks();
+        let store = self.replica.store();
+        let update = || {
+            if self.replica.role().role != Role::Leader {
+                tasks.forget_leader_failures();
+            }
+            let dispatched = store.dispatched_physical_offset();
+            let last_segment = dispatched - dispatched % store.log().segment_bytes();
+            let expired = self.replica.state().expiry_offsets.log_expiry_offset();
+            tasks.observe(Task::Dispatch, dispatched..store.committed_end());
+            tasks.observe(Task::Checkpoints, store.checkpointed_physical_offset()..last_segment);
+            tasks.observe(Task::SegmentDeletion, store.min_physical_offset()..expired);
+        };
+        tasks.run(update).await;
     }
 
     async fn serve_pops(&self) {

@@ -141,6 +141,10 @@ pub const IN_FLIGHT_PER_QUEUE_MAX: usize = 100_000;
 pub const RECEIPTS_PER_COMMAND_MAX: usize = 1024;
 /// The command that ends a lease has at most this many bytes, with the names of a group and a retry topic.
 pub const LEASE_END_BYTES_MAX: usize = 576;
+/// A retry or dead letter may exceed the largest sent record by this much, for its topic and properties.
+pub const COPY_GROWTH_BYTES_MAX: usize = 1408;
+/// A sent record leaves this much of an entry free. So its copy fits with the end of a lease, or in a parcel.
+pub const COPY_ROOM_BYTES: usize = COPY_GROWTH_BYTES_MAX + 640;
 /// At most this many recalled messages wait for their due time. Each takes about 20 bytes of memory.
 pub const RECALLS_MAX: usize = 4_000_000;
 /// The broker yields to other connections after it has answered this many held pulls.

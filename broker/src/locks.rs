@@ -51,11 +51,20 @@ impl QueueLockManager {
     pub async fn lock(
         &self,
         holder: LockHolder<'_>,
-        queues: Vec<TopicQueue>,
+        mut queues: Vec<TopicQueue>,
     ) -> Result<Vec<TopicQueue>, Error> {
-        let lease_ms =
-            if holder.client_id == LOCK_HOLDER { i64::MAX } else { QUEUE_LOCK_LEASE.as_millis() as i64 };
-        self.change_locks(holder, queues, lease_ms).await
+        if holder.client_id == LOCK_HOLDER {
+            return self.change_locks(holder, queues, i64::MAX).await;
+        }
+        queues.retain(|queue| !self.is_popped_in_order(holder.group, queue));
+        self.change_locks(holder, queues, QUEUE_LOCK_LEASE.as_millis() as i64).await
+    }
+
+    /// Returns true while an orderly consumer that pops works on a message of the queue.
+    fn is_popped_in_order(&self, group: &str, (topic, queue_id): &TopicQueue) -> bool {
+        let leases = self.replica.state().pops.get(group, topic, *queue_id);
+        let Some(leases) = leases.filter(|leases| leases.is_orderly) else { return false };
+        self.replica.group().time_for_delayed_messages().is_none_or(|time| !leases.have_ended(&time))
     }
 
     /// Releases queue locks of this client. Locks of other clients do not change.

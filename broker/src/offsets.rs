@@ -155,10 +155,15 @@ impl PendingOffsets {
         queue_id: u32,
         offset: u64,
     ) -> Result<CommitOutcome, Error> {
-        if self.committed.get(group, topic, queue_id) <= Some(offset) {
+        if self.is_reset(group, topic, queue_id) {
+            return Ok(CommitOutcome::Ignored);
+        } else if self.readers.has_missed_reset(group, topic) {
+            let why = format!("{group} was reset in {topic}, and pops it: pull before the next commit");
+            return Err(Error::ChangeRejected(why));
+        } else if self.committed.get(group, topic, queue_id) <= Some(offset) {
             // The leader sees only the commits of a group that pulls from a follower.
             self.record_pull(group, topic, Duration::ZERO);
-        } else if self.readers.is_mixed(group, topic) && !self.is_reset(group, topic, queue_id) {
+        } else if self.readers.is_mixed(group, topic) {
             return Err(Error::ChangeRejected(format!(
                 "consumers of {group} that pop {topic} are beyond offset {offset}: reset the group to go back"
             )));
@@ -180,6 +185,7 @@ impl PendingOffsets {
         }
         if committed.is_none() {
             self.count_new_offset(&mut table)?;
+            self.readers.record(Protocol::Pull, group, topic, Duration::ZERO);
         }
         table.insert(group, topic, queue_id, offset);
         if table.len == 1 {

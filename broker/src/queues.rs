@@ -9,6 +9,7 @@ use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
 use crate::error::Error;
 use crate::offsets::NewGroupQueue;
 use crate::replica::Replica;
+use crate::retry_queues::is_retry_queue;
 use crate::state::OffsetCommit;
 
 /// Looks up queues, offsets and records in this member's store.
@@ -129,23 +130,14 @@ impl QueueLookup {
     }
 }
 
-/// Returns the message at a queue offset; `None` if it has expired or does not exist. May block on the disk.
-///
-/// # Errors
-/// The message is corrupt. It can be read again once it is repaired.
-pub(crate) fn message_at(
-    store: &Store,
-    topic: &str,
-    queue_id: u32,
-    offset: u64,
-) -> Result<Option<LogSlice>, StoreError> {
-    let queue = store
-        .queue(topic, queue_id)
-        .filter(|queue| (queue.min_offset()..queue.max_offset()).contains(&offset));
-    match queue.map(|queue| queue.try_read(offset, 1)).transpose()?.unwrap_or_default().first() {
-        Some(unit) => store.read_message(topic, queue_id, offset, unit.physical_offset),
-        None => Ok(None),
+/// Returns the offset to store for a consumer's commit. One beyond the end of a retry queue is from before
+/// the deletion of that queue, and would hide the next retries from the group's other consumers.
+pub fn offset_to_commit(store: &Store, topic: &str, queue_id: u32, offset: u64) -> u64 {
+    if !is_retry_queue(topic) || !store.has_dispatched_all() {
+        return offset;
     }
+    let stored = store.queue(topic, queue_id).map_or(0..0, |queue| queue.min_offset()..queue.max_offset());
+    if offset > stored.end { stored.start } else { offset }
 }
 
 /// Returns the store time of a message in ms since the epoch, or `None` if the log no longer holds it.

@@ -16,13 +16,27 @@ pub(crate) enum Protocol {
     Pop,
 }
 
-/// For each topic of one group, the times until which it counts as pulled and as popped.
 #[derive(Clone, Default)]
-pub(crate) struct GroupReads(HashMap<String, [Option<Instant>; 2]>);
+struct TopicReads {
+    /// The times until which the topic counts as pulled and as popped.
+    ends: [Option<Instant>; 2],
+    /// True if the group was reset while it pulled, and has not pulled since.
+    is_reset: bool,
+}
+
+impl TopicReads {
+    fn is_current(&self, protocol: Protocol) -> bool {
+        self.ends[protocol as usize] > Some(Instant::now())
+    }
+}
+
+/// The reads of one group, by topic.
+#[derive(Clone, Default)]
+pub(crate) struct GroupReads(HashMap<String, TopicReads>);
 
 impl GroupReads {
     pub(crate) fn has(&self, protocol: Protocol, topic: &str) -> bool {
-        self.0.get(topic).is_some_and(|ends| ends[protocol as usize].is_some())
+        self.0.get(topic).is_some_and(|reads| reads.ends[protocol as usize].is_some())
     }
 
     pub(crate) fn topics(&self) -> impl Iterator<Item = &str> {
@@ -39,18 +53,33 @@ impl Readers {
     pub(crate) fn record(&self, protocol: Protocol, group: &str, topic: &str, wait: Duration) {
         let end = Some(Instant::now() + wait.min(WAIT_MAX) + PAUSE_MAX);
         let mut groups = self.0.lock();
-        let ends = match groups.get_mut(group).and_then(|reads| reads.0.get_mut(topic)) {
-            Some(ends) => ends,
-            None => groups.entry(group.to_owned()).or_default().0.entry(topic.to_owned()).or_default(),
-        };
+        let TopicReads { ends, is_reset } =
+            match groups.get_mut(group).and_then(|reads| reads.0.get_mut(topic)) {
+                Some(reads) => reads,
+                None => groups.entry(group.to_owned()).or_default().0.entry(topic.to_owned()).or_default(),
+            };
         ends[protocol as usize] = end.max(ends[protocol as usize]);
+        *is_reset &= matches!(protocol, Protocol::Pop);
+    }
+
+    pub(crate) fn record_reset(&self, group: &str, topic: &str) {
+        if let Some(reads) = self.0.lock().get_mut(group).and_then(|reads| reads.0.get_mut(topic)) {
+            reads.is_reset |= reads.is_current(Protocol::Pull);
+        }
+    }
+
+    /// Returns true if pops have taken up a reset of which the consumers that pull have not heard.
+    pub(crate) fn has_missed_reset(&self, group: &str, topic: &str) -> bool {
+        self.is(group, topic, |reads| reads.is_reset && reads.is_current(Protocol::Pop))
+    }
+
+    fn is(&self, group: &str, topic: &str, test: impl FnOnce(&TopicReads) -> bool) -> bool {
+        self.0.lock().get(group).and_then(|reads| reads.0.get(topic)).is_some_and(test)
     }
 
     /// Returns true if a group pulls and pops a topic at the same time, as it does while its clients change.
     pub(crate) fn is_mixed(&self, group: &str, topic: &str) -> bool {
-        let groups = self.0.lock();
-        let ends = groups.get(group).and_then(|reads| reads.0.get(topic));
-        ends.is_some_and(|ends| ends.iter().all(|end| *end > Some(Instant::now())))
+        self.is(group, topic, |reads| reads.is_current(Protocol::Pull) && reads.is_current(Protocol::Pop))
     }
 
     pub(crate) fn forget(&self, group: &str, topic: &str) {
@@ -62,7 +91,7 @@ impl Readers {
         let now = Instant::now();
         let mut groups = self.0.lock();
         groups.retain(|_, reads| {
-            reads.0.retain(|_, ends| {
+            reads.0.retain(|_, TopicReads { ends, .. }| {
                 *ends = ends.map(|end| end.filter(|end| now < *end));
                 *ends != [None; 2]
             });

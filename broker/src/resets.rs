@@ -162,6 +162,7 @@ impl OffsetResetter {
                 )
                 .await?;
             self.offsets.discard(&batch);
+            batch.iter().for_each(|reset| self.offsets.readers.record_reset(group, &reset.topic));
             self.retries.forget_void_leases(term, group).await?;
             let reset = batch.iter().map(|reset| (reset.group.as_str(), reset.topic.as_str()));
             let reset = reset.collect();

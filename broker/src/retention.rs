@@ -70,8 +70,6 @@ const FREED_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const TOPICS_PER_CHANGE_MAX: usize = 200;
 /// The next scan waits this long for each pending message that it will probably read in vain again.
 const PAUSE_PER_KEPT_MESSAGE: Duration = Duration::from_micros(5);
-/// A recall that is due within this time stays, as the delivery may have cached its message.
-const KEPT_RECALLS_MS: i64 = 3_600_000;
 const RECALLS_PER_CHANGE_MAX: usize = 2048;
 /// Messages that expired unconsumed are counted for at most this many pairs of consumer group and topic.
 const UNCONSUMED_LOSSES_MAX: usize = 1024;
@@ -321,11 +319,14 @@ impl Retention {
             }
             outcome = self.expire_segments(mandate, step, open).await;
             task.advance();
+            if self.dynamic_config.version() != mandate.version {
+                break;
+            }
             if outcome.is_err() {
                 let expired = self.replica.state().expiry_offsets.log_expiry_offset();
                 let is_freeing = expired > self.replica.store().min_physical_offset();
                 // The free space is measured a moment after a deletion, so only a scan that frees nothing tells.
-                let until_leader_acts = !is_freeing && at == 0 && !self.has_space_to_carry(step);
+                let until_leader_acts = !is_freeing && at == 0 && !step.fits(self.replica.store());
                 hold = step.hold.clone().map(|own| RetentionHold { until_leader_acts, ..own });
                 break;
             }
@@ -351,7 +352,7 @@ impl Retention {
         let Mandate { term, .. } = mandate;
         let end = step.end;
         self.wait_for_freed_space().await;
-        if !self.has_space_to_carry(step) {
+        if !step.fits(self.replica.store()) {
             let why = format!("the disk has no space to carry {} bytes of pending messages", step.cost);
             return Err(LimitReached::Log(why).into());
         }
@@ -382,11 +383,6 @@ impl Retention {
         self.forget_recalls(term, recalled).await
     }
 
-    /// Copies of only a part would free nothing. The store allows for twice the bytes that it is given.
-    fn has_space_to_carry(&self, step: &ExpiryStep) -> bool {
-        step.cost == 0 || self.replica.store().has_space_for(step.cost / 2)
-    }
-
     /// While the disks are full, waits a moment for the deletion of the segments that have expired.
     async fn wait_for_freed_space(&self) {
         let expired = self.replica.state().expiry_offsets.log_expiry_offset();
@@ -399,11 +395,10 @@ impl Retention {
         }
     }
 
-    async fn forget_recalls(&self, term: u64, mut recalls: Vec<Recall>) -> Result<(), Error> {
-        let group = self.replica.group();
-        let time = group.time().filter(|_| group.feature_level() >= CARRY_FEATURE_LEVEL);
-        let kept_ms = time.map_or(i64::MAX, |time| time.now_ms().saturating_add(KEPT_RECALLS_MS));
-        recalls.retain(|recall| recall.due_ms > kept_ms);
+    async fn forget_recalls(&self, term: u64, recalls: Vec<Recall>) -> Result<(), Error> {
+        if self.replica.group().feature_level() < CARRY_FEATURE_LEVEL {
+            return Ok(());
+        }
         for recalls in recalls.chunks(RECALLS_PER_CHANGE_MAX) {
             let change = Change::new::<Carried>(&CarryCommand::ForgetRecalls(recalls.to_vec()))?;
             self.replica.propose_for(Purpose::Consumption, term, change).await?;

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,9 @@ pub(crate) enum Task {
     Retention,
     UnusedGroups,
     SystemTopics,
+    Dispatch,
+    Checkpoints,
+    SegmentDeletion,
 }
 
 impl Task {
@@ -53,6 +57,9 @@ impl Task {
             Self::Retention => ("retention", "expired messages are not deleted"),
             Self::UnusedGroups => ("unused-groups", "unused consumer groups are not deleted"),
             Self::SystemTopics => ("system-topics", "system topics are missing"),
+            Self::Dispatch => ("dispatch", "new messages cannot be read on this node"),
+            Self::Checkpoints => ("checkpoints", "new segments cannot expire, and a start takes longer"),
+            Self::SegmentDeletion => ("segment-deletion", "expired segments stay on this node's disk"),
         }
     }
 
@@ -61,7 +68,9 @@ impl Task {
             Self::LeaseExpiry | Self::Retries | Self::SystemTopics => {
                 "Raise the limit that is named, or free disk space. For another cause, move the leadership."
             }
-            Self::TimerIndex => "Check the node's disk, and start all members so that they repair its log.",
+            Self::TimerIndex | Self::Dispatch => {
+                "Check the node's disk, and start all members so that they repair its log."
+            }
             _ => "Free disk space if it is short. Otherwise move the leadership, and check the node's disk.",
         }
     }
@@ -83,6 +92,8 @@ struct TaskState {
     has_step_failed: bool,
     /// The time of the first failure since the last progress, and the cause of the latest.
     failure: Option<(Duration, String)>,
+    /// The physical offset that an [observed](TaskMonitor::observe) task has reached.
+    position: u64,
 }
 
 impl TaskState {
@@ -155,6 +166,15 @@ impl TaskMonitor {
         drop(self.begin(task));
     }
 
+    /// Watches a task of the store, which reports no steps. It hangs while it stays at the start of `work`.
+    pub(crate) fn observe(&self, task: Task, work: Range<u64>) {
+        let mut states = self.states.lock();
+        let state = states.entry(task).or_default();
+        let has_moved = std::mem::replace(&mut state.position, work.start) != work.start;
+        let since = state.step_began.filter(|_| !has_moved).unwrap_or_else(|| self.clock.monotonic());
+        state.step_began = (!work.is_empty()).then_some(since);
+    }
+
     /// Returns for how long each task is stalled; zero for a healthy one.
     pub fn stall_times(&self) -> BTreeMap<&'static str, Duration> {
         let mut times = BTreeMap::new();
@@ -184,20 +204,18 @@ impl TaskMonitor {
     }
 
     /// Forgets the failures of the tasks that only a leader runs.
-    fn forget_leader_failures(&self) {
+    pub(crate) fn forget_leader_failures(&self) {
         for (task, state) in self.states.lock().iter_mut() {
             state.failure.take_if(|_| !matches!(task, Task::TimerIndex | Task::Transactions));
         }
     }
 
-    /// Logs each stall when it begins and when it ends. Runs until the task is dropped.
-    pub(crate) async fn run(&self, is_leader: impl Fn() -> bool) {
+    /// Logs each stall when it begins and when it ends, after a call of `update`. Runs until the task is dropped.
+    pub(crate) async fn run(&self, update: impl Fn()) {
         let mut logged = BTreeSet::new();
         loop {
             tokio::time::sleep(self.clock.until_next_tick(STALL_CHECK_INTERVAL)).await;
-            if !is_leader() {
-                self.forget_leader_failures();
-            }
+            update();
             let mut earlier = std::mem::take(&mut logged);
             for Stall { task, effect, cause, .. } in self.stalls() {
                 if !earlier.remove(&task) {
@@ -243,6 +261,17 @@ mod tests {
         assert_eq!(tasks.stall_times()["delay-levels"], STALL_TIME);
         drop(tasks.begin(Task::DelayLevel(1)));
         assert_eq!(tasks.stall_times()["delay-levels"], Duration::ZERO);
+    }
+
+    #[test]
+    fn observed_task_is_stalled_while_it_has_work_and_stays_in_place() {
+        let clock = Arc::new(ManualClock::default());
+        let tasks = TaskMonitor::new(clock.clone());
+        for (work, stalls) in [(0..0, 0), (0..5, 0), (0..9, 1), (1..9, 0), (9..9, 0), (9..9, 0)] {
+            *clock.0.lock() += STALL_TIME;
+            tasks.observe(Task::Dispatch, work.clone());
+            assert_eq!(tasks.stalls().len(), stalls, "{work:?}");
+        }
     }
 
     #[test]

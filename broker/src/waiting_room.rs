@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use raftmq_raft::FeatureLevel;
+use raftmq_raft::{FIRST_LEVEL, FeatureLevel};
 
 use crate::error::{Error, LimitReached};
 use crate::limits::INDEXED_DELAY_MAX;
@@ -38,9 +38,10 @@ impl WaitingRoom {
         }
     }
 
-    /// Returns the longest delay. It stays that of earlier releases while a member may still run one.
+    /// Returns the longest delay. It stays that of earlier releases until an upgrade is finished.
     pub fn delay_max(&self, setting: Duration) -> Duration {
-        if (self.feature_level)() >= CARRY_FEATURE_LEVEL { setting } else { setting.min(INDEXED_DELAY_MAX) }
+        let is_upgrading = (FIRST_LEVEL + 1..CARRY_FEATURE_LEVEL).contains(&(self.feature_level)());
+        if is_upgrading { setting.min(INDEXED_DELAY_MAX) } else { setting }
     }
 }
 
@@ -77,5 +78,6 @@ mod tests {
     fn long_delays_wait_for_the_end_of_an_upgrade() {
         let delay_max = |level| WaitingRoom::new(move || level).delay_max(2 * INDEXED_DELAY_MAX);
         assert_eq!([6, 7].map(delay_max), [INDEXED_DELAY_MAX, 2 * INDEXED_DELAY_MAX]);
+        assert_eq!(delay_max(FIRST_LEVEL), 2 * INDEXED_DELAY_MAX, "a new group has no upgrade to finish");
     }
 }

@@ -215,6 +215,16 @@ impl WaitingTimers {
         Ok(found.into_values().collect())
     }
 
+    /// Returns a time before which none of the messages below an offset is due, leaving out those before
+    /// `due_ms`; `None` if there are no such messages. May block on the disk.
+    pub(crate) fn next_due_ms(&self, due_ms: i64, below_offset: u64) -> Result<Option<i64>, StoreError> {
+        self.summarise(below_offset, RECOUNTED_BLOCKS)?;
+        let indexed = self.index.next_slot_ms(due_ms);
+        let summaries = self.summaries.lock();
+        let unread = (summaries.end < below_offset).then_some(due_ms);
+        Ok(summaries.blocks.values().map(|block| block.first.0).chain(indexed).chain(unread).min())
+    }
+
     /// Updates a bounded number of summaries, and returns the size of their messages. May block on the disk.
     pub(crate) fn count_bytes(&self) -> Result<u64, StoreError> {
         self.summarise(self.queue().unexpired().end, COUNTED_BLOCKS_MAX)?;

@@ -6,16 +6,13 @@
 use std::ops::Range;
 
 use raftmq_message::RecordView;
-use raftmq_message::topic::{PARCEL_TOPIC, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
+use raftmq_message::topic::{PARCEL_TOPIC, WAITING_TOPICS};
 use raftmq_store::{LogSlice, Store, StoreError};
 
 pub use crate::parcel::Place;
 use crate::parcel::{self, PARCEL_MESSAGES_MAX};
 use crate::replica::Replica;
 use crate::state::{Carried, Parcel, State};
-
-/// In these topics a message never becomes pending again, so their parcels do not overlap.
-pub(crate) const WAITING_TOPICS: [&str; 3] = [SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC];
 
 #[derive(Clone, Copy)]
 pub struct WholeQueue<'a> {
@@ -48,7 +45,8 @@ impl<'a> WholeQueue<'a> {
         Ok(Some((from..u64::MAX).zip(units?).map(|(offset, unit)| Place::of_unit(offset, unit)).collect()))
     }
 
-    fn unexpired_message(&self, offset: u64) -> Result<Option<LogSlice>, StoreError> {
+    /// Returns the record at a queue offset; `None` if it has expired or does not exist.
+    pub(crate) fn unexpired_message(&self, offset: u64) -> Result<Option<LogSlice>, StoreError> {
         let place = self.unexpired_places(offset, 1)?.and_then(|mut places| places.pop());
         let Some(place) = place else { return Ok(None) };
         self.store.read_message(self.topic, self.queue_id, offset, place.physical_offset)
@@ -145,6 +143,7 @@ impl<'a> WholeQueue<'a> {
         parcels: &'p [Parcel],
         is_before: impl Fn(&Parcel) -> bool,
     ) -> impl Iterator<Item = &'p Parcel> {
+        // A message never waits again in these topics, so their parcels do not overlap.
         let first =
             if WAITING_TOPICS.contains(&self.topic) { parcels.partition_point(&is_before) } else { 0 };
         parcels[first..].iter().filter(move |parcel| !is_before(parcel))

@@ -260,7 +260,7 @@ mod tests {
                 replica.state().clone(),
                 Views::new(&OpenFiles::for_world(&world), dir.path(), DedupWindow::default()).timers,
             )),
-            redelivery: Redelivery { store_host: ([127, 0, 0, 1], 1).into() },
+            redelivery: Redelivery { topics: None, store_host: ([127, 0, 0, 1], 1).into() },
             bytes: 1 << 16,
             clock: GroupClock::new(replica.group().clone()),
             threads: world.threads,

@@ -15,6 +15,7 @@ use crate::parcel::Place;
 const TIMER_SLOT_MS: i64 = 60_000;
 
 pub(super) const REDELIVERY: Redelivery = Redelivery {
+    topics: None,
     store_host: std::net::SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1),
 };
 
@@ -162,6 +163,11 @@ impl DelayedMessageSource for MemoryLog {
                 && entry.queue_offset < below_offset
         };
         Ok(self.indexed_timers().filter(wanted).take(max).copied().collect())
+    }
+
+    fn next_timer_ms(&self, due_ms: i64, _: u64) -> Result<Option<i64>, StoreError> {
+        let next = self.indexed_timers().find(|entry| entry.due_ms >= slot_start_ms(due_ms));
+        Ok(next.map(|entry| slot_start_ms(entry.due_ms)))
     }
 }
 

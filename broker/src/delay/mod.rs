@@ -75,11 +75,12 @@ impl DelayDelivery {
         entry_bytes: usize,
         env: &BrokerEnv,
     ) -> Self {
+        let topics = replica.state().topics.clone();
         let driver = DeliveryDriver {
             clock: GroupClock::new(replica.group().clone()),
             replica,
             timers,
-            redelivery: Redelivery { store_host },
+            redelivery: Redelivery { store_host, topics: Some(topics) },
             // A full follower has no space for an entry that fills a small segment.
             bytes: SUBMIT_BATCH_BYTES.min(entry_bytes / 4).saturating_sub(DELAY_PROGRESS_BYTES_MAX),
             threads: env.threads.clone(),

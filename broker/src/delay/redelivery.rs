@@ -4,12 +4,15 @@
 //! including those that requested the delay.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_message::{BuildError, RecordError, RecordParts, RecordView};
 use raftmq_store::{QUEUE_ID_MAX, check_topic};
+
+use crate::state::Topics;
 
 /// The reasons for which a message cannot be delivered.
 #[derive(Debug, thiserror::Error)]
@@ -27,10 +30,12 @@ pub(super) enum RedeliveryError {
 }
 
 /// Encodes the records of delivered messages.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Redelivery {
     /// The address of this broker.
     pub(super) store_host: SocketAddr,
+    /// `None` keeps every message in the queue that it names.
+    pub(super) topics: Option<Arc<Topics>>,
 }
 
 impl Redelivery {
@@ -42,9 +47,11 @@ impl Redelivery {
         bytes_max: usize,
         out: &mut BytesMut,
     ) -> Result<bool, RedeliveryError> {
+        let topic = real_topic(delayed)?;
+        let named = destination_queue_id(delayed)?;
         let parts = RecordParts {
-            topic: real_topic(delayed)?,
-            queue_id: destination_queue_id(delayed)?,
+            topic,
+            queue_id: self.topics.as_ref().map_or(named, |topics| topics.remaining_queue(topic, named)),
             flag: delayed.flag(),
             sys_flag: delayed.sys_flag(),
             born_timestamp_ms: delayed.born_timestamp_ms(),
@@ -89,7 +96,7 @@ mod tests {
     fn redeliver(properties: &str) -> Result<Vec<u8>, RedeliveryError> {
         let record = delayed_record(SCHEDULE_TOPIC, 1, properties);
         let mut out = BytesMut::new();
-        let redelivery = Redelivery { store_host: "10.0.0.9:10911".parse().unwrap() };
+        let redelivery = Redelivery { topics: None, store_host: "10.0.0.9:10911".parse().unwrap() };
         assert!(redelivery.encode_record(&RecordView::parse(&record).unwrap(), 1000, &mut out)?);
         let len = out.len();
         assert!(!redelivery.encode_record(&RecordView::parse(&record).unwrap(), len - 1, &mut out)?);

@@ -12,6 +12,7 @@ use crate::whole_queue::{Place, WholeQueue};
 use bytes::BytesMut;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
+use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_store::{LogSlice, Store, StoreError, TimerEntry};
 
 use super::redelivery::{Redelivery, RedeliveryError};
@@ -93,6 +94,8 @@ pub(super) trait DelayedMessageSource {
         below_offset: u64,
         max: usize,
     ) -> Result<Vec<TimerEntry>, StoreError>;
+    /// See [`WaitingTimers::next_due_ms`].
+    fn next_timer_ms(&self, due_ms: i64, below_offset: u64) -> Result<Option<i64>, StoreError>;
     fn is_recalled(&self, message: Recall) -> bool;
     /// Returns true for a retry that an operator has skipped, or whose deleted group's topic is now another's.
     fn is_cancelled(&self, _message: &raftmq_message::RecordView<'_>) -> bool {
@@ -151,8 +154,15 @@ impl DelayedMessageSource for StoreSource<'_> {
         self.timers.read_due(after, until_ms, below_offset, max)
     }
 
+    fn next_timer_ms(&self, due_ms: i64, below_offset: u64) -> Result<Option<i64>, StoreError> {
+        self.timers.next_due_ms(due_ms, below_offset)
+    }
+
+    /// A recall is forgotten once its message has expired without being carried.
     fn is_recalled(&self, message: Recall) -> bool {
+        let queue = WholeQueue::of(self.store, self.state, TIMER_TOPIC, 0);
         self.state.recalls.has(message)
+            || message.offset < queue.unexpired().start && matches!(queue.place_at(message.offset), Ok(None))
     }
 
     fn is_cancelled(&self, message: &raftmq_message::RecordView<'_>) -> bool {

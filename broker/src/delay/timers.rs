@@ -48,6 +48,8 @@ const SCAN_BATCH_UNITS: usize = 4096;
 const CACHED_DUE_RANGE_MS: i64 = 10_000;
 /// The cache is refilled when its horizon is less than this far ahead of the current time.
 const CACHE_REFILL_MARGIN_MS: i64 = 1_000;
+/// A key that sorts after the keys of all timer messages.
+const TIMER_KEY_MAX: TimerKey = (i64::MAX, u64::MAX);
 
 /// The delivery schedule of all timer messages.
 #[derive(Debug)]
@@ -137,6 +139,11 @@ impl TimerSchedule {
             && self.due_soon.len() <= self.due_soon_max / 2
         {
             let until_ms = now_ms.saturating_add(CACHED_DUE_RANGE_MS);
+            let next_ms = source.next_timer_ms(self.horizon.0, self.scanned)?;
+            if next_ms.is_none_or(|next_ms| next_ms > until_ms) {
+                self.horizon = next_ms.map_or(TIMER_KEY_MAX, |next_ms| (next_ms - 1, u64::MAX));
+                break;
+            }
             let count_max = self.due_soon_max - self.due_soon.len();
             let found = source.timers_due(self.horizon, until_ms, self.scanned, count_max)?;
             self.horizon = match found.last() {
@@ -154,7 +161,8 @@ impl TimerSchedule {
         let next = self.due_soon.first_key_value().map(|((due_ms, _), _)| *due_ms);
         let next_late = self.late.first_key_value().map(|(_, late)| late.due_ms);
         // A cache that is more than half full is not refilled, so there is no need to wake up for a refill.
-        let may_advance_horizon = self.due_soon.len() <= self.due_soon_max / 2;
+        let may_advance_horizon =
+            self.horizon != TIMER_KEY_MAX && self.due_soon.len() <= self.due_soon_max / 2;
         let horizon_check_ms =
             may_advance_horizon.then(|| self.horizon.0.saturating_sub(CACHE_REFILL_MARGIN_MS - 1));
         WaitCondition {

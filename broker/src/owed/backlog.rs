@@ -7,7 +7,6 @@ use raftmq_message::RecordView;
 use raftmq_message::topic::retry_topic;
 use raftmq_store::{ConsumeQueue, Unit};
 
-use crate::queues::message_at;
 use crate::replica::Replica;
 use crate::retry_queues::{addressee, is_retry_queue_of, is_shared};
 use crate::state::QueueLeases;
@@ -49,8 +48,9 @@ impl Backlog {
         let first = committed.unwrap_or(0).max(min_offset).min(max_offset);
         let leases = replica.state().pops.get(group, topic, queue_id);
         let next = leases.as_ref().map_or(first, |leases| leases.next.clamp(first, max_offset));
+        let whole = WholeQueue::new(replica, topic, queue_id);
         let is_foreign = |offset: &u64| {
-            let Ok(Some(slice)) = message_at(replica.store(), topic, queue_id, *offset) else { return false };
+            let Ok(Some(slice)) = whole.unexpired_message(*offset) else { return false };
             RecordView::parse(&slice).is_ok_and(|record| addressee(&record) != Some(group))
         };
         let mut foreign = Vec::new();
@@ -60,7 +60,7 @@ impl Backlog {
         let is_carried = leases.as_ref().is_some_and(|leases| !leases.is_orderly);
         let leased_from = committed.filter(|_| is_carried).unwrap_or(first);
         let oldest = leases.as_ref().filter(|_| leased_from < min_offset).and_then(|leases| leases.first());
-        let place = oldest.and_then(|at| WholeQueue::new(replica, topic, queue_id).place_at(at).ok()?);
+        let place = oldest.and_then(|at| whole.place_at(at).ok()?);
         let first_carried =
             place.map(|own| Unit { physical_offset: own.physical_offset, size: own.size, tags_code: 0 });
         Self {

@@ -15,11 +15,11 @@ use crate::config_manager::ConfigManager;
 use crate::error::Error;
 use crate::limits::{LEASE_END_BYTES_MAX, SUBMIT_BATCH_BYTES};
 use crate::offsets::PendingOffsets;
-use crate::queues::message_at;
 use crate::replica::{Replica, TermEntry};
 use crate::retry_queues::{Pair, addressee, is_retry_queue};
 use crate::send::{FailedDelivery, SendEncoder};
 use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
+use crate::whole_queue::WholeQueue;
 
 /// One entry moves at most this many messages.
 const MOVED_PER_ENTRY_MAX: usize = 1024;
@@ -132,7 +132,8 @@ impl Retries {
         offset: u64,
         read: impl FnOnce(&RecordView<'_>) -> Option<T>,
     ) -> Result<Option<T>, Error> {
-        let slice = message_at(self.replica.store(), &queue.topic, queue.queue_id, offset)
+        let slice = WholeQueue::new(&self.replica, &queue.topic, queue.queue_id)
+            .unexpired_message(offset)
             .map_err(|error| Error::Store(error.to_string()))?;
         let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
         Ok(record.filter(|record| addressee(record) == Some(&queue.group)).as_ref().and_then(read))

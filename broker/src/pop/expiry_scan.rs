@@ -11,7 +11,6 @@ use raftmq_world::Mutation;
 use super::confirmations::Confirmations;
 use super::request::FREE_INTERRUPTIONS_MAX;
 use crate::owed::Retries;
-use crate::queues::message_at;
 use crate::replica::Replica;
 use crate::retry_queues::{Pair, popped_topic};
 use crate::send::{FailedDelivery, MessageCopy};
@@ -130,11 +129,12 @@ impl Ended {
             return Ok(None);
         };
         let leases = replica.state().pops.get(group, topic, *queue_id);
+        let queue = WholeQueue::new(replica, topic, *queue_id);
         // An orderly queue's message is reported when it expires, even if it is carried for another group.
         let slice = if leases.is_some_and(|leases| leases.is_orderly) {
-            message_at(replica.store(), topic, *queue_id, self.offset)?
+            queue.unexpired_message(self.offset)?
         } else {
-            WholeQueue::new(replica, topic, *queue_id).message_at(self.offset)?
+            queue.message_at(self.offset)?
         };
         let Some(record) = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok()) else {
             tracing::warn!(

@@ -37,6 +37,8 @@ const QUEUE_COST: usize = 64;
 /// A command has at most this many bytes besides its names, and at most `NUMBER_BYTES` for each number in its list.
 const COMMAND_BYTES: usize = 96;
 const NUMBER_BYTES: usize = 9;
+/// A subscription's messages in flight may take this much of the leader's disk.
+const IN_FLIGHT_DISK_PERCENT: u64 = 10;
 
 /// The parts of the broker that a plan reads.
 pub(super) struct PlanSources {
@@ -297,7 +299,14 @@ impl<'a> SubscriptionPlan<'a> {
             // No orderly consumer will take these messages again, so they have to become retries.
             self.round.push(PopCommand::pass(self.queue_of(source), from..from, false));
         }
+        let is_complete = self.sources.replica.store().has_dispatched_all();
         let (min, max) = self.sources.queues.offset_bounds(&topic.name, source.1);
+        if from > max && is_complete && leases.is_none() {
+            // Such an offset is from a deleted or lost queue, so it says nothing about this one.
+            self.round.push(PopCommand::pass(self.queue_of(source), from..min, receive.is_orderly));
+            self.cursors.insert(source, min);
+            self.has_more = true;
+        }
         if from >= max {
             return Ok(());
         }
@@ -323,6 +332,11 @@ impl<'a> SubscriptionPlan<'a> {
         let Some((found, records)) = searched else { return Ok(()) };
         let parsed = records.iter().flat_map(|run| RecordIter::new(run).flatten());
         let offsets: Vec<_> = parsed.map(|record| record.queue_offset().cast_unsigned()).collect();
+        let message_bytes = records.iter().map(|run| run.len()).sum::<usize>() / offsets.len().max(1);
+        if leases.is_some_and(|leases| !self.may_hold_more(topic, &leases, message_bytes)) {
+            self.looks_again = true;
+            return Ok(());
+        }
         let (queue, to) = (self.queue_of(source), found.next_offset.cast_unsigned());
         let messages: Vec<_> = offsets.iter().map(|offset| (*offset, 0)).collect();
         if receive.is_orderly {
@@ -335,6 +349,21 @@ impl<'a> SubscriptionPlan<'a> {
         collection.planned.0.rest += max.saturating_sub(to);
         collection.add(command, PoppedBatch { is_retry: source.0, queue_id: source.1, messages, records });
         Ok(())
+    }
+
+    /// Returns false if the disk could not carry more messages in flight, which would then keep their segment
+    /// for good. Each queue may have one full answer anyway, so that no group stops another.
+    fn may_hold_more(&self, topic: &Topic, leases: &QueueLeases, message_bytes: usize) -> bool {
+        let queue_bytes = leases.count() * message_bytes;
+        if queue_bytes < PULL_BYTES_MAX {
+            return true;
+        }
+        let store = self.sources.replica.store();
+        let Some((disk, spare)) = store.disk_state().zip(store.spare_bytes()) else { return true };
+        let all_bytes = (self.sources.replica.state().pops.count() * message_bytes) as u64;
+        let topic_bytes = all_bytes.min(queue_bytes as u64 * u64::from(topic.read_queues));
+        2 * all_bytes.min(store.log().segment_bytes()) < spare
+            && topic_bytes < disk.log_bytes.saturating_add(disk.usage.free) / 100 * IN_FLIGHT_DISK_PERCENT
     }
 
     /// Begins all queues of a topic in which the group has no offset, and returns the offset in `source`. Beginning only that
@@ -372,8 +401,8 @@ impl<'a> SubscriptionPlan<'a> {
     fn may_redeliver(&self, collection: &Collection<'_>, source: Source, leases: &QueueLeases) -> bool {
         let Some(head) = leases.messages_from(0).next().filter(|_| leases.is_orderly) else { return false };
         let have_ended = || {
-            let Some(time) = self.sources.replica.group().time_for_delayed_messages() else { return false };
-            leases.leases().all(|lease| lease.terms.has_ended(time.counted_from_ms(lease.terms.since_ms)))
+            let time = self.sources.replica.group().time_for_delayed_messages();
+            time.is_some_and(|time| leases.have_ended(&time))
         };
         let has_attempts = || {
             i64::from(head.1.deliveries) <= i64::from(collection.retries_max.max(0))

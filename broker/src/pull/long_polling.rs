@@ -34,6 +34,7 @@ use crate::limits::{
     PULL_DISK_THREADS_MAX, PULL_HOLD_MAX, PULL_REDIRECT_DELAY_MAX,
 };
 use crate::offsets::PendingOffsets;
+use crate::queues::offset_to_commit;
 use crate::replica::{ReadRole, Replica};
 use crate::state::SubscriptionGroup;
 use crate::tasks::Task;
@@ -335,6 +336,7 @@ impl PullService {
             return Ok(());
         };
         let (group, topic) = (&pull.group.name, pull.topic);
+        let offset = offset_to_commit(self.validator.replica.store(), topic, queue_id, offset);
         if self.offsets.get(group, topic, queue_id).is_none_or(|committed| committed < offset) {
             validate_group(group)?;
             // If the commit fails because there are too many offsets, the client repeats it with its next pull.

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, TRANS_OP_HALF_TOPIC};
+use raftmq_message::topic::{
+    SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, TRANS_OP_HALF_TOPIC, WAITING_TOPICS,
+};
 use raftmq_store::StoreError;
 
 use super::needed_messages::physical_offset_of;
@@ -13,7 +15,7 @@ use crate::replica::Replica;
 use crate::state::{Parcel, QueueName, Recall};
 use crate::transactions::OpenTransactions;
 use crate::waiting_timers::{is_waiting, recall_of};
-use crate::whole_queue::{WAITING_TOPICS, WholeQueue};
+use crate::whole_queue::WholeQueue;
 
 /// Tells which messages of a queue are pending.
 enum Rule {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_raft::GroupTime;
-use raftmq_store::{Boundary, StoreError};
+use raftmq_store::{Boundary, Store, StoreError};
 
 use super::carrier::{PARCEL_OVERHEAD_BYTES, cost_of, parcel_bytes};
 use super::full_disks::FullDisk;
@@ -56,6 +56,14 @@ pub(super) struct ExpiryStep {
     messages: u32,
     /// The first of the pending messages.
     pub(super) hold: Option<RetentionHold>,
+}
+
+impl ExpiryStep {
+    /// Returns true if the disk has space for all copies, as a part would free nothing.
+    pub(super) fn fits(&self, store: &Store) -> bool {
+        // The store allows for twice the bytes that it is given.
+        self.cost == 0 || store.has_space_for(self.cost / 2)
+    }
 }
 
 /// A segment that expires unless some of its messages are still needed.
@@ -110,8 +118,8 @@ impl RetentionScan {
         }
         let kept = segments.split_off(freed);
         if let Some(hold) = kept.first().and_then(|segment| segment.hold.clone()) {
-            let can_carry = self.replica.group().feature_level() >= CARRY_FEATURE_LEVEL
-                && store.has_space_for(kept[0].cost / 2);
+            let can_carry =
+                self.replica.group().feature_level() >= CARRY_FEATURE_LEVEL && kept[0].fits(store);
             decision.hold = Some(RetentionHold { until_leader_acts: !can_carry, ..hold });
             decision.forced_by = None;
             decision.kept_messages = kept.iter().map(|segment| segment.messages).fold(0, u32::saturating_add);

@@ -14,7 +14,7 @@ pub(super) fn is_broker_property(name: &str, topic: &str) -> bool {
         // These say where and when a waiting message is delivered.
         names::REAL_TOPIC | names::REAL_QID | names::TIMER_OUT_MS | names::TIMER_ENQUEUE_MS => true,
         // These select the group that gets a retry, and the deliveries that count as attempts.
-        names::ORIGIN_GROUP | super::send_back::INTERRUPTED_DELIVERIES => true,
+        names::ORIGIN_GROUP | names::INTERRUPTED_DELIVERIES => true,
         // A consumer would acknowledge with this receipt instead of the one that it gets.
         names::POP_CK => true,
         // This marks a dead letter as resent, so that an operator's next resend skips it.

@@ -5,13 +5,10 @@ use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::dlq_topic;
 
-use super::records::{RecordBuffer, SendSettings, check_entry_size};
+use super::records::{RecordBuffer, SendSettings};
 use super::redirect::Redirect;
-use super::send_back::{
-    INTERRUPTED_DELIVERIES, append_message_copy, dead_letter_redirect, properties_with_origin,
-};
+use super::send_back::{append_message_copy, dead_letter_redirect, properties_with_origin};
 use crate::error::Error;
-use crate::limits::LEASE_END_BYTES_MAX;
 
 /// The history of a message that a group has not consumed.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +30,8 @@ pub(crate) struct MessageCopy {
 impl<'a> FailedDelivery<'a> {
     /// Returns the history that a message in a retry queue states.
     pub(crate) fn of_retry(group: &'a str, record: &RecordView<'_>) -> Self {
-        let interruptions = record.property(INTERRUPTED_DELIVERIES).and_then(|count| count.parse().ok());
+        let interruptions =
+            record.property(names::INTERRUPTED_DELIVERIES).and_then(|count| count.parse().ok());
         Self {
             group,
             attempts: record.reconsume_times(),
@@ -67,7 +65,7 @@ impl<'a> FailedDelivery<'a> {
         let interruptions = (self.interruptions > 0).then(|| self.interruptions.to_string());
         let mut added = vec![(names::ORIGIN_GROUP, self.group)];
         added.extend(first_pop.as_deref().map(|ms| (names::FIRST_POP_TIME, ms)));
-        added.extend(interruptions.as_deref().map(|count| (INTERRUPTED_DELIVERIES, count)));
+        added.extend(interruptions.as_deref().map(|count| (names::INTERRUPTED_DELIVERIES, count)));
         properties_with_origin(record, &added)
     }
 
@@ -79,7 +77,6 @@ impl<'a> FailedDelivery<'a> {
     ) -> Result<MessageCopy, Error> {
         let mut out = RecordBuffer::default();
         append_message_copy(settings, &redirect, (record, self.attempts), &mut out)?;
-        check_entry_size(settings, out.bytes.len() + LEASE_END_BYTES_MAX)?;
         Ok(MessageCopy { topic: redirect.topic.into(), record: out.bytes })
     }
 }

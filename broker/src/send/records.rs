@@ -46,7 +46,7 @@ pub struct SendSettings {
 }
 
 impl SendSettings {
-    /// `entry_bytes` is the largest payload of a log entry, in bytes.
+    /// `entry_bytes` is the largest size of a send's records, in bytes.
     pub fn new(
         cluster: &str,
         store_host: SocketAddr,

@@ -19,6 +19,7 @@ use super::records::{
 };
 use super::redirect::{self, Redirect};
 use crate::error::Error;
+use crate::limits::COPY_GROWTH_BYTES_MAX;
 use crate::perm;
 use crate::replica::Replica;
 use crate::state::{State, SubscriptionGroup};
@@ -27,8 +28,6 @@ use crate::whole_queue::record_at;
 
 /// Delay level of a message's first retry, 10 s by default. Each further redelivery adds one level.
 const FIRST_RETRY_LEVEL: i32 = 3;
-/// This property of a pop retry counts its last deliveries that no listener may have seen.
-pub(super) const INTERRUPTED_DELIVERIES: &str = "INTERRUPTED_DELIVERIES";
 
 /// A message that a consumer sends back.
 #[derive(Clone, Copy, Debug)]
@@ -174,7 +173,7 @@ pub(super) fn properties_with_origin(record: &RecordView<'_>, added: &[(&str, &s
         (names::ORIGIN_MESSAGE_ID, &*id),
         (names::WAIT, "false"),
     ];
-    let mut replaced = vec![names::ORIGIN_GROUP, INTERRUPTED_DELIVERIES];
+    let mut replaced = vec![names::ORIGIN_GROUP, names::INTERRUPTED_DELIVERIES];
     replaced.extend(origin.iter().chain(added).map(|(name, _)| *name));
     let mut list = properties::remove_all(record.properties(), &replaced);
     for (name, value) in origin.iter().chain(added) {
@@ -203,7 +202,8 @@ pub(super) fn append_message_copy(
         body: record.body(),
         properties: &[&redirect.properties],
     };
-    check_entry_size(settings, parts.encoded_len() + redirect.delivery_growth_bytes())?;
+    let bytes = parts.encoded_len() + redirect.delivery_growth_bytes();
+    check_entry_size(settings, bytes.saturating_sub(COPY_GROWTH_BYTES_MAX))?;
     append_record(settings, &parts, &mut out.bytes)?;
     Ok(EncodedSend { queue_id: redirect.queue_id, records: 1, may_be_duplicate: false, is_timer: false })
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_raft::FeatureLevel;
+use raftmq_raft::{FeatureLevel, GroupTime};
 use serde::{Deserialize, Serialize};
 
 /// The feature level of pop consumption, request modes and recalls.
@@ -158,6 +158,10 @@ impl QueueLeases {
 
     pub fn leases(&self) -> impl Iterator<Item = &Lease> {
         self.blocks.values().flat_map(|block| block.iter())
+    }
+
+    pub(crate) fn have_ended(&self, time: &GroupTime) -> bool {
+        self.leases().all(|lease| lease.terms.has_ended(time.counted_from_ms(lease.terms.since_ms)))
     }
 
     /// Returns the messages in flight from an offset on, in order.

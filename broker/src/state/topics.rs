@@ -163,6 +163,14 @@ impl Topics {
         self.get(name).ok_or_else(|| Error::NoTopic(name.to_owned()))
     }
 
+    /// Returns the queue for a message that has waited. Nobody reads one that its topic has lost meanwhile.
+    pub(crate) fn remaining_queue(&self, name: &str, queue_id: i32) -> i32 {
+        match self.get(name).filter(|topic| queue_id.unsigned_abs() >= topic.queues()) {
+            Some(topic) => queue_id % topic.read_queues.min(topic.write_queues).max(1).cast_signed(),
+            None => queue_id,
+        }
+    }
+
     /// Estimates how many bytes the topics take in the broker's registration request to a name server. The request contains each
     /// topic name twice.
     pub fn registration_bytes(&self) -> usize {

@@ -238,9 +238,10 @@ impl PlanBuilder<'_> {
                 Some(_) => {}
             }
         }
+        let topics = &self.replica.state().topics;
         if !end.is_commit {
             self.plan.rolled_back += 1;
-        } else if let Err(error) = message.encode_committed(self.store_host, &mut self.records) {
+        } else if let Err(error) = message.encode_committed(topics, self.store_host, &mut self.records) {
             return EndTransactionOutcome::Answered(Err(Error::Store(format!(
                 "a half message cannot be encoded as a message: {error}"
             ))));

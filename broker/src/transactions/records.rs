@@ -10,6 +10,7 @@ use raftmq_message::topic::{TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC};
 use raftmq_message::{BuildError, RecordParts, RecordView};
 
 use crate::error::Error;
+use crate::state::Topics;
 
 /// The log entry that commits or discards a half message is at most this many bytes larger than the half message. This
 /// allows for the longest topic name instead of the system topic's, a store host with an IPv6 address, and the op message.
@@ -97,6 +98,7 @@ impl<'a> HalfMessage<'a> {
     /// Appends to `out` the record that consumers receive after a commit, in the form that a RocketMQ 5.x broker writes.
     pub(super) fn encode_committed(
         &self,
+        topics: &Topics,
         store_host: SocketAddr,
         out: &mut BytesMut,
     ) -> Result<(), BuildError> {
@@ -105,6 +107,7 @@ impl<'a> HalfMessage<'a> {
             &[names::REAL_TOPIC, names::REAL_QID, PRODUCER_ID_PROPERTY],
         );
         let parts = RecordParts {
+            queue_id: topics.remaining_queue(self.topic, self.queue_id),
             sys_flag: self.record.sys_flag() | sys_flag::TRANSACTION_COMMIT,
             prepared_transaction_offset: self.record.physical_offset(),
             properties: &[&list],

@@ -59,6 +59,15 @@ async fn send_delayed(leader: &TestMember, properties: &str) {
     Client::connect(leader.broker.address).await.call_ok(delayed).await;
 }
 
+/// Gives the disk the space back that a real one would get. That is too little for sends.
+pub(super) async fn free_two_deleted_segments(member: &TestMember) {
+    let bytes = 2 * member.group.config().segment_bytes;
+    let retention = &member.broker.context.broker.retention;
+    wait_until(|| retention.request_scan().is_ok() && member.group.store().min_physical_offset() >= bytes)
+        .await;
+    member.disk.set_free_bytes(bytes);
+}
+
 pub(super) async fn stop_members(members: Vec<TestMember>) {
     for member in members {
         member.broker.shutdown().await;
@@ -96,7 +105,7 @@ async fn delivered_delayed_message_does_not_block_deletion() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delayed_message_outlives_its_segment_on_a_full_disk() {
+async fn delayed_message_is_delivered_on_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let members = start_group(1, Duration::from_secs(2), dir.path()).await;
     wait_until(|| leader(&members).is_some()).await;
@@ -108,10 +117,11 @@ async fn delayed_message_outlives_its_segment_on_a_full_disk() {
     assert_eq!(member.group.store().min_physical_offset(), 0);
     wait_until(|| member.group.store().min_physical_offset() > 0).await;
     assert!(member.group.check_disk_space().is_err());
-    member.disk.set_free_bytes(1 << 40);
+    free_two_deleted_segments(member).await;
     let mut client = Client::connect(member.broker.address).await;
     let pulled = client.call_ok(pull("T", MESSAGE_COUNT.into(), 8000, "*")).await;
     assert_eq!(message_bodies(&pulled.body), [b"delayed"]);
+    assert!(member.group.check_disk_space().is_err());
     stop_members(members).await;
 }
 

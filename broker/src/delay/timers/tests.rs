@@ -115,7 +115,7 @@ impl TimerCluster {
     /// Such a message is allowed to hold up those behind it in the queue, so they are left out of the check.
     fn check_wait(&self, wait: WaitCondition) {
         assert!(wait.for_arrivals);
-        let shown = self.log.queue_range(TIMER_TOPIC, 0).end;
+        let shown = self.log.queue_end(TIMER_TOPIC, 0);
         let bound = last_delivered_key(&self.progress);
         let held = (self.progress.scanned..shown).find(|offset| {
             (self.due[*offset as usize], *offset) <= bound && self.due[*offset as usize] > self.now_ms

@@ -145,7 +145,7 @@ impl MessageEncoder<'_> {
         let limits = (*delay_levels, room.delay_max(self.config.timer_delay_max));
         let delayed = redirect::redirect_for_delay(list, timing, self.target_queue(), limits, now_ms)?;
         // A consumer that cannot send a message back would stop at it.
-        if delayed.is_some() && !is_retry_queue(self.send.topic) {
+        if delayed.as_ref().is_some_and(|own| own.topic == TIMER_TOPIC || !is_retry_queue(self.send.topic)) {
             room.delayed.admit(bytes)?;
         }
         Ok(delayed)

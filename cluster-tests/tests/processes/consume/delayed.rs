@@ -50,9 +50,8 @@ fn overdue_message_is_delivered_at_once_and_too_long_delay_is_refused() {
     test_client.runtime.block_on(test_client.producer.send_to(&past, &queue)).unwrap();
     wait_until("the message", || test_client.read_queue("Due", 0).len() == 1);
     let far = Message::new("Due", "far").with_delay_time_ms(367 * 24 * 3600 * 1000);
-    let refusal = || test_client.runtime.block_on(test_client.producer.send_to(&far, &queue)).unwrap_err();
-    // A new group has the limit of earlier releases until it knows those of its members.
-    wait_until("the limit of a year", || refusal().to_string().contains("31622400000"));
+    let error = test_client.runtime.block_on(test_client.producer.send_to(&far, &queue)).unwrap_err();
+    assert!(error.to_string().contains("31622400000"), "{error}");
     wait_for_late_duplicates();
     assert_eq!(test_client.read_queue("Due", 0).len(), 1, "the overdue message was delivered twice");
 }

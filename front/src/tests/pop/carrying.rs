@@ -1,5 +1,6 @@
 //! Tests pending messages whose segments expire.
 
+use raftmq_broker::state::{Topic, TopicCommand, Topics};
 use raftmq_message::topic::{PARCEL_TOPIC, TIMER_TOPIC};
 
 use super::*;
@@ -30,10 +31,14 @@ pub(super) async fn set(server: &BrokerServer, name: &str, value: &str) {
 
 /// Sends other messages until everything that is in the log now has expired.
 async fn expire_all(f: &Fixture) {
+    expire_with(f, 2).await;
+}
+
+async fn expire_with(f: &Fixture, segments: usize) {
     let end = f.group.store().max_physical_offset();
     set(&f.broker, "fileReservedTime", "1ms").await;
     let mut client = f.client().await;
-    for _ in 0..2 * f.group.config().segment_bytes as usize / BODY_BYTES {
+    for _ in 0..segments * f.group.config().segment_bytes as usize / BODY_BYTES {
         client.call_ok(send("Other", vec![0; BODY_BYTES])).await;
     }
     f.wait_until(|f| {
@@ -166,5 +171,40 @@ async fn longest_delay_is_a_setting() {
     set(&f.broker, "timerMaxDelaySec", "60").await;
     client.call_ok(timer(60_000, "x")).await;
     assert!(client.call(timer(60_001, "x")).await.remark.unwrap().contains("max delay 60000ms"));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn largest_message_is_carried_and_retried() {
+    let (f, mut client) = start_with(&[]).await;
+    let mut bytes = f.group.config().segment_bytes as usize;
+    while client.call_for_code(send("T", vec![b'x'; bytes])).await == response::MESSAGE_ILLEGAL {
+        bytes -= 64;
+    }
+    client.store(&[]).await;
+    for attempts in 0..2 {
+        let held = client.pop(pop_of(1)).await.remove(0);
+        assert_eq!((held.body.len(), held.reconsume_times), (bytes, attempts));
+        expire_with(&f, 5).await;
+        client.call_ok(held.release()).await;
+    }
+    f.wait_until(|f| f.group.store().queue("%DLQ%G", 0).is_some()).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pending_messages_of_a_removed_queue_go_to_a_remaining_one() {
+    let (f, mut client) = start_with(&["first"]).await;
+    let to_last_queue = |mut send: Command| {
+        send.ext.set("e", "3");
+        send
+    };
+    let half = client.call_ok(to_last_queue(send_half_message("half", ""))).await;
+    let shrunk = Topic { read_queues: 1, write_queues: 1, ..(*f.state.topics.get("T").unwrap()).clone() };
+    client.call_ok(to_last_queue(timer(3000, "timer"))).await;
+    f.group.propose(raftmq_raft::Change::new::<Topics>(&TopicCommand::Put(shrunk)).unwrap()).await.unwrap();
+    let early = f.group.store().queue("T", 3).map_or(0, |queue| queue.max_offset());
+    client.call_ok(end_transaction_request(&end_header(&half, COMMIT))).await;
+    f.wait_until(|f| f.group.store().queue("T", 0).unwrap().max_offset() + early == 3).await;
     f.stop().await;
 }

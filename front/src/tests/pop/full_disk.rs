@@ -5,7 +5,9 @@ use raftmq_raft::{Change, Purpose};
 
 use super::carrying::set;
 use super::*;
-use crate::tests::retention::{TestMember, fill_segments, leader, start_group, stop_members};
+use crate::tests::retention::{
+    TestMember, fill_segments, free_two_deleted_segments, leader, start_group, stop_members,
+};
 
 async fn start_alone(dir: &Path) -> (TestMember, Client) {
     let mut members = start_group(1, Duration::from_secs(3600), dir).await;
@@ -37,13 +39,9 @@ async fn use_up_consumers_space(member: &TestMember) {
     }
 }
 
-/// Lets a segment expire while the disk is full, and then makes space.
-async fn expire_and_make_space(member: &TestMember) {
+async fn expire_segments(member: &TestMember) {
     set(&member.broker, "fileReservedTime", "1s").await;
-    let retention = &member.broker.context.broker.retention;
-    wait_until(|| retention.request_scan().is_ok() && member.group.store().min_physical_offset() > 0).await;
-    member.disk.set_free_bytes(1 << 40);
-    wait_until(|| member.group.check_disk_space().is_ok()).await;
+    free_two_deleted_segments(member).await;
 }
 
 fn offset_request(code: i32, more: &[(&'static str, &'static str)]) -> Command {
@@ -67,8 +65,10 @@ async fn clients_pop_acknowledge_commit_and_recall() {
     let handle = SendResponse::decode(&timer).unwrap().recall_handle.unwrap().into_owned();
     let recall = RecallHeader { topic: "T".into(), handle };
     client.call_ok(Command::request(request::RECALL_MESSAGE, recall.to_ext())).await;
-    expire_and_make_space(&member).await;
+    expire_segments(&member).await;
 
+    member.disk.set_free_bytes(1 << 40);
+    wait_until(|| member.group.check_disk_space().is_ok()).await;
     let end = client.query_queue_field(request::GET_MAX_OFFSET, "T", "offset").await;
     client.call_ok(send_with("UNIQ_KEY=L;TIMER_DELAY_MS=100;", "later")).await;
     assert_eq!(message_bodies(&client.call_ok(pull("T", end, 8000, "*")).await.body), [b"later"]);
@@ -98,8 +98,9 @@ async fn operators_and_expiry_have_space_that_consumers_cannot_take() {
     client.call_ok(offset_request(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
     broker.retries.delete_group(member.group.role().term, "I", true).await.unwrap();
     assert_eq!(member.broker.state().offsets.get("H", "T", 0), Some(2));
-    expire_and_make_space(&member).await;
+    expire_segments(&member).await;
     wait_until(|| member.group.store().queue("%RETRY%G_T", 0).is_some()).await;
+    assert!(member.group.check_disk_space().is_err());
     stop_members(vec![member]).await;
 }
 
@@ -125,5 +126,47 @@ async fn space_for_pending_messages_counts_as_used_and_takes_their_retries() {
     let refused = (0..).step_by(4096).find(|bytes| !store.has_space_to_deliver(*bytes)).unwrap();
     // Both checks allow for twice their bytes, so this leaves a segment for parcels.
     assert!(store.has_space_for(refused + (512 << 10)));
+    stop_members(vec![member]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_more_is_in_flight_than_the_disk_can_carry() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, mut client) = start_alone(dir.path()).await;
+    fill_disk(&member).await;
+    let mut held = client.pop(pop_of(1)).await;
+    while let Some(next) = client.pop(PopHeader { poll_time: 0, ..pop_of(1) }).await.pop() {
+        held.push(next);
+    }
+    let bytes: usize = held.iter().map(|held| held.body.len()).sum();
+    assert!(Some(bytes as u64) < member.group.store().spare_bytes(), "{} are in flight", held.len());
+    client.call_ok(held[0].acknowledgement()).await;
+    assert_eq!(client.pop(pop_of(1)).await.len(), 1);
+    stop_members(vec![member]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timers_for_a_retry_topic_count_towards_the_share_of_delayed_messages() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, mut client) = start_alone(dir.path()).await;
+    client.store(&["a"]).await;
+    client.pop(pop_of(1)).await;
+    let broker = &member.broker.context.broker;
+    broker.config_manager.create_retry_topic("G").await.unwrap();
+    member.disk.set_free_bytes(12 << 20);
+    let retry = |delay| {
+        let mut send = send_with(delay, "").with_body(vec![0; 100 << 10]);
+        send.ext.set("b", "%RETRY%G");
+        send
+    };
+    let refusal = loop {
+        broker.retention.request_scan().unwrap();
+        let answer = client.call(retry("TIMER_DELAY_SEC=9000;")).await;
+        if answer.code != response::SUCCESS {
+            break answer.remark.unwrap();
+        }
+    };
+    assert!(refusal.contains("delayed messages take"), "{refusal}");
+    client.call_ok(retry("DELAY=3;")).await;
     stop_members(vec![member]).await;
 }

@@ -153,6 +153,7 @@ async fn consumer_that_pulls_neither_shares_an_orderly_queue_nor_undoes_acknowle
     client.call_ok(pull("T", 0, 20_000, "*")).await;
     locks.unlock(holder, vec![("T".into(), 0)]).await.unwrap();
     let held = client.pop(PopHeader { order: true, ..pop_of(1) }).await;
+    assert_eq!(locks.lock(holder, vec![("T".into(), 0)]).await, Ok(Vec::new()));
     client.call_ok(held[0].acknowledgement()).await;
     assert!(client.call(commit("0")).await.remark.unwrap().contains("reset the group"));
     f.stop().await;
@@ -198,5 +199,33 @@ async fn pair_and_group_with_one_name_inherit_nothing_from_each_other() {
     broker.config_manager.put_topic(raftmq_broker::state::Topic::new(&queue, 1, 0)).await.unwrap();
     broker.config_manager.create_group(queue.strip_prefix("%RETRY%").unwrap()).await.unwrap();
     assert_eq!(f.state.topics.get(&queue).unwrap().perm, 6);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offset_from_a_deleted_queue_hides_no_message() {
+    let (f, mut client) = start_with(&["a"]).await;
+    client.call_ok(commit("5")).await;
+    assert_eq!(bodies(&client.pop(pop_of(1)).await), ["a"]);
+    client.call_ok(send_back(&f, 0, "18")).await;
+    client.store(&[]).await;
+    let mut stale = commit("5");
+    stale.ext.set("topic", "%RETRY%G");
+    f.wait_until(|f| f.group.store().has_dispatched_all()).await;
+    client.call_ok(stale).await;
+    assert_eq!(f.state.offsets.get("G", "%RETRY%G", 0), Some(0));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_commit_of_a_consumer_that_pulled_undoes_no_reset() {
+    let (f, mut client) = start_with(&["a", "b"]).await;
+    client.call_ok(commit("2")).await;
+    client.call_ok(pull("T", 0, 20_000, "*")).await;
+    let reset = [("group", "G"), ("topic", "T"), ("timestamp", "0"), ("isForce", "true")];
+    client.call_ok(request_with(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
+    assert_eq!(bodies(&client.pop(pop_of(1)).await), ["a"]);
+    assert!(client.call(commit("2")).await.remark.unwrap().contains("was reset"));
+    assert_eq!(bodies(&client.pop(pop_of(1)).await), ["b"]);
     f.stop().await;
 }
