@@ -85,9 +85,14 @@ impl<C: Connection> ConsumeProgress<C> {
         let backlog = self.backlog(group, topic, queue_id);
         let committed = backlog.committed.unwrap_or(0);
         let last = committed.checked_sub(1);
+        // Expired messages after the committed offset count, as in RocketMQ, unless a lease holds it back.
+        let consumed = match backlog.in_flight() {
+            0 => committed + (backlog.max_offset - backlog.first).saturating_sub(backlog.lag()),
+            _ => backlog.max_offset.saturating_sub(backlog.lag()),
+        };
         QueueProgress {
             max_offset: backlog.max_offset,
-            consumed: committed + (backlog.max_offset - backlog.first).saturating_sub(backlog.lag()),
+            consumed,
             in_flight: backlog.in_flight(),
             consumed_stored_ms: last.and_then(|last| self.queues.store_time_at(topic, queue_id, last)),
         }
