@@ -77,7 +77,7 @@ impl CallerSession {
                 | Request::GetMessage(_)
                 | Request::ListDeadLetters(_)
         );
-        // The size of these is known only afterwards, and each takes a thread and memory that all users share.
+        // The size of these is known only afterwards, and each takes a thread and memory that users share.
         let is_costly = reads_messages || matches!(request, Request::ResendDeadLetters(_));
         let _turn = match limited {
             Some((_, Principal::User(user))) if is_costly => Some(self.admin.turns.take(&user.name).await),

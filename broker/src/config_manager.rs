@@ -171,7 +171,7 @@ impl ConfigManager {
             let change = start.iter().try_fold(Change::new::<Topics>(&add)?, Change::with_command::<Pops>)?;
             self.replica.propose_for(Purpose::Delivery, self.replica.leader_term()?, change).await?;
         }
-        if topics.has(name) { Ok(()) } else { Err(LimitReached::Topics(self.limits().topics).into()) }
+        if topics.has(name) { Ok(()) } else { Err(LimitReached::Topics(topics.count()).into()) }
     }
 
     /// Returns the mode in which a group's consumers read a topic if the broker assigns their queues.

@@ -79,8 +79,8 @@ pub enum LimitReached {
     #[error("{0} transactions are pending, as many as allowed")]
     PendingHalfMessages(usize),
     #[error(
-        "{0} take {1} % of the usable disk space, as much as allowed: wait until some have ended, or \
-         enlarge the disks"
+        "{0} take {1} % of the usable disk space, as much as allowed: wait until some have ended, end \
+         some with `raftmq delay` or `raftmq transaction`, or enlarge the disks"
     )]
     WaitingBytes(&'static str, u8),
     /// Too many commits and rollbacks of transactions are waiting to be written to the log.

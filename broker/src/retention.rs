@@ -2,8 +2,8 @@
 //! decision to all members.
 //!
 //! Segments expire in order, oldest first, once their last message exceeds the retention time, or when the log or a disk
-//! exceeds its size limit. Pending messages are carried to the end of the log first. A segment stays, which is
-//! called a *hold*, while that would free too little or, if configured, while it has unconsumed messages.
+//! exceeds its size limit. Pending messages are carried to the end of the log first. A segment stays, which
+//! is called a *hold*, while that would free too little or, if configured, while it has unconsumed messages.
 //! Messages that expire unconsumed are counted per group and topic, and logged.
 //!
 //! A full disk makes a segment expire early only if a voter's disk usage has stayed at or above `diskSpaceCleanForciblyRatio` for
@@ -325,7 +325,7 @@ impl Retention {
             if outcome.is_err() {
                 let expired = self.replica.state().expiry_offsets.log_expiry_offset();
                 let is_freeing = expired > self.replica.store().min_physical_offset();
-                // The free space is measured a moment after a deletion, so only a scan that frees nothing tells.
+                // Free space is measured a moment after a deletion, so only a scan that frees nothing tells.
                 let until_leader_acts = !is_freeing && at == 0 && !step.fits(self.replica.store());
                 hold = step.hold.clone().map(|own| RetentionHold { until_leader_acts, ..own });
                 break;

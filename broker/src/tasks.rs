@@ -71,6 +71,9 @@ impl Task {
             Self::TimerIndex | Self::Dispatch => {
                 "Check the node's disk, and start all members so that they repair its log."
             }
+            Self::Checkpoints | Self::SegmentDeletion => {
+                "Check the node's disk. Its log names a file that cannot be written or deleted."
+            }
             _ => "Free disk space if it is short. Otherwise move the leadership, and check the node's disk.",
         }
     }
@@ -210,7 +213,7 @@ impl TaskMonitor {
         }
     }
 
-    /// Logs each stall when it begins and when it ends, after a call of `update`. Runs until the task is dropped.
+    /// Calls `update`, and logs each stall when it begins and when it ends. Runs until the task is dropped.
     pub(crate) async fn run(&self, update: impl Fn()) {
         let mut logged = BTreeSet::new();
         loop {

@@ -25,7 +25,7 @@ const COUNTED_BLOCKS_MAX: usize = 16 * 1024;
 const RECOUNTED_BLOCKS: usize = 256;
 const BLOCK_MESSAGES: u64 = PARCEL_MESSAGES_MAX as u64;
 
-/// The due time of a message in ms since the epoch, and its queue offset. Messages are delivered in this order.
+/// The due time of a message in ms since the epoch, and its queue offset. Deliveries have this order.
 pub type TimerKey = (i64, u64);
 
 pub struct WaitingTimers {

@@ -125,6 +125,8 @@ struct OffsetHistory {
     current_offset: Option<i64>,
     /// The periods with earlier offsets, the oldest first. [`GroupTime`] needs them for the age of messages.
     periods: Vec<OffsetPeriod>,
+    /// The monotonic time in ms at which the clock was last set back.
+    set_back_at: Option<i64>,
 }
 
 /// A correction of a clock, as the file `clock` stores it.
@@ -173,6 +175,8 @@ pub struct GroupTime {
     corrected_times: Vec<(i64, i64)>,
     doubts: Vec<DoubtPeriod>,
     doubt_ms: i64,
+    /// The time since this member has seen the clock set back.
+    since_set_back_ms: Option<i64>,
 }
 
 impl GroupTime {
@@ -187,15 +191,18 @@ impl GroupTime {
     }
 
     /// Returns the present time for a deadline that was set at `start_ms`: that time plus its
-    /// [age](Self::age). It is before `start_ms` only if that is certainly in the future.
+    /// [age](Self::age). It is before `start_ms` only if that is in the future for no known reason.
     pub fn counted_from_ms(&self, start_ms: i64) -> i64 {
-        let counted_ms = start_ms.saturating_add(to_ms(self.age(start_ms)));
-        counted_ms.min(self.now_ms.saturating_add(self.doubt_ms))
+        let latest_ms = self.now_ms.saturating_add(self.doubt_ms);
+        match self.since_set_back_ms.filter(|_| start_ms > latest_ms.saturating_add_unsigned(SKEW_MS_MAX)) {
+            Some(elapsed_ms) => start_ms.saturating_add(elapsed_ms),
+            None => start_ms.saturating_add(to_ms(self.age(start_ms))).min(latest_ms),
+        }
     }
 
     /// Creates a `GroupTime` for a clock that was never corrected.
     pub fn from_uncorrected_clock(now_ms: i64) -> Self {
-        Self { now_ms, corrected_times: Vec::new(), doubts: Vec::new(), doubt_ms: 0 }
+        Self { now_ms, corrected_times: Vec::new(), doubts: Vec::new(), doubt_ms: 0, since_set_back_ms: None }
     }
 
     /// Returns a lower bound on the age of a message with the store timestamp `stored_ms`, allowing for clock corrections.
@@ -227,6 +234,9 @@ impl OffsetHistory {
             return false;
         }
         self.current_offset = Some(offset);
+        if offset < previous {
+            self.set_back_at = Some(passed);
+        }
         let until_ms = passed.saturating_add(previous);
         // Message timestamps never decrease: while the clock was behind the last timestamp, new messages reused that timestamp.
         // Such a period produced no timestamps of its own, so it is not recorded.
@@ -271,7 +281,12 @@ impl OffsetHistory {
             corrected_times.push((period.until_ms, passed.saturating_add(lowest)));
         }
         corrected_times.reverse();
-        GroupTime { corrected_times, ..GroupTime::from_uncorrected_clock(passed.saturating_add(offset)) }
+        let since_set_back_ms = self.set_back_at.map(|at| passed - at);
+        GroupTime {
+            corrected_times,
+            since_set_back_ms,
+            ..GroupTime::from_uncorrected_clock(passed.saturating_add(offset))
+        }
     }
 }
 
@@ -367,8 +382,11 @@ impl Clocks {
         // A correction that seems to lie in the future was taken back while this member was down.
         let now_ms = self.own.now_ms().saturating_add_unsigned(SKEW_WARNING_MS);
         let past = corrections.iter().filter(|one| one.until_ms.saturating_add(one.by_ms) <= now_ms);
-        self.state.lock().history =
-            OffsetHistory { current_offset: Some(own), periods: past.map(period).collect() };
+        self.state.lock().history = OffsetHistory {
+            current_offset: Some(own),
+            periods: past.map(period).collect(),
+            set_back_at: None,
+        };
     }
 
     /// Waits for the next correction, and returns all corrections.
@@ -775,6 +793,21 @@ mod tests {
             compare(&clock, &clocks, member, 0);
             clocks.compare_clock(member, START_MS, Duration::from_secs(5));
             assert!(clocks.time_for_delayed_messages().unwrap().now_ms().abs_diff(START_MS) <= 1);
+        }
+    }
+
+    #[test]
+    fn deadline_of_a_sole_voter_counts_elapsed_time_across_steps_of_its_clock() {
+        let (clock, clocks) = new_clocks();
+        clocks.set_voters_while_leading([1].into());
+        for hours in [96, 0, -1] {
+            let start_ms = clocks.message_timestamp_ms();
+            clock.corrected_ms.store(hours * HOUR_MS, Ordering::Relaxed);
+            let elapsed_ms =
+                || clocks.time_for_delayed_messages().unwrap().counted_from_ms(start_ms) - start_ms;
+            assert_eq!(elapsed_ms(), 0, "{hours}");
+            clock.advance(Duration::from_secs(20));
+            assert_eq!(elapsed_ms(), 20_000, "{hours}");
         }
     }
 

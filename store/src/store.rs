@@ -419,7 +419,7 @@ impl Store {
         self.disk_space.has_spare_space_for(needed, self.log.preallocated_bytes())
     }
 
-    /// Has the disk count as full earlier, to keep space for the copies of this many bytes of pending messages.
+    /// Has the disk count as full earlier, to keep space for the copies of this many pending bytes.
     pub fn keep_space_for(&self, pending_bytes: u64) {
         self.disk_space.keep_space_for(pending_bytes, self.log.segment_bytes());
     }

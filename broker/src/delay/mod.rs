@@ -176,7 +176,7 @@ impl DelayDelivery {
     }
 
     /// Returns statistics for the broker's runtime info. `scheduleMessageOffset_<level>` is a level's next offset to deliver and
-    /// its queue's max offset, separated by a comma. `timerCongestNum` is the number of pending timer messages.
+    /// its queue's max offset, separated by a comma. `timerCongestNum` counts the pending timer messages.
     pub fn runtime_info(&self) -> BTreeMap<String, String> {
         let (store, delay) = (self.driver.replica.store(), &self.driver.replica.state().delay);
         let progress = |level: u32| {

@@ -10,7 +10,7 @@ use crate::waiting_room::WaitingRoom;
 use crate::waiting_timers::WaitingTimers;
 use crate::whole_queue::WholeQueue;
 
-/// The sizes of this many messages stand for those of a delay level, of the half messages or of all in flight.
+/// The sizes of this many messages stand for those of a delay level, of half messages or of all in flight.
 const SAMPLES_MAX: usize = 1024;
 /// Below this use, a follower's report in whole percent says too little about the size of its disk.
 const TELLING_PERCENT_MIN: u8 = 10;

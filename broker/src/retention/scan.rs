@@ -1,5 +1,6 @@
 //! One scan for expired messages: decides which segments and topics expire.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +55,8 @@ pub(super) struct ExpiryStep {
     /// The space that the copies take.
     pub(super) cost: u64,
     messages: u32,
-    /// The first of the pending messages.
+    /// The cost of the queue that costs the most, and the first of its pending messages.
+    hold_cost: u64,
     pub(super) hold: Option<RetentionHold>,
 }
 
@@ -133,8 +135,8 @@ impl RetentionScan {
         Ok(decision)
     }
 
-    /// Returns true if it is worth writing `cost` bytes to free `bytes`. The gain exceeds what carrying itself
-    /// wastes, so an idle log comes to rest.
+    /// Returns true if it is worth writing `cost` bytes to free `bytes`. The gain exceeds what carrying
+    /// itself wastes, so an idle log comes to rest.
     fn pays(&self, cost: u64, bytes: u64) -> bool {
         let is_full = self.replica.group().check_disk_space().is_err();
         let gain_min =
@@ -178,18 +180,27 @@ impl RetentionScan {
         let store = self.replica.store();
         let waiting = pending::waiting(&self.replica, &self.transactions, end)?;
         for mut queue in waiting.into_iter().chain(pending::in_flight(&self.replica, end)?) {
+            // The cost and the first physical offset of this queue in each segment.
+            let mut parts = BTreeMap::new();
             while let Some(run) = queue.next_run(&self.replica, parcel_bytes(store))? {
                 let mut overhead = PARCEL_OVERHEAD_BYTES;
                 for place in &run.places {
                     let physical_offset = run.parcel.as_ref().map_or(place.physical_offset, |own| own.as_of);
                     let at = segments.partition_point(|segment| segment.end <= physical_offset);
                     let Some(segment) = segments.get_mut(at) else { continue };
-                    segment.cost += cost_of(store, place) + std::mem::take(&mut overhead);
                     segment.messages = segment.messages.saturating_add(1);
-                    if segment.hold.as_ref().is_none_or(|hold| physical_offset < hold.physical_offset) {
-                        let by = queue.by.clone();
-                        segment.hold = Some(RetentionHold { physical_offset, by, until_leader_acts: true });
-                    }
+                    let (cost, first) = parts.entry(at).or_insert((0, physical_offset));
+                    *cost += cost_of(store, place) + std::mem::take(&mut overhead);
+                    *first = physical_offset.min(*first);
+                }
+            }
+            for (at, (cost, physical_offset)) in parts {
+                let segment = &mut segments[at];
+                segment.cost += cost;
+                if cost > segment.hold_cost {
+                    let by = queue.by.clone();
+                    segment.hold_cost = cost;
+                    segment.hold = Some(RetentionHold { physical_offset, by, until_leader_acts: true });
                 }
             }
         }

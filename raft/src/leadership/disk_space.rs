@@ -9,8 +9,8 @@
 //!
 //! A segment of expired messages may have to be kept until a delayed message in it is delivered, or a transaction in it is
 //! decided. Both steps append *term entries*: entries that are valid only in the term in which the leader prepared them. While
-//! the deletion of a segment is waiting for them, term entries may use half of the reserve. At other times they get only
-//! the space that members keep for them, so that the reserve remains for the entries that free disk space.
+//! the deletion of a segment is waiting for them, term entries may use half of the reserve. At other times
+//! they get only the space that members keep for them, so that the reserve remains for freeing disk space.
 //!
 //! Consumers go on while this member and a majority have spare space for their changes: see [`Purpose`].
 //!

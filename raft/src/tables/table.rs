@@ -194,7 +194,7 @@ impl Change {
         Ok(self)
     }
 
-    /// Marks a change whose messages let a segment expire, so that its entry may use half of a disk's reserve.
+    /// Marks a change whose messages let a segment expire, so that its entry may use half of the reserve.
     pub fn freeing_space(self) -> Self {
         Self { frees_space: true, ..self }
     }

@@ -131,7 +131,7 @@ fn search_neither_tells_of_nor_pays_for_a_forbidden_topic() {
     undecodable.ext.set("f", "1");
     scene.root.store(undecodable);
     scene.wait_for_message(B_TOPIC);
-    assert_eq!(user.get("/messages?key=k")["items"].as_array().unwrap().len(), 1);
+    assert_eq!(user.get("/api/v1/messages?key=k")["items"].as_array().unwrap().len(), 1);
     let named = Attempt::http("GET", &format!("/messages?key=k&topic={B_TOPIC}"), &json!({}));
     assert!(user.run(&named).bytes.starts_with(b"HTTP/1.1 403"));
 }

@@ -150,6 +150,7 @@ async fn transactions_keep_their_checks_and_are_decided_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn segments_of_timers_stay_until_later_ones_make_carrying_worth_it() {
     let (f, mut client) = start_with(&["first"]).await;
+    client.pop(pop_of(1)).await;
     set(&f.broker, "fileReservedTime", "1ms").await;
     for _ in 0..21 {
         client.call_ok(timer(YEAR_MS, vec![0; BODY_BYTES])).await;
