@@ -379,7 +379,12 @@ impl Store {
     /// Returns an error if the disk has too little free space, as of a few milliseconds ago. Then append only the entries that
     /// cannot be avoided: an append that fails stops the node.
     pub fn check_disk_space(&self) -> Result<(), DiskFull> {
-        self.disk_space.check()
+        self.present_space().check()
+    }
+
+    fn present_space(&self) -> &DiskSpace {
+        self.disk_space.count_new_pieces(self.log.segments.allocated_end(), self.log.end());
+        &self.disk_space
     }
 
     /// Returns the log's share, in percent, of the disk space that other files do not use, as of a few milliseconds ago.
@@ -396,7 +401,7 @@ impl Store {
     /// True if entries of this size can be appended although [`check_disk_space`](Self::check_disk_space) fails. This is for
     /// entries that other members have already stored.
     pub fn has_space_for(&self, bytes: u64) -> bool {
-        self.disk_space.has_space_for(
+        self.present_space().has_space_for(
             bytes,
             self.log.preallocated_bytes(),
             self.log.segments.allocation_bytes(),
@@ -406,7 +411,7 @@ impl Store {
     /// True if a command of this size can be appended, if necessary by using the disk space that is normally kept free. A command
     /// that frees disk space must not fail for lack of it.
     pub fn has_space_for_command(&self, bytes: u64) -> bool {
-        self.disk_space.has_space_for_command(
+        self.present_space().has_space_for_command(
             bytes,
             self.log.preallocated_bytes(),
             self.log.segments.allocation_bytes(),
@@ -416,7 +421,7 @@ impl Store {
     /// True if commands of this size can be appended without taking the [last space](Self::last_space_bytes).
     pub fn has_spare_space_for(&self, bytes: u64) -> bool {
         let needed = bytes.saturating_mul(2).saturating_add(self.last_space_bytes());
-        self.disk_space.has_spare_space_for(needed, self.log.preallocated_bytes())
+        self.present_space().has_spare_space_for(needed, self.log.preallocated_bytes())
     }
 
     /// Has the disk count as full earlier, to keep space for the copies of this many pending bytes.
@@ -772,7 +777,7 @@ impl Store {
 
     /// Returns the bytes by which the log can grow while half of the reserve stays free, if that is known.
     pub fn spare_bytes(&self) -> Option<u64> {
-        Some(self.disk_space.spare_bytes()?.saturating_add(self.log.preallocated_bytes()))
+        Some(self.present_space().spare_bytes()?.saturating_add(self.log.preallocated_bytes()))
     }
 
     /// Removes the ConsumeQueue files whose messages have all expired. May block on disk I/O.

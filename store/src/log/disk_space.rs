@@ -20,6 +20,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use raftmq_world::{Disk, DiskUsage, InodeUsage};
@@ -121,6 +122,8 @@ pub struct DiskState {
 pub(crate) struct LogSpace {
     /// The disk space that the whole log has allocated.
     pub(crate) allocated: u64,
+    /// The physical offset at which that space ends.
+    pub(crate) allocated_end: u64,
     /// The part of `allocated` that is past the log's end.
     pub(crate) preallocated: u64,
     /// The size of the pieces in which disk space is allocated.
@@ -137,6 +140,8 @@ pub(crate) struct DiskSpace {
     /// The configured number of bytes to keep free, or `None` for the default.
     reserve: Option<u64>,
     last_check: RwLock<SpaceCheck>,
+    /// The [`LogSpace::allocated_end`] of the last check.
+    counted_end: AtomicU64,
     reserve_file: ReserveFile,
     kept: RwLock<KeptSpace>,
 }
@@ -172,7 +177,16 @@ struct SpaceCheck {
     reserve: u64,
     /// The log's size as a percentage of the log's size plus the free space.
     used_percent: u8,
-    state: Option<DiskState>,
+    measured: Option<Measurement>,
+}
+
+/// The inputs of one check.
+#[derive(Clone, Copy, Debug)]
+struct Measurement {
+    usage: DiskUsage,
+    inodes: Option<InodeUsage>,
+    log: LogSpace,
+    unwritten: SpaceNeed,
 }
 
 impl DiskSpace {
@@ -183,6 +197,7 @@ impl DiskSpace {
             dir: dir.to_owned(),
             reserve,
             last_check: RwLock::default(),
+            counted_end: AtomicU64::new(0),
             reserve_file: file,
             kept: RwLock::default(),
         }
@@ -206,7 +221,9 @@ impl DiskSpace {
 
     /// Returns the state of the disk at the last check, if there was one.
     pub(crate) fn state(&self) -> Option<DiskState> {
-        self.last_check.read().state
+        let last_check = self.last_check.read();
+        let Measurement { usage, log, .. } = last_check.measured?;
+        Some(DiskState { usage, reserve_bytes: last_check.reserve, log_bytes: log.allocated })
     }
 
     /// Deletes the reserve file if the disk is full, so that the writes during startup succeed.
@@ -272,7 +289,7 @@ impl DiskSpace {
     /// Returns the space that the log may allocate while half of the reserve stays free, if that is known.
     pub(crate) fn spare_bytes(&self) -> Option<u64> {
         let last_check = self.last_check.read();
-        last_check.state.map(|_| last_check.allocatable_with_half_reserve)
+        last_check.measured.map(|_| last_check.allocatable_with_half_reserve)
     }
 
     /// Returns whether the log can grow by `bytes` while half of the reserve stays free.
@@ -289,14 +306,35 @@ impl DiskSpace {
             // the next write reports it.
             return true;
         };
+        let measured = Measurement { usage, inodes: self.disk.inodes(&self.dir), log, unwritten };
+        self.evaluate(&mut self.last_check.write(), measured)
+    }
+
+    /// Takes the pieces that the log has allocated since the last check from the free space. A member that
+    /// catches up can fill many before the next check.
+    pub(crate) fn count_new_pieces(&self, allocated_end: u64, log_end: u64) {
+        if allocated_end <= self.counted_end.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut last_check = self.last_check.write();
+        let Some(mut measured) = last_check.measured else { return };
+        let taken = allocated_end.saturating_sub(measured.log.allocated_end);
+        measured.usage.free = measured.usage.free.saturating_sub(taken);
+        measured.log.allocated += taken;
+        measured.log.allocated_end += taken;
+        measured.log.preallocated = measured.log.allocated_end.saturating_sub(log_end);
+        self.evaluate(&mut last_check, measured);
+    }
+
+    fn evaluate(&self, last_check: &mut SpaceCheck, measured: Measurement) -> bool {
+        let Measurement { usage, inodes, log, unwritten } = measured;
+        self.counted_end.store(log.allocated_end, Ordering::Relaxed);
         let reserve = self.reserve_of(usage.all);
-        let inodes = self.disk.inodes(&self.dir);
         let free = usable_bytes(usage, inodes);
         let unclaimed = free.saturating_sub(unwritten.bytes);
         let inodes = inodes.map(|inodes| InodeBudget::new(inodes, unwritten.inodes, reserve));
         let has_half_of_inodes = inodes.is_none_or(|inodes| inodes.leaves(inodes.reserve / 2));
         let shared = if has_half_of_inodes { unclaimed } else { 0 };
-        let mut last_check = self.last_check.write();
         let was_full = last_check.disk_full.is_some();
         let scarce_inodes = inodes.filter(|inodes| !inodes.leaves(with_hysteresis(inodes.reserve, was_full)));
         let kept_free = self.kept().total();
@@ -319,7 +357,7 @@ impl DiskSpace {
             reserve,
             used_percent: LogSpace { allocated: log.allocated + kept_free, ..log }
                 .used_percent(usage.free.saturating_sub(kept_free)),
-            state: Some(DiskState { usage, reserve_bytes: reserve, log_bytes: log.allocated }),
+            measured: Some(measured),
         };
         match &last_check.disk_full {
             Some(disk_full) if !was_full => {
@@ -380,6 +418,7 @@ mod tests {
     fn disk_without_space_for_in_flight_entries_is_full() {
         let log = |preallocated| LogSpace {
             allocated: 0,
+            allocated_end: 0,
             preallocated: preallocated * MIB,
             allocation_unit: 32 * MIB,
             can_allocate: true,
@@ -397,6 +436,7 @@ mod tests {
         assert!(is_full_with(287, log(64), true) && !is_full_with(288, log(64), true));
         let small = |preallocated| LogSpace {
             allocated: 0,
+            allocated_end: 0,
             preallocated,
             allocation_unit: 64 << 10,
             can_allocate: true,
@@ -433,6 +473,26 @@ mod tests {
     }
 
     #[test]
+    fn pieces_that_are_allocated_between_two_checks_count_at_once() {
+        let disk_space = DiskSpace::new(Arc::new(raftmq_world::OsDisk), Path::new("/"), Some(4 * MIB));
+        let log = LogSpace {
+            allocated: 0,
+            allocated_end: 0,
+            preallocated: 0,
+            allocation_unit: MIB,
+            can_allocate: true,
+        };
+        let usage = DiskUsage { free: 10 * MIB, ..DiskUsage::EMPTY };
+        let measured = Measurement { usage, inodes: None, log, unwritten: SpaceNeed::default() };
+        disk_space.evaluate(&mut disk_space.last_check.write(), measured);
+        let states = [2, 3, 7, 8].map(|pieces| {
+            disk_space.count_new_pieces(pieces * MIB, pieces * MIB);
+            (disk_space.check().is_ok(), disk_space.has_space_for(1, 0, MIB))
+        });
+        assert_eq!(states, [(true, true), (false, true), (false, true), (false, false)]);
+    }
+
+    #[test]
     fn command_may_use_reserve() {
         let disk_space = DiskSpace::new(Arc::new(raftmq_world::OsDisk), Path::new("/"), Some(256 * MIB));
         let set_allocatable = |allocatable_with_reserve| {
@@ -465,7 +525,8 @@ mod tests {
     #[test]
     fn files_of_others_do_not_count_as_used_space() {
         let used = |allocated, free| {
-            LogSpace { allocated, preallocated: 0, allocation_unit: 1, can_allocate: true }.used_percent(free)
+            LogSpace { allocated, allocated_end: 0, preallocated: 0, allocation_unit: 1, can_allocate: true }
+                .used_percent(free)
         };
         assert_eq!((used(85, 15), used(1, 9), used(5, 0), used(0, 0)), (85, 10, 100, 0));
     }

@@ -78,6 +78,7 @@ impl PreallocateStep {
     /// Checks the free disk space. Returns whether there is enough to allocate more space ahead of the log's end.
     pub(crate) fn check_disk_space(&self) -> bool {
         let log = LogSpace {
+            allocated_end: self.log.segments.allocated_end(),
             allocated: self.log.allocated_bytes(),
             preallocated: self.log.preallocated_bytes(),
             allocation_unit: self.log.segments.allocation_bytes(),
