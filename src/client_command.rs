@@ -52,6 +52,7 @@ pub(crate) fn kind_of(error: &ClientError) -> ProblemKind {
     match error {
         ClientError::Invalid(_) | ClientError::Refused { code: 13 | 23 | 29, .. } => ProblemKind::Invalid,
         ClientError::NoRoute { .. } | ClientError::Refused { code: 17 | 26, .. } => ProblemKind::NotFound,
+        ClientError::NameServer { reason } if reason.contains("code 16") => ProblemKind::Forbidden,
         ClientError::Refused { code: 16, .. } => ProblemKind::Forbidden,
         ClientError::Refused { code: 2 | 14, .. } => ProblemKind::Unavailable,
         ClientError::Refused { .. } => ProblemKind::Refused,
@@ -67,6 +68,10 @@ pub(crate) fn explain(error: ClientError) -> Problem {
             "there is no topic {topic}; its first message creates it, unless the brokers have \
              autoCreateTopicEnable off"
         ),
+        ClientError::NameServer { reason } if kind_of(&error) == ProblemKind::Forbidden => {
+            let refusal = reason.rsplit_once("? ").map_or(&**reason, |(_, refusal)| refusal);
+            format!("{refusal}; check RAFTMQ_CLIENT_TOKEN and its user's rules")
+        }
         ClientError::NameServer { .. } => format!(
             "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv \
              HOST:PORT; a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"

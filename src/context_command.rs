@@ -27,7 +27,7 @@ enum ContextAction {
     /// List the contexts. A star marks the selected one
     List,
     /// Show which nodes a command would talk to, and why
-    Show,
+    Show(TargetArgs),
     /// Save addresses under a name, with the login that the RAFTMQ_CLIENT variables have now
     #[command(alias = "create")]
     Add {
@@ -53,7 +53,7 @@ pub(crate) fn run(args: &ContextArgs, world: &World) -> anyhow::Result<()> {
     let mut all = Contexts::read()?;
     match &args.action {
         ContextAction::List => return list(&all, args.json),
-        ContextAction::Show => return show(args.json, world),
+        ContextAction::Show(flags) => return show(flags, args.json, world),
         ContextAction::Add { name, .. } if all.contexts.contains_key(name) => {
             let problem = format!("the context {} exists: remove it first", quoted(name));
             return Err(ProblemKind::Exists.with(problem).into());
@@ -65,7 +65,9 @@ pub(crate) fn run(args: &ContextArgs, world: &World) -> anyhow::Result<()> {
                     .into());
             }
             let login = ClientLogin::of_environment();
-            login.apply(world)?;
+            if let Some(user) = login.apply(world)?.network.credentials() {
+                note(&format!("The context gets the login of {}, from the environment.", user.access_key));
+            }
             let context = Context { addr: parse_addresses(addresses)?, namesrv: namesrv.clone(), login };
             all.contexts.insert(name.clone(), context);
         }
@@ -105,8 +107,8 @@ fn list(all: &Contexts, is_json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn show(is_json: bool, world: &World) -> anyhow::Result<()> {
-    let target = TargetArgs::default().resolve(world)?;
+fn show(flags: &TargetArgs, is_json: bool, world: &World) -> anyhow::Result<()> {
+    let target = flags.resolve(world)?;
     let user = target.world.network.credentials().map(|login| login.access_key.clone());
     if is_json {
         return print_json(&json!({ "addr": target.addresses, "origin": target.origin, "user": user }));

@@ -13,6 +13,7 @@ use crate::contexts::Contexts;
 use crate::security::{CLIENT_VARIABLE_PREFIX, ClientLogin};
 use crate::trial::directory::{NODES, TrialDirectory};
 
+const DEFAULT_ORIGIN: &str = "the default";
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8081";
 pub(crate) const DEFAULT_NAME_SERVER: &str = "127.0.0.1:9876";
 pub(crate) const DEFAULT_TRIAL_FOLDER: &str = ".cluster";
@@ -74,9 +75,13 @@ impl TargetArgs {
         };
         let flag = (!self.addr.is_empty()).then(|| parse_addresses(&self.addr.join(","))).transpose()?;
         if let Some(name) = &self.context {
-            let target = Target::of_context(name, world)?;
+            let target = Target::of_context(name, None, world)?;
             let Some(addresses) = flag else { return Ok(target) };
-            return Ok(Target { addresses, name_servers: None, origin: "a flag".to_owned(), ..target });
+            if !addresses.iter().all(|address| target.addresses.contains(address)) {
+                let problem = format!("--addr names a node that the context {name} lacks: give only one");
+                return Err(ProblemKind::Invalid.with(problem).into());
+            }
+            return Ok(Target { addresses, ..target });
         }
         if let Some(addresses) = flag {
             return of_variables(addresses, None, "a flag");
@@ -85,18 +90,18 @@ impl TargetArgs {
             return of_variables(parse_addresses(&list)?, variable("NAMESRV"), "RAFTMQ_CLIENT_ADDR");
         }
         if let Some(name) = variable("CONTEXT").or(Contexts::read()?.selected) {
-            return Target::of_context(&name, world);
+            return Target::of_context(&name, variable("TOKEN"), world);
         }
         let trial = TrialDirectory::new(Path::new(DEFAULT_TRIAL_FOLDER), None).ok();
         // A stopped group counts too, or the commands meant for it would reach the default cluster.
         match trial.filter(TrialDirectory::has_group) {
             Some(trial) => {
-                of_variables(trial_addresses(&trial), Some(trial.ports.name_servers()), ".cluster")
+                of_variables(trial_addresses(&trial), Some(trial.ports.name_servers()), DEFAULT_TRIAL_FOLDER)
             }
             None => of_variables(
                 vec![DEFAULT_ADDRESS.to_owned()],
                 Some(DEFAULT_NAME_SERVER.to_owned()),
-                "the default",
+                DEFAULT_ORIGIN,
             ),
         }
     }
@@ -108,8 +113,8 @@ impl TargetArgs {
         world: &World,
     ) -> anyhow::Result<(String, World)> {
         // The login of a selected context is not for the servers that a flag or a variable names.
-        let named = flag.map(str::to_owned).or(variable("NAMESRV").filter(|_| self.addr.is_empty()));
-        if let Some(list) = named.filter(|_| self.context.is_none()) {
+        let named = flag.map(str::to_owned).or(variable("NAMESRV").filter(|_| variable("ADDR").is_none()));
+        if let Some(list) = named.filter(|_| !self.is_named()) {
             return Ok((list, ClientLogin::of_environment().apply(world)?));
         }
         let target = self.resolve(world)?;
@@ -122,14 +127,20 @@ pub(crate) fn trial_addresses(trial: &TrialDirectory) -> Vec<String> {
 }
 
 impl Target {
-    fn of_context(name: &str, world: &World) -> anyhow::Result<Self> {
+    /// `token` takes the place of the context's own login.
+    fn of_context(name: &str, token: Option<String>, world: &World) -> anyhow::Result<Self> {
         let context = Contexts::read()?.get(name)?.clone();
         Ok(Self {
             addresses: parse_addresses(&context.addr.join(","))?,
             name_servers: context.namesrv,
             origin: format!("the context {name}"),
-            world: context.login.apply(world)?,
+            world: context.login.with_token(token).apply(world)?,
         })
+    }
+
+    /// Returns true if a flag, a variable or a context names the cluster.
+    pub(crate) fn is_chosen(&self) -> bool {
+        ![DEFAULT_ORIGIN, DEFAULT_TRIAL_FOLDER].contains(&&*self.origin)
     }
 
     /// Returns a client for the paths of the first node that answers.
@@ -141,15 +152,37 @@ impl Target {
     /// Returns the name servers of the flag or of this target, or else those that a node names.
     pub(crate) async fn name_servers(&self, flag: Option<&str>) -> anyhow::Result<String> {
         const REMEDY: &str = "name the name servers with --namesrv, RAFTMQ_CLIENT_NAMESRV or a context";
-        if let Some(list) = flag.or(self.name_servers.as_deref()) {
+        let named = flag.or(self.name_servers.as_deref());
+        if let Some(list) = named.filter(|_| !self.is_chosen()) {
             return Ok(list.to_owned());
         }
-        let node = self.node(None).await?;
-        let cluster = match node.fetch_cluster(&node.addr).await {
-            // An application's login has no role for HTTP, and RocketMQ has no such port.
-            Err(_) if node.addr == DEFAULT_ADDRESS => return Ok(DEFAULT_NAME_SERVER.to_owned()),
-            answer => answer.map_err(|error| error.context(REMEDY))?,
+        let asked = async {
+            let node = self.node(None).await?;
+            anyhow::Ok((node.fetch_cluster(&node.addr).await?, node))
         };
+        let default = (self.addresses[0] == DEFAULT_ADDRESS).then_some(DEFAULT_NAME_SERVER);
+        let (cluster, node) = match (asked.await, named.or(default)) {
+            (Ok(answer), _) => answer,
+            // An application's login has no role for HTTP, and RocketMQ has no such port.
+            (Err(_), Some(list)) => return Ok(list.to_owned()),
+            (Err(error), None) => {
+                let is_denied =
+                    error.downcast_ref().is_some_and(|own: &Problem| own.kind == ProblemKind::Forbidden);
+                return Err(if is_denied { error.context(REMEDY) } else { error });
+            }
+        };
+        let local = cluster.members.iter().flat_map(|member| &member.listen).find(|own| is_loopback(own));
+        if let Some(broker) = local.filter(|_| !cluster.is_reached_directly(&node.addr)) {
+            let problem = format!(
+                "{} is a mapped port or a proxy, and its broker advertises {broker}, which may be another \
+                 cluster here: run this on the node's host, or give --namesrv alone if it is that broker",
+                node.addr
+            );
+            return Err(ProblemKind::Invalid.with(problem).into());
+        }
+        if let Some(list) = named {
+            return Ok(list.to_owned());
+        }
         if !cluster.is_reached_directly(&node.addr) {
             let cause = "is a mapped port or a proxy, so the node's own addresses may not hold here";
             return Err(ProblemKind::Invalid.with(format!("{} {cause}: {REMEDY}", node.addr)).into());

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::commands::operator::{CommonArgs, Operator, print_json};
 use crate::commands::remote::EARLIER_RELEASE;
-use crate::commands::terminal::note;
+use crate::commands::terminal::{is_watched, note};
 use crate::output::print_line;
 use crate::secret_file::new_password;
 use crate::target::TargetArgs;
@@ -132,8 +132,29 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
     let secret = if secret_from_stdin { Some(read_secret()?) } else { generated.clone() };
     let request = PutUser { secret, role, allow, deny, requests_per_second, bytes_per_second, ..request };
     check_user_name(&name).map_err(|why| ProblemKind::Invalid.with(why))?;
-    operator.change(&PutUser { name: name.clone(), broker, ..request }.into()).await?;
-    report(&name, generated.map(|secret| Credentials::new(&name, secret).to_token()), "stored")
+    let get = GetUser { name: name.clone(), broker: broker.clone() };
+    // The brokers that lack the user would store another secret than those that have it.
+    if request.create
+        && generated.is_some()
+        && let Ok(answer) = operator.fetch(get).await
+    {
+        let brokers = split_answer::<User>(&answer)?.0.brokers.join(", ");
+        return Err(ProblemKind::Exists.with(format!("the user {name} exists already on {brokers}")).into());
+    }
+    let locks_out = !request.create && (request.secret.is_some() || request.enabled == Some(false));
+    let request = Request::from(PutUser { name: name.clone(), broker, ..request });
+    if locks_out && is_watched() {
+        operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
+    }
+    let token = generated.map(|secret| Credentials::new(&name, secret).to_token());
+    let Err(error) = operator.change(&request).await else { return report(&name, token, "stored") };
+    // Some brokers may have the new secret, which nobody else knows.
+    if token.is_some()
+        && matches!(error.downcast_ref(), Some(Problem { kind: ProblemKind::OutcomeUnknown, .. }))
+    {
+        report(&name, token, "stored")?;
+    }
+    Err(error)
 }
 
 fn read_secret() -> anyhow::Result<String> {
@@ -156,7 +177,8 @@ async fn list(only: Option<String>, operator: &Operator) -> anyhow::Result<()> {
                 let mut users =
                     split_answer::<Page<User>>(&operator.fetch(ListUsers::default()).await?)?.0.items;
                 users.retain(|user| user.brokers.contains(name));
-                if users.is_empty() {
+                // A broker that refuses operations has users that are unknown.
+                if users.is_empty() && problem.kind == ProblemKind::Refused {
                     continue;
                 }
                 BrokerUsers { users, trusted_addresses: Vec::new() }

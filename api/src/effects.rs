@@ -41,10 +41,13 @@ impl Request {
             Self::ChangeTopic(change) => topic_effect(change),
             Self::DeleteTopic(old) => format!(
                 "Delete the topic {}{} with all its messages and the offsets of its consumer groups. \
-                 This cannot be undone. Its open transactions and delayed messages stay: see \
-                 `raftmq delay cancel`.",
+                 This cannot be undone.{}",
                 old.topic,
-                on(&old.broker)
+                on(&old.broker),
+                match old.topic.starts_with(raftmq_message::topic::DLQ_PREFIX) {
+                    true => "",
+                    false => " Its open transactions and delayed messages stay: see `raftmq delay cancel`.",
+                }
             ),
             Self::SendMessage(new) => format!(
                 "Send a message to the topic {}{}. Its consumer groups get it like any other.",
@@ -128,10 +131,11 @@ impl Request {
                 )
             }
             Self::ChangeSetting(change) => format!(
-                "Set {} to {} on {}. The value applies at once, and stays after restarts.",
+                "Set {} to {} on {}. The value applies at once, and stays after restarts.{}",
                 change.key,
                 change.value,
-                change.broker.as_deref().unwrap_or("all brokers")
+                change.broker.as_deref().unwrap_or("all brokers"),
+                if self.is_risky() { " It decides when data is deleted for good." } else { "" }
             ),
             Self::FinishUpgrade(of) => format!("Finish the upgrade of {}. This cannot be undone.", of.broker),
             Self::PutUser(user) => user_effect(user) + &only_on(&user.broker),
@@ -196,6 +200,22 @@ impl Request {
                 Some(PreviewSetting { key: TOPIC_RETENTION.to_owned(), value, broker, topic: Some(topic) })
             }
             _ => None,
+        }
+    }
+
+    /// Returns true if a person should confirm the action, although scripts need not.
+    pub fn is_risky(&self) -> bool {
+        match self {
+            Self::ChangeTopic(change) => change.write_queues.is_some(),
+            Self::ChangeSetting(change) => matches!(
+                &*change.key.trim_start_matches("--").replace('-', "_"),
+                "disk_clean_forcibly"
+                    | "no_forced_cleaning"
+                    | "retain_unconsumed_hours"
+                    | "unused_group_hours"
+                    | "transaction_check_max"
+            ),
+            _ => false,
         }
     }
 

@@ -179,7 +179,10 @@ rows! {
         "Lagging topics": joined(group.lag_by_topic().into_iter().take(LAGGING_TOPICS_MAX).map(|(topic, lag)| format!("{topic} ({})", format_number(lag)))),
         "Incoming/s (1 min)": Rate(group.stored_per_second),
         "Consumed/s (1 min)": group.consumed_per_second.map_or(unknown(), Rate),
-        "Time to catch up": group.catch_up_ms.map_or(Cell::phrase("not in sight"), Duration),
+        "Time to catch up": match (group.catch_up_ms, group.summary.lag) {
+            (None, 1..) => Cell::phrase("not in sight"),
+            (ms, _) => Duration(ms.unwrap_or(0)),
+        },
         "Dead letters": Cell::Link(group.summary.dead_letters.to_string(), Link::DeadLetters(group.summary.name.clone())),
         "Of these resent": group.summary.resent_dead_letters.map_or(unknown(), Count),
         "Popped topics": joined(&group.popped_topics),

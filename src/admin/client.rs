@@ -58,7 +58,12 @@ pub(crate) async fn exchange(
     let advice = if stream.is_encrypted() { "" } else { "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE" };
     let is_query = method == "GET";
     let answer = timeout(if is_query { REQUEST_TIMEOUT } else { CHANGE_TIMEOUT }, ask(stream, request)).await;
-    answer.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
+    let answer = answer.unwrap_or_else(|late| Err(late.into())).and_then(|(status, body)| {
+        let is_of_proxy = status == 502 || status == 504 && !body.starts_with(b"{");
+        anyhow::ensure!(!is_of_proxy, "a proxy there cannot reach the node ({status})");
+        Ok((status, body))
+    });
+    answer.map_err(|error| {
         let kind = if is_query { ProblemKind::Unavailable } else { ProblemKind::OutcomeUnknown };
         kind.with(format!("no answer from {addr}: {}; check the port{advice}", with_causes(&error)))
     })
@@ -84,7 +89,7 @@ pub(crate) fn problem_of(addr: &str, status: u16, body: &str) -> Problem {
         400 => ProblemKind::Invalid,
         401 => ProblemKind::LoginRequired,
         403 => ProblemKind::Forbidden,
-        404 => ProblemKind::NotFound,
+        404 if body.starts_with('{') => ProblemKind::NotFound,
         409 => ProblemKind::Refused,
         429 => ProblemKind::TooManyRequests,
         503 => ProblemKind::Unavailable,
@@ -92,7 +97,8 @@ pub(crate) fn problem_of(addr: &str, status: u16, body: &str) -> Problem {
         _ => ProblemKind::Failed,
     };
     let answer: Value = serde_json::from_str(body).unwrap_or_default();
-    let reason = answer["reason"].as_str().map_or_else(|| shortened(body.trim(), 200), str::to_owned);
+    let text = if body.starts_with('<') { "a web page, so this is no node's answer" } else { body.trim() };
+    let reason = answer["reason"].as_str().map_or_else(|| shortened(text, 200), str::to_owned);
     kind.with(format!("{addr} answered {status}: {reason}"))
 }
 
@@ -126,6 +132,10 @@ mod tests {
                 assert_eq!(answered_with("GET", &whole[..end]).await, Err(ProblemKind::Unavailable), "{end}");
             }
         }
+        let of_proxy = "HTTP/1.1 502 Bad Gateway\r\nContent-Length: 6\r\n\r\n<html>";
+        assert_eq!(answered_with("GET", of_proxy).await, Err(ProblemKind::Unavailable));
+        assert_eq!(answered_with("PUT", of_proxy).await, Err(ProblemKind::OutcomeUnknown));
+        assert_eq!(problem_of("proxy", 404, "<html>").kind, ProblemKind::Failed);
         assert_eq!(answered_with("POST", "SSH-2.0\r\n\r\n").await, Err(ProblemKind::OutcomeUnknown));
     }
 }

@@ -57,6 +57,7 @@ pub(crate) struct DiskEntry {
 pub(crate) struct MemberEntry {
     pub(crate) id: u64,
     pub(crate) raft: String,
+    pub(crate) listen: Option<String>,
     pub(crate) admin: Option<String>,
     pub(crate) role: String,
     pub(crate) voter: bool,

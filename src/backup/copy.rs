@@ -7,6 +7,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use raftmq_api::text::format_bytes;
+use raftmq_api::{Problem, ProblemKind};
 use raftmq_world::World;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -62,21 +63,28 @@ pub(crate) async fn run(args: &BackupArgs, world: &World) -> anyhow::Result<()> 
     let root = Location::open(&args.place, true)?;
     // The failure of one group does not keep the others from being backed up.
     let mut failures = Vec::new();
-    for (name, client) in &groups {
-        let folder = root.of_broker(name)?;
+    let mut kind = ProblemKind::Failed;
+    for (name, mut client) in groups {
+        let folder = root.of_broker(&name)?;
         folder.restrict();
-        if let Err(error) = back_up_before_expiry(client, &folder, args.rate, world).await {
+        client.addr = leader_among(&client, &target.addresses).await.unwrap_or(client.addr.clone());
+        if let Err(error) = back_up_before_expiry(&client, &folder, args.rate, world).await {
+            kind = error.downcast_ref::<Problem>().map_or(kind, |problem| problem.kind);
             failures.push(format!("{name} is not backed up: {}", with_causes(&error)));
         }
     }
-    ensure!(
-        failures.is_empty(),
-        failures.join(
-            "
-"
-        )
-    );
+    ensure!(failures.is_empty(), kind.with(failures.join("\n")));
     Ok(())
+}
+
+/// Returns another given address if the group's leader answers there, as its own may not hold on this host.
+async fn leader_among(client: &AdminClient<'_>, addresses: &[String]) -> Option<String> {
+    let group_id = describe(client, &client.addr).await.ok()?.group_id;
+    let others = addresses.iter().filter(|addr| **addr != client.addr).map(async |addr| {
+        let log = describe(client, addr).await.ok().filter(|log| log.group_id == group_id)?;
+        is_current(client, addr, &log).await.then(|| addr.clone())
+    });
+    join_all(others).await.into_iter().flatten().next()
 }
 
 /// Makes a backup, and begins again if the log's oldest segment expires before it is copied.

@@ -365,7 +365,8 @@ async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::
     let search = Request::from(search).with_absolute_times(world.clock.now_ms(), local_to_utc_ms);
     let found = split_answer::<Page<Message>>(&operator.fetch(search).await?)?.0.items;
     if found.is_empty() {
-        return Err(ProblemKind::NotFound.with("no message has this key or id: it may have expired").into());
+        let problem = "no message has this key or id: it may have expired, or need a right to its topic";
+        return Err(ProblemKind::NotFound.with(problem).into());
     }
     let messages = distinct_messages(&found);
     let limit = page_size(flags.operation.limit)?;
@@ -374,6 +375,7 @@ async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::
     let mut items = Vec::new();
     for message in messages.iter().take(limit) {
         let timeline = split_answer::<MessageDetails>(&operator.fetch(message.query()).await?)?.0.timeline;
+        anyhow::ensure!(!timeline.is_empty(), "an earlier release has no timelines: use `message search`");
         let rows = Table::of(&timeline).rows.into_iter();
         table.rows.extend(rows.map(|row| [vec![Cell::text(&message.id)], row].concat()));
         items.push(json!({ "id": message.id, "timeline": timeline }));

@@ -4,14 +4,14 @@ use std::io::{IsTerminal, Write};
 
 use clap::Args;
 use raftmq_api::table::Table;
-use raftmq_api::text::{many_lines, safe_json};
+use raftmq_api::text::{counted, many_lines, safe_json};
 use raftmq_api::*;
 use raftmq_world::World;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::remote::{EARLIER_RELEASE, RemoteService};
-use super::terminal::{confirm, list_status, local_to_utc_ms, note, print_table, with_progress};
+use super::remote::{EARLIER_RELEASE, PARTLY_MADE, RemoteService};
+use super::terminal::{confirm, is_watched, list_status, local_to_utc_ms, note, print_table, with_progress};
 use super::{details, earlier_nodes};
 use crate::admin::group_client::{AdminClient, ELECTION_TIMEOUT, POLL_INTERVAL};
 use crate::output::print_line;
@@ -101,7 +101,7 @@ impl Operator {
     pub(crate) async fn confirm_at_terminal(&self, effect: &str) -> anyhow::Result<()> {
         if !self.args.yes {
             self.name_cluster().await?;
-            if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
+            if is_watched() {
                 return confirm(effect);
             }
         }
@@ -131,7 +131,7 @@ impl Operator {
     /// RocketMQ's brokers during a migration. Released nodes report that only in the text of `problem`.
     async fn change_earlier_nodes(&self, request: &Request, problem: Problem) -> anyhow::Result<Vec<String>> {
         let detail = problem.detail.as_str();
-        let (failures, done) = detail.split_once("; the change is made on ").unwrap_or((detail, ""));
+        let (failures, done) = detail.split_once(PARTLY_MADE).unwrap_or((detail, ""));
         let is_of_node = failures.contains(&format!("; a node of {EARLIER_RELEASE}"));
         if !is_of_node && !failures.split("; ").all(|failure| failure.contains(EARLIER_RELEASE)) {
             return Err(problem.into());
@@ -184,15 +184,11 @@ impl Operator {
                 details::print_reset(&split_answer(&preview)?.0, true)?;
             }
             self.name_cluster().await?;
+            self.extent(&request).await?.inspect(|extent| note(extent));
             self.expiry(&request).await.inspect(|expiry| note(expiry));
             confirm(&effect)?;
-        } else if !self.args.yes
-            && matches!(&request, Request::ChangeTopic(own) if own.write_queues.is_some())
-        {
-            self.expiry(&request).await.inspect(|expiry| note(expiry));
-            self.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
         } else {
-            self.preview_expiry(&request).await?;
+            self.confirm_risk(&request).await?;
         }
         let answer = match &request {
             Request::ResendDeadLetters(resend) => json!(self.resend(resend).await?),
@@ -215,13 +211,42 @@ impl Operator {
             Ok((expiry, warnings)) if warnings.is_empty() => (expiry.messages > 0).then(|| expiry.summary()),
             // The action itself reports these.
             Err(Problem { kind: ProblemKind::Invalid | ProblemKind::NotFound, .. }) => None,
-            _ => Some("The messages that this lets expire cannot be counted.".to_owned()),
+            _ => Some("It is unknown whether this lets messages expire.".to_owned()),
         }
     }
 
-    pub(crate) async fn preview_expiry(&self, request: &Request) -> anyhow::Result<()> {
-        let Some(expiry) = self.expiry(request).await else { return Ok(()) };
-        self.confirm_at_terminal(&expiry).await
+    pub(crate) async fn confirm_risk(&self, request: &Request) -> anyhow::Result<()> {
+        let effect = request.effect().filter(|_| request.is_risky() && !self.args.yes);
+        let risks: Vec<_> = effect.into_iter().chain(self.expiry(request).await).collect();
+        if risks.is_empty() { Ok(()) } else { self.confirm_at_terminal(&risks.join(" ")).await }
+    }
+
+    /// Says how much a destructive action concerns, and fails if its object does not exist.
+    async fn extent(&self, request: &Request) -> Result<Option<String>, Problem> {
+        Ok(Some(match request.clone() {
+            Request::DeleteTopic(DeleteTopic { topic, .. })
+            | Request::ChangeTopic(ChangeTopic { topic, .. }) => {
+                let own = split_answer::<Topic>(&self.fetch(GetTopic { topic }).await?)?.0.summary;
+                format!("The topic has {} on {}.", counted(own.messages, "message"), own.brokers.join(", "))
+            }
+            Request::DeleteGroup(DeleteGroup { group, .. }) => {
+                let own = split_answer::<Group>(&self.fetch(GetGroup { group }).await?)?.0.summary;
+                format!("It has {} and a lag of {}.", counted(own.consumers, "consumer"), own.lag)
+            }
+            Request::CancelDelayed(cancel) => {
+                let list = ListDelayed {
+                    topic: Some(cancel.topic),
+                    limit: Some(PAGE_ITEMS_MAX),
+                    ..Default::default()
+                };
+                let page: Page<DelayedMessage> = split_answer(&self.fetch(list).await?)?.0;
+                let all = counted(page.items.len() as u64, "delayed message");
+                let levels = page.items.iter().filter(|message| message.level.is_some()).count();
+                let bound = if page.after.is_some() { "at least " } else { "" };
+                format!("The topic has {bound}{all}, {levels} of these with a delay level.")
+            }
+            _ => return Ok(None),
+        }))
     }
 
     pub(super) fn print_list(&self, table: &Table, answer: &Value) -> anyhow::Result<()> {

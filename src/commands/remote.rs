@@ -17,6 +17,8 @@ const NEXT_NODE_DELAY: Duration = Duration::from_millis(50);
 
 /// The errors that say so end a request that a node has not understood.
 pub(crate) const EARLIER_RELEASE: &str = "an earlier release";
+/// These words separate the failures of an action from the brokers that have made it.
+pub(super) const PARTLY_MADE: &str = "; the change is made on ";
 /// A node begins its error like this if it lacks an operation or a parameter.
 const NOT_UNDERSTOOD: [&str; 3] = ["there is no operation", "there is no parameter", "unknown field"];
 
@@ -70,12 +72,18 @@ impl RemoteService {
             return Ok(answer);
         }
         let problem = problem_of(address, status, &String::from_utf8_lossy(&body));
-        let lacks_api = matches!(status, 404 | 405) && serde_json::from_slice::<Problem>(&body).is_err();
+        let lacks_api = matches!(status, 404 | 405)
+            && body.starts_with(b"{")
+            && serde_json::from_slice::<Problem>(&body).is_err();
         if lacks_api || NOT_UNDERSTOOD.iter().any(|start| problem.detail.starts_with(start)) {
             return Err(ProblemKind::Failed
                 .with(format!("{problem}; a node of {EARLIER_RELEASE} does not have this command")));
         }
-        Err(problem)
+        Err(if problem.detail.contains(PARTLY_MADE) {
+            ProblemKind::OutcomeUnknown.with(problem)
+        } else {
+            problem
+        })
     }
 }
 

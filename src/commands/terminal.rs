@@ -161,6 +161,11 @@ pub(crate) async fn with_progress<T>(work: impl Future<Output = T>, status: impl
     result
 }
 
+/// Returns true if a person runs the command and reads its output.
+pub(crate) fn is_watched() -> bool {
+    io::stdin().is_terminal() && io::stdout().is_terminal()
+}
+
 /// States the effect of an action, and asks whether to take it. Without a terminal, nobody can be asked.
 pub(crate) fn confirm(effect: &str) -> anyhow::Result<()> {
     if !io::stdin().is_terminal() {

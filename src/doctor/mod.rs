@@ -20,9 +20,11 @@ use anyhow::ensure;
 use raftmq_world::World;
 
 use crate::commands::operator::print_json;
+use crate::commands::terminal::note;
 use crate::config::{Config, ConfigError, SettingFlags, Sources};
 use crate::config_command::check_start;
 use crate::output::print_line;
+use crate::target::{Target, TargetArgs};
 use finding::{Finding, Verdict};
 
 #[derive(clap::Args, Clone, Debug)]
@@ -43,6 +45,10 @@ pub(crate) struct DoctorArgs {
 
 pub(crate) async fn run(args: &DoctorArgs, world: &World) -> anyhow::Result<()> {
     let (config, settings) = read_settings(&args.settings, world)?;
+    if let Some(target) = TargetArgs::default().resolve(world).ok().filter(Target::is_chosen) {
+        let node = config.args.local_admin_address();
+        note(&format!("This examines this host and its node at {node}, whatever {} names.", target.origin));
+    }
     let mut findings = vec![settings, host::kernel(), host::open_files(), host::memory_maps(), host::clock()];
     findings.extend(
         config

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftmq_api::{Problem, ProblemKind};
 use raftmq_store::SegmentSnapshot;
 use tokio::time::{Instant, sleep_until};
 
@@ -31,10 +32,12 @@ impl std::error::Error for Expired {}
 
 /// Asks the member at `addr` which part of the log it has.
 pub(crate) async fn describe(client: &AdminClient<'_>, addr: &str) -> anyhow::Result<CommitLogView> {
-    client
-        .fetch(addr, "/commitlog")
-        .await
-        .context("ask for the log; a member of an earlier release does not serve it")
+    client.fetch(addr, "/commitlog").await.map_err(|error| match error.downcast_ref() {
+        Some(Problem { kind: ProblemKind::NotFound, .. }) => {
+            error.context("ask for the log; a member of an earlier release does not serve it")
+        }
+        _ => error.context("ask for the log"),
+    })
 }
 
 pub(crate) struct MembersLog<'a> {

@@ -112,7 +112,7 @@ pub(crate) async fn set_config(args: &SetArgs, world: &World) -> anyhow::Result<
     let common = CommonArgs { target: args.target.clone(), yes: args.yes, ..CommonArgs::default() };
     let operator = Operator::new(&common, world)?;
     let request = Request::from(ChangeSetting { key: setting.key.into(), ..args.change.clone() });
-    operator.preview_expiry(&request).await?;
+    operator.confirm_risk(&request).await?;
     for name in operator.change(&request).await? {
         print_line(format_args!("{name} has {} = {}", setting.key, given.toml_value()))?;
     }

@@ -155,6 +155,10 @@ pub(crate) fn command_world(world: &World) -> anyhow::Result<World> {
 }
 
 impl ClientLogin {
+    pub(crate) fn with_token(self, token: Option<String>) -> Self {
+        if token.is_some() { Self { token, acl_key_file: None, ..self } } else { self }
+    }
+
     pub(crate) fn of_environment() -> Self {
         let variable = |name: &str| {
             std::env::var_os(format!("{CLIENT_VARIABLE_PREFIX}{name}")).filter(|value| !value.is_empty())

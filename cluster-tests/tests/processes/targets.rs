@@ -104,6 +104,14 @@ fn commands_reach_only_their_target_and_end_as_the_table_says() {
     }
     folder.expect(&format!("migrate status --from {nobody}"), 5, "name server");
     folder.expect("member transfer 1 --context mapped", 0, "leader");
+    for line in ["send Saved x", "restore copy --topic Saved --into Copy", "migrate plan"] {
+        folder.expect(&format!("{line} --context mapped --namesrv {other_addr}"), 2, "advertises");
+    }
+    let leader = group.node(1).addr(PortKind::Admin);
+    folder.expect(&format!("backup copy --addr {mapped},{leader}"), 0, "is complete");
+    folder.expect(&format!("topic list --context mapped --addr {other_addr}"), 2, "give only one");
+    folder.expect("topic delete Unknown --context mapped", 3, "there is no topic");
+    folder.expect("settings set unused_group_hours 9 --context mapped", 0, "deleted for good");
     folder.expect("member remove 9 --context mapped", 3, "no member");
     folder.expect("config set retention_hours 500 --context mapped", 0, "has retention_hours = 500");
     folder.expect("cluster finish-upgrade --context mapped", 0, "is finished");
@@ -152,6 +160,9 @@ fn variables_precede_the_selected_context_and_that_the_default() {
     folder.expect("context list", 0, "* a");
     folder.set_variable("RAFTMQ_CLIENT_CONTEXT", "b");
     folder.expect("context show", 0, "b:1, from the context b");
+    folder.set_variable("RAFTMQ_CLIENT_TOKEN", "ann:12345678");
+    folder.expect("context show", 0, "as ann");
+    folder.expect("context show --context a", 0, "a:1, from the context a, without a login");
     folder.expect("context remove b", 0, "");
     folder.expect("context show", 3, "there is no context");
     folder.set_variable("RAFTMQ_CLIENT_ADDR", "c:1");
@@ -178,5 +189,18 @@ fn commands_lose_no_message_unseen() {
     folder.expect("settings set expiry_paused true", 0, "");
     for change in ["topic change T --attribute retention.ms=1", "settings set expiry_paused false"] {
         folder.expect(change, 0, "This lets up to 50 messages expire.");
+    }
+}
+
+#[test]
+fn missing_permission_has_one_exit_status() {
+    let _shared = share_machine();
+    let node = crate::security::SecureNode::start("--tls permissive");
+    let mut folder = Folder::new();
+    folder.set_variable("RAFTMQ_CLIENT_TOKEN", &node.manage("user add viewer --role view"));
+    folder.set_variable("RAFTMQ_CLIENT_ADDR", &node.address(PortKind::Admin));
+    node.manage("topic create T");
+    for line in ["send T x", "receive T", "backup copy", "log verify", "user list", "member transfer 1"] {
+        folder.expect(line, 4, "");
     }
 }

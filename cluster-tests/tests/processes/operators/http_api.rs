@@ -196,6 +196,11 @@ fn every_operation_answers_as_the_description_says() {
     call("POST /users", json!({ "plain_acl": acl, "broker": "broker-b" }), 200);
     assert_eq!(call("GET /brokers/broker-b/users", none(), 200)["trusted_addresses"], json!(["10.0.0.1"]));
     assert_eq!(shop.get("/users/imported")["brokers"], json!(["broker-b"]));
+    std::fs::write(shop.folder.path("secret"), "another secret").unwrap();
+    let mut add =
+        shop.folder.command(&format!("user add imported --secret-from-stdin --addr {}", shop.address));
+    let partly = add.stdin(std::fs::File::open(shop.folder.path("secret")).unwrap()).output().unwrap();
+    assert_eq!(partly.status.code(), Some(7), "{partly:?}");
     call("POST /brokers/broker-a/finish-upgrade", json!({}), 200);
     call("GET /audit", none(), 409);
 
@@ -303,7 +308,7 @@ fn list_of_delayed_messages_continues_behind_recalled_ones() {
     wait_until("the timers", || all_items(&shop, "/delayed-messages?topic=Many", 1000).len() == 1100);
     shop.ok("DELETE /topics/Many", Value::Null);
     let cancel = format!("delay cancel Many --addr {}", shop.address);
-    shop.folder.expect(&cancel, 2, "--yes");
+    shop.folder.expect(&cancel, 2, "at least 1,000 delayed messages");
     shop.folder.expect(&format!("{cancel} --yes --json"), 0, "\"cancelled\": 1100");
     shop.folder.expect(&format!("{cancel} --yes"), 0, "Cancelled 0 messages.");
     let listed = || column(&json!(all_items(&shop, "/delayed-messages?topic=", 1000)), "id");
