@@ -11,7 +11,7 @@ use crate::commands::terminal::note;
 use crate::contexts::{Context, Contexts};
 use crate::output::print_line;
 use crate::security::ClientLogin;
-use crate::target::{TargetArgs, parse_addresses};
+use crate::target::{TargetArgs, parse_addresses, variable};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ContextArgs {
@@ -109,6 +109,9 @@ fn list(all: &Contexts, is_json: bool) -> anyhow::Result<()> {
 
 fn show(flags: &TargetArgs, is_json: bool, world: &World) -> anyhow::Result<()> {
     let target = flags.resolve(world)?;
+    if let Some(list) = variable("NAMESRV").filter(|_| !flags.is_named()) {
+        note(&format!("Clients such as `send` use the name servers {list}, from RAFTMQ_CLIENT_NAMESRV."));
+    }
     let user = target.world.network.credentials().map(|login| login.access_key.clone());
     if is_json {
         return print_json(&json!({ "addr": target.addresses, "origin": target.origin, "user": user }));

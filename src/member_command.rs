@@ -81,8 +81,10 @@ pub(crate) async fn run(args: &MemberArgs, world: &World) -> anyhow::Result<()> 
         MemberAction::Remove { node } | MemberAction::Replace { node, .. } => Some(node),
         _ => None,
     };
-    if let MemberAction::Remove { node } | MemberAction::Demote { node } | MemberAction::Promote { node } =
-        args.action
+    if let MemberAction::Remove { node }
+    | MemberAction::Demote { node }
+    | MemberAction::Promote { node }
+    | MemberAction::Transfer { node } = args.action
     {
         group.check_known(node).await?;
     }

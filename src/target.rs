@@ -13,7 +13,7 @@ use crate::contexts::Contexts;
 use crate::security::{CLIENT_VARIABLE_PREFIX, ClientLogin};
 use crate::trial::directory::{NODES, TrialDirectory};
 
-const DEFAULT_ORIGIN: &str = "the default";
+pub(crate) const DEFAULT_ORIGIN: &str = "the default";
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8081";
 pub(crate) const DEFAULT_NAME_SERVER: &str = "127.0.0.1:9876";
 pub(crate) const DEFAULT_TRIAL_FOLDER: &str = ".cluster";
@@ -41,7 +41,7 @@ pub(crate) struct Target {
     pub(crate) world: World,
 }
 
-fn variable(name: &str) -> Option<String> {
+pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(format!("{CLIENT_VARIABLE_PREFIX}{name}")).ok().filter(|value| !value.trim().is_empty())
 }
 
@@ -139,7 +139,7 @@ impl Target {
     }
 
     /// Returns true if a flag, a variable or a context names the cluster.
-    pub(crate) fn is_chosen(&self) -> bool {
+    fn is_chosen(&self) -> bool {
         ![DEFAULT_ORIGIN, DEFAULT_TRIAL_FOLDER].contains(&&*self.origin)
     }
 

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use raftmq_api::table::{Cell, Table};
 use raftmq_api::text::{counted, quoted};
 use raftmq_api::*;
+use raftmq_message::properties::names;
 use raftmq_message::topic::dlq_topic;
 use raftmq_world::World;
 use serde_json::json;
@@ -361,9 +362,17 @@ async fn check_overview(operator: Operator, is_json: bool) -> anyhow::Result<()>
 async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::Result<()> {
     let operator = flags.operator(&[], world)?;
     // Each retry is a result too, and the message itself is the oldest.
-    let search = SearchMessages { limit: Some(PAGE_ITEMS_MAX), ..flags.operation };
-    let search = Request::from(search).with_absolute_times(world.clock.now_ms(), local_to_utc_ms);
-    let found = split_answer::<Page<Message>>(&operator.fetch(search).await?)?.0.items;
+    let search = SearchMessages { limit: Some(PAGE_ITEMS_MAX), ..flags.operation.clone() };
+    let find = async |search: SearchMessages| {
+        let search = Request::from(search).with_absolute_times(world.clock.now_ms(), local_to_utc_ms);
+        Ok::<_, Problem>(split_answer::<Page<Message>>(&operator.fetch(search).await?)?.0.items)
+    };
+    let mut found = find(search.clone()).await?;
+    // A delayed message waits in a system topic.
+    if found.is_empty() && search.topic.is_some() {
+        found = find(SearchMessages { topic: None, ..search.clone() }).await?;
+        found.retain(|message| message.properties.get(names::REAL_TOPIC) == search.topic.as_ref());
+    }
     if found.is_empty() {
         let problem = "no message has this key or id: it may have expired, or need a right to its topic";
         return Err(ProblemKind::NotFound.with(problem).into());

@@ -24,7 +24,7 @@ use crate::commands::terminal::note;
 use crate::config::{Config, ConfigError, SettingFlags, Sources};
 use crate::config_command::check_start;
 use crate::output::print_line;
-use crate::target::{Target, TargetArgs};
+use crate::target::{DEFAULT_ORIGIN, TargetArgs};
 use finding::{Finding, Verdict};
 
 #[derive(clap::Args, Clone, Debug)]
@@ -45,8 +45,11 @@ pub(crate) struct DoctorArgs {
 
 pub(crate) async fn run(args: &DoctorArgs, world: &World) -> anyhow::Result<()> {
     let (config, settings) = read_settings(&args.settings, world)?;
-    if let Some(target) = TargetArgs::default().resolve(world).ok().filter(Target::is_chosen) {
-        let node = config.args.local_admin_address();
+    let node = config.args.local_admin_address().to_string();
+    if let Ok(target) = TargetArgs::default().resolve(world)
+        && target.origin != DEFAULT_ORIGIN
+        && !target.addresses.contains(&node)
+    {
         note(&format!("This examines this host and its node at {node}, whatever {} names.", target.origin));
     }
     let mut findings = vec![settings, host::kernel(), host::open_files(), host::memory_maps(), host::clock()];

@@ -57,7 +57,8 @@ pub(crate) struct SendArgs {
     /// Deliver the message after this time, such as 30s or 2h
     #[arg(long)]
     delay: Option<String>,
-    /// Send to this queue, one message at a time, so that consumers get them in order. Default: all queues in turn
+    /// Send to this queue, one message at a time, so that consumers get them in order. A number alone means
+    /// that queue of the first broker. Default: all queues in turn
     #[arg(long, value_name = "BROKER/QUEUE", value_parser = parse_queue)]
     queue: Option<(String, u16)>,
     /// The producer group
@@ -74,9 +75,8 @@ pub(crate) struct SendArgs {
 }
 
 fn parse_queue(text: &str) -> Result<(String, u16), &'static str> {
-    let queue =
-        text.rsplit_once('/').and_then(|(broker, queue)| Some((broker.to_owned(), queue.parse().ok()?)));
-    queue.ok_or("expected BROKER/QUEUE, as in broker-a/0")
+    let (broker, queue) = text.rsplit_once('/').unwrap_or(("", text));
+    Ok((broker.to_owned(), queue.parse().map_err(|_| "expected BROKER/QUEUE, as in broker-a/0")?))
 }
 
 /// A message that is stored.
@@ -93,14 +93,16 @@ impl SendArgs {
         producer: &Producer,
         message: &Message,
     ) -> anyhow::Result<Option<(String, u16)>> {
-        let (None, Some(key)) = (&self.queue, message.property(names::SHARDING_KEY)) else {
-            return Ok(self.queue.clone());
+        let (nth, given) = match (&self.queue, message.property(names::SHARDING_KEY)) {
+            (None, Some(key)) => (java_hash(key).unsigned_abs() as usize, None),
+            (Some((broker, id)), _) if broker.is_empty() => (0, Some(*id)),
+            _ => return Ok(self.queue.clone()),
         };
         let route =
             self.sharding_route.get_or_try_init(|| producer.client().routes().get_for_sending(&self.topic));
-        let queue = route.await?.route.nth_writable(java_hash(key).unsigned_abs() as usize);
+        let queue = route.await?.route.nth_writable(nth);
         let (broker, id) = queue.with_context(|| format!("no queue of {} accepts messages", self.topic))?;
-        Ok(Some((broker.to_owned(), id.try_into()?)))
+        Ok(Some((broker.to_owned(), given.unwrap_or(id.try_into()?))))
     }
 
     async fn send(&self, producer: &Producer, message: Message) -> anyhow::Result<Stored> {
@@ -160,6 +162,10 @@ impl SendArgs {
 
     /// Turns a failed send into an error that tells the user whether the message might have been stored anyway.
     fn explain(&self, error: SendError) -> anyhow::Error {
+        // Brokers refuse an unknown queue with the code that they also use for unknown outcomes.
+        if error.source.to_string().contains("request queueId[") {
+            return ProblemKind::NotFound.with(format!("the message is not stored: {}", error.source)).into();
+        }
         let outcome = match error.outcome {
             SendOutcome::NotStored => "the message is not stored",
             SendOutcome::Unknown => "the message may be stored; sending it again may store it twice",

@@ -33,8 +33,13 @@ impl LocalMember {
             };
             Consumption { group, state, ..Consumption::default() }
         };
-        let consumption: Vec<_> = self.groups_of_topic(topic).into_iter().map(consumption).collect();
         let view = raftmq_message::RecordView::parse(&record);
+        // The later copies of a retry may be those of other groups.
+        let original =
+            view.as_ref().ok().filter(|_| !topic.starts_with('%') && !self.server.is_system_topic(topic));
+        let mut groups = original.map(|message| self.groups_with_copies(message)).unwrap_or_default();
+        groups.extend(self.groups_of_topic(topic));
+        let consumption: Vec<_> = groups.into_iter().map(consumption).collect();
         let timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
         Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption, timeline })
     }

@@ -1,6 +1,6 @@
 //! Derives the timeline of a message from its copies in the log, so that consuming has nothing to record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_api::*;
 use raftmq_broker::pop::attempts_of;
@@ -9,7 +9,7 @@ use raftmq_broker::state::{Recall, short_id};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{DLQ_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, dlq_topic, retry_topic};
+use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, dlq_topic, retry_topic};
 use raftmq_store::LogSlice;
 
 use super::local::LocalMember;
@@ -48,6 +48,28 @@ impl LocalMember {
             events.extend(own.into_iter().map(|one| Event { group: Some(consumption.group.clone()), ..one }));
         }
         events
+    }
+
+    /// Returns the consumer groups that have sent a message back, as these need have no offset in its topic.
+    pub(super) fn groups_with_copies(&self, message: &RecordView<'_>) -> BTreeSet<String> {
+        let Some(key) = message.property(names::UNIQ_KEY) else { return BTreeSet::new() };
+        let since = (message.store_timestamp_ms(), i64::MAX);
+        let find = |topic: &str, count| self.find(topic, key, since, count).unwrap_or_default();
+        let owner = |topic: &str| {
+            topic.strip_prefix(DLQ_PREFIX).or(topic.strip_prefix(RETRY_PREFIX)).map(str::to_owned)
+        };
+        let scheduled = find(SCHEDULE_TOPIC, COPY_CANDIDATES_MAX).into_iter();
+        let mut groups: BTreeSet<_> = scheduled
+            .filter_map(|slice| owner(RecordView::parse(&slice).ok()?.property(names::REAL_TOPIC)?))
+            .collect();
+        for topic in self.state().topics.all() {
+            groups.extend(owner(&topic.name).filter(|_| !find(&topic.name, 1).is_empty()));
+        }
+        groups.retain(|group| {
+            self.existing_group(group).is_ok()
+                && self.copies_of(group, message).is_some_and(|copies| !copies.is_empty())
+        });
+        groups
     }
 
     fn arrival_events(&self, message: &RecordView<'_>) -> Vec<Event> {

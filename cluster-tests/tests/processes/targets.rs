@@ -112,6 +112,7 @@ fn commands_reach_only_their_target_and_end_as_the_table_says() {
     folder.expect(&format!("topic list --context mapped --addr {other_addr}"), 2, "give only one");
     folder.expect("topic delete Unknown --context mapped", 3, "there is no topic");
     folder.expect("settings set unused_group_hours 9 --context mapped", 0, "deleted for good");
+    folder.expect("member transfer 9 --context mapped", 3, "no member");
     folder.expect("member remove 9 --context mapped", 3, "no member");
     folder.expect("config set retention_hours 500 --context mapped", 0, "has retention_hours = 500");
     folder.expect("cluster finish-upgrade --context mapped", 0, "is finished");
@@ -185,6 +186,10 @@ fn commands_lose_no_message_unseen() {
     assert!(receiver.wait().unwrap().success() && first.starts_with("m0\t"));
     assert_eq!(folder.expect("receive T --group g --limit 2", 0, "m1\t").matches('\t').count(), 2);
     assert_eq!(folder.expect("receive T --group g", 0, "m3\t").matches('\t').count(), 47);
+    folder.expect("send T x --queue 99", 3, "not stored");
+    folder.expect("send T x --queue 0 --key later --delay 1h", 0, "broker-a/0 delayed");
+    let timeline = || folder.run("message timeline --key later --topic T").1;
+    crate::folder::wait_until("the waiting message", || timeline().contains("scheduled"));
     folder.expect("receive Unknown", 3, "there is no topic");
     folder.expect("settings set expiry_paused true", 0, "");
     for change in ["topic change T --attribute retention.ms=1", "settings set expiry_paused false"] {

@@ -48,6 +48,8 @@ fn check_timeline(shop: &mut Shop) {
         let offset = message(shop, topic, 0)["physical_offset"].to_string();
         let failure = json!({ "group": "audit", "offset": offset, "delayLevel": level });
         shop.call(0, request::CONSUMER_SEND_MSG_BACK, failure, "");
+        let has_failure = || message(shop, "Notes", 0)["timeline"].to_string().contains("failed");
+        wait_until("the failure of a group without an offset", has_failure);
         let commit = json!({ "consumerGroup": "audit", "topic": topic, "queueId": "0", "commitOffset": "1" });
         shop.call(0, request::UPDATE_CONSUMER_OFFSET, commit, "");
     }
