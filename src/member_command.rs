@@ -59,7 +59,7 @@ enum MemberAction {
     Promote { node: u64 },
     /// Make a voter a learner
     Demote { node: u64 },
-    /// Remove a node from the broker group. It can be stopped afterwards
+    /// Remove a node from the broker group.
     Remove { node: u64 },
     /// Replace one node by another one. The old node leaves once the new one votes
     Replace { node: u64, by: u64 },
@@ -74,6 +74,11 @@ pub(crate) async fn run(args: &MemberArgs, world: &World) -> anyhow::Result<()> 
     let client = operator.node(args.broker.clone()).await?;
     let own = operator.node(None).await?.fetch_cluster(&client.addr).await?;
     let group = Group { operator: &operator, client, broker: args.broker.clone().unwrap_or(own.broker_name) };
+    if args.broker.is_none() && !matches!(args.action, MemberAction::List | MemberAction::Transfer { .. }) {
+        for (other, _) in group.client.groups().await.unwrap_or_default().iter().skip(1) {
+            note(&format!("warning: the members of {other} stay as they are: repeat this with --broker"));
+        }
+    }
     let Some(request) = args.action.request(group.broker.clone(), args.force) else {
         return group.print(args.json).await;
     };
@@ -246,14 +251,17 @@ impl MemberAction {
 
 fn print_members(members: &[MemberEntry]) -> anyhow::Result<()> {
     let (node, role, votes, behind, raft) = ("node", "role", "votes", "behind", "members' address");
+    let role_width = members.iter().map(|member| member.role.len()).fold(9, usize::max);
     let width = members.iter().map(|member| member.raft.len()).fold(22, usize::max);
-    print_line(format_args!("{node:<5} {role:<9} {votes:<8}{behind:<8} {raft:<width$}  admin"))?;
+    print_line(format_args!("{node:<5} {role:<role_width$} {votes:<8}{behind:<8} {raft:<width$}  admin"))?;
     for member @ MemberEntry { id, raft, role, voter, online, lag, .. } in members {
         let role = if *online == Some(false) { "down" } else { role };
         let behind = lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string());
         let (votes, admin) =
             (if *voter { "yes" } else { "no" }, member.admin_address().unwrap_or("-".to_owned()));
-        print_line(format_args!("{id:<5} {role:<9} {votes:<8}{behind:<8} {raft:<width$}  {admin}"))?;
+        print_line(format_args!(
+            "{id:<5} {role:<role_width$} {votes:<8}{behind:<8} {raft:<width$}  {admin}"
+        ))?;
     }
     Ok(())
 }

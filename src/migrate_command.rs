@@ -11,7 +11,7 @@ use raftmq_migrate::{Migration, NoAnswer, Options};
 use raftmq_world::World;
 
 use crate::commands::operator::print_json;
-use crate::commands::terminal::confirm;
+use crate::commands::terminal::{confirm, note};
 use crate::output::print_line;
 use crate::target::TargetArgs;
 
@@ -168,6 +168,9 @@ pub(crate) async fn run(action: &MigrateAction, world: &World) -> anyhow::Result
     };
     let (name_servers, world) = common.target.for_client(common.from.as_deref(), world).await?;
     let options = Options { name_servers: parse_name_servers(&name_servers), ..options };
+    if !common.yes && !matches!(action, MigrateAction::Plan(_) | MigrateAction::Status { .. }) {
+        note(&format!("This changes the cluster of the name servers {name_servers}."));
+    }
     let print = |line: &str| print_line(one_line(line));
     let mut migration = match Migration::open(options, &world, &print).await {
         Err(error) if error.is::<NoAnswer>() => return Err(ProblemKind::Unavailable.with(error).into()),

@@ -2,17 +2,22 @@
 //! context, a trial group in the current folder, the default address.
 
 use std::path::Path;
+use std::time::Duration;
 
 use clap::Args;
 use raftmq_api::{Problem, ProblemKind};
+use raftmq_client::{Admin, Client, ClientConfig};
 use raftmq_world::World;
+use tokio::time::timeout;
 
-use crate::admin::group_client::{AdminClient, is_loopback};
+use crate::admin::group_client::{AdminClient, ClusterResponse, is_loopback};
 use crate::commands::remote::first_answering;
 use crate::contexts::Contexts;
 use crate::security::{CLIENT_VARIABLE_PREFIX, ClientLogin};
 use crate::trial::directory::{NODES, TrialDirectory};
 
+/// A broker that hangs delays a client command by this time.
+const IDENTITY_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const DEFAULT_ORIGIN: &str = "the default";
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8081";
 pub(crate) const DEFAULT_NAME_SERVER: &str = "127.0.0.1:9876";
@@ -180,10 +185,7 @@ impl Target {
             );
             return Err(ProblemKind::Invalid.with(problem).into());
         }
-        if let Some(list) = named {
-            return Ok(list.to_owned());
-        }
-        if !cluster.is_reached_directly(&node.addr) {
+        if named.is_none() && !cluster.is_reached_directly(&node.addr) {
             let cause = "is a mapped port or a proxy, so the node's own addresses may not hold here";
             return Err(ProblemKind::Invalid.with(format!("{} {cause}: {REMEDY}", node.addr)).into());
         }
@@ -193,6 +195,26 @@ impl Target {
             Some((_, port)) if is_loopback(address) && !is_loopback(&node.addr) => format!("{host}:{port}"),
             _ => address.clone(),
         };
-        Ok(cluster.name_servers.iter().map(from_here).collect::<Vec<_>>().join(";"))
+        let own = Vec::from_iter(cluster.name_servers.iter().map(from_here)).join(";");
+        let list = named.map_or(own, str::to_owned);
+        // A port that is mapped to its own number looks like no mapping.
+        if timeout(IDENTITY_TIMEOUT, self.leads_elsewhere(&list, &cluster)).await == Ok(Some(true)) {
+            let cause = format!("the name servers {list} lead to another cluster than {} does", node.addr);
+            return Err(ProblemKind::Invalid.with(cause + ": run this on the node's host").into());
+        }
+        Ok(list)
+    }
+
+    /// Compares the node's broker group with the one that clients reach. Returns `None` if either is unknown.
+    async fn leads_elsewhere(&self, name_servers: &str, node: &ClusterResponse) -> Option<bool> {
+        let client =
+            Client::new(ClientConfig { world: self.world.clone(), ..ClientConfig::new(name_servers) });
+        let brokers = client.cluster_info().await.ok()?.broker_addr_table;
+        let Some(broker) = brokers.get(&node.broker_name) else {
+            return Some(node.ready && !brokers.is_empty());
+        };
+        let tables = Admin::new(client).runtime_info().await.ok()?;
+        let table = broker.broker_addrs.values().find_map(|address| tables.get(address))?;
+        Some(table.get("raftGroup") != Some(node.group_id.as_ref()?))
     }
 }

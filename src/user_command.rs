@@ -116,6 +116,9 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
         UserAction::Audit(list) => return operator.run(list.clone()).await,
         UserAction::List => return list(broker, &operator).await,
         UserAction::Remove { name } => {
+            if operator.is_logged_in_as(name) {
+                note("warning: this is your own login; without another owner, you then need the ACL key");
+            }
             let request = Request::from(DeleteUser { name: name.clone(), broker });
             operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
             operator.change(&request).await?;

@@ -22,6 +22,7 @@ use crate::overview::Reports;
 use crate::permissions::Caller;
 use crate::sender::Sender;
 use crate::turns::Turns;
+use crate::vanished::KnownBrokers;
 use crate::{consumption, findings};
 
 /// Executes operations for the operators who talk to this node, and for other nodes.
@@ -29,6 +30,7 @@ pub struct Admin {
     brokers: Brokers,
     reports: Reports,
     sender: Sender,
+    known: KnownBrokers,
     pub(crate) turns: Turns,
 }
 
@@ -38,6 +40,7 @@ impl Admin {
             brokers: Brokers::new(Members::new(node)),
             reports: Reports::new(),
             sender: Sender::default(),
+            known: KnownBrokers::default(),
             turns: Turns::default(),
         })
     }
@@ -85,8 +88,16 @@ impl Admin {
         let fan_out = FanOut::new(&self.brokers, request.effect().is_some()).await;
         let broker = request.parameters().get("broker").and_then(Value::as_str).map(str::to_owned);
         let operation = Execution { fan_out: &fan_out, broker: broker.as_deref(), request: &request };
+        let vanished =
+            self.known.vanished(&fan_out.directory.select(None)?, self.node().world.clock.now_ms());
+        if broker.is_none() && !matches!(request, Request::GetOverview(_)) {
+            vanished.iter().for_each(|finding| fan_out.warn(finding.text.clone()));
+        }
         let mut result = match &request {
-            Request::GetOverview(_) => json!(self.reports.overview(&fan_out).await),
+            Request::GetOverview(_) => {
+                let overview = self.reports.overview(&fan_out).await;
+                json!(Overview { findings: [vanished, overview.findings].concat(), ..overview })
+            }
             Request::ListBrokers(_) => json!(Page::whole(self.reports.brokers(&fan_out, None).await?)),
             Request::GetBroker(get) => json!(self.reports.brokers(&fan_out, Some(&get.broker)).await?.pop()),
             Request::ListAudit(list) => json!(self.reports.audit_log(&fan_out, list).await?),

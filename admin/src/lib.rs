@@ -10,6 +10,7 @@
 //! | `cluster`, `fan_out` | execute an operation on all brokers that it concerns |
 //! | `sender` | sends a message |
 //! | `brokers`, `polling` | find and call the members of brokers; answers that a silent peer cannot delay |
+//! | `vanished` | the brokers that name servers no longer list |
 //! | `call` | the requests and answers between nodes |
 //! | `merge`, `cursor` | combine the brokers' parts; positions in lists that span brokers |
 //! | `overview`, `findings` | the state of the cluster; what needs attention, and its remedy |
@@ -34,6 +35,7 @@ mod polling;
 mod sender;
 mod session;
 mod turns;
+mod vanished;
 
 pub use cluster::Admin;
 pub use node::{NodeMember, NodeParts, SettingCatalog};

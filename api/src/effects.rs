@@ -281,7 +281,9 @@ fn changes<const N: usize>(given: [Option<String>; N]) -> String {
 fn member_effect(SetMember { broker, node, role, replaces, force }: &SetMember) -> String {
     let effect = match (role, replaces) {
         (MemberRole::Removed, _) => {
-            format!("Remove node {node} from {broker}. It can be stopped afterwards.")
+            format!(
+                "Remove node {node} from {broker}. It can be stopped once no other broker has it as a member."
+            )
         }
         (MemberRole::Learner, _) => {
             format!("Make node {node} a learner of {broker}. It copies the log, but does not vote.")

@@ -303,6 +303,11 @@ pub enum EventKind {
     /// The delay ends.
     Due,
     Recalled,
+    /// The message of a transaction was accepted. A commit stores it in its topic.
+    Prepared,
+    Undecided,
+    /// The transaction is committed, rolled back or given up.
+    TransactionEnded,
     /// The message entered its queue.
     #[default]
     Stored,

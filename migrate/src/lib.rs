@@ -80,6 +80,10 @@ impl Migration<'_> {
 
     /// Moves the topics that [`plan`](Self::plan) has found, and returns when no consumer is held back any more.
     pub async fn start(&mut self) -> anyhow::Result<()> {
+        for broker in &self.record.from | &self.record.to {
+            let id = self.group_id(&broker).await?;
+            self.record.group_ids.extend(id.map(|id| (broker, id)));
+        }
         self.save()?;
         self.copy_users().await?;
         self.move_topics().await

@@ -99,7 +99,26 @@ impl<'a> Migration<'a> {
             output,
         };
         migration.read_ledger()?;
+        migration.check_group_ids().await?;
         Ok(migration)
+    }
+
+    pub(crate) async fn group_id(&self, broker: &str) -> anyhow::Result<Option<String>> {
+        Ok(self.cluster.runtime_info(broker).await?.remove("raftGroup"))
+    }
+
+    /// Fails if the record is that of another cluster. A broker that is down must not prevent an undo.
+    async fn check_group_ids(&self) -> anyhow::Result<()> {
+        const PATIENCE: Duration = Duration::from_secs(3);
+        for (broker, id) in &self.record.group_ids {
+            let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, self.group_id(broker)).await else { continue };
+            anyhow::ensure!(
+                found.as_ref() == Some(id) || self.options.waived.contains("group-id"),
+                "{} is about another {broker}: name its cluster, or add --waive group-id after a restore",
+                self.options.record.display()
+            );
+        }
+        Ok(())
     }
 
     pub(crate) fn ledger_dir(&self) -> anyhow::Result<Option<PathBuf>> {

@@ -25,6 +25,9 @@ pub(crate) struct Record {
     pub(crate) topics: BTreeMap<String, TopicMove>,
     /// The time at which carrying began. It names the ledger, which no later migration may use.
     pub(crate) carried_since_ms: Option<i64>,
+    /// The ids of the RaftMQ groups by broker name, as other clusters have the same names.
+    #[serde(default)]
+    pub(crate) group_ids: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

@@ -84,6 +84,10 @@ impl Operator {
         Self { service, now_ms: target.world.clock.now_ms(), target, args: args.clone() }
     }
 
+    pub(crate) fn is_logged_in_as(&self, user: &str) -> bool {
+        self.target.world.network.credentials().is_some_and(|login| login.access_key == user)
+    }
+
     /// Returns a client for the paths of the node that executes the operations.
     pub(crate) async fn node(&self, broker: Option<String>) -> Result<AdminClient<'_>, Problem> {
         let addr = self.service.address().await?.clone();

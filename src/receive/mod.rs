@@ -69,7 +69,8 @@ pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> 
     let from = args.from.as_ref().map_or(Ok(Position::First), |from| Position::parse(&absolute(from)))?;
     let client = args.name_servers.connect(world, &args.topic).await?;
     let queues = client.fetch_queues(&args.topic).await.map_err(explain)?;
-    ensure!(!queues.is_empty(), "topic {} has no queue that its permission lets consumers read", args.topic);
+    let unreadable = format!("topic {} has no queue that its permission lets consumers read", args.topic);
+    ensure!(!queues.is_empty(), raftmq_api::ProblemKind::Refused.with(unreadable));
     let ends = try_join_all(queues.iter().map(|queue| client.max_offset(queue))).await.map_err(explain)?;
     let ends: Vec<_> = queues.into_iter().zip(ends).collect();
     let printer = MessagePrinter::new(args.key.clone(), args.json, args.limit);

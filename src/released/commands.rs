@@ -9,6 +9,7 @@ use raftmq_world::World;
 use crate::admin::client::send_request;
 use crate::admin::group_client::AdminClient;
 use crate::commands::operator::{CommonArgs, Operator};
+use crate::commands::terminal::{confirm, is_watched};
 use crate::config::settings::Setting;
 use crate::config::{Assignment, ConfigError, Origin};
 use crate::output::print_line;
@@ -85,6 +86,9 @@ pub(crate) async fn run_admin(args: &AdminArgs, world: &World) -> anyhow::Result
     let node = AdminClient { network: &*target.world.network, addr, broker: args.broker.clone() };
     let path = node.path_of_group(&args.question.path(args.name.as_deref().unwrap_or_default()));
     let (method, json) = args.question.method_and_body();
+    if method != "GET" && is_watched() {
+        confirm(&format!("This ends a transaction at {}, from {}.", node.addr, target.origin))?;
+    }
     match send_request(node.network, method, &node.addr, &path, json).await {
         Ok((200, body)) => Ok(print_line(safe_json(body.trim_end()))?),
         Ok((status, body)) => bail!("{} answered {status}: {}", node.addr, body.trim()),

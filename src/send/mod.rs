@@ -15,7 +15,7 @@ use raftmq_api::text::{counted, one_line, quoted, safe_json};
 use raftmq_api::time::parse_duration;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_client::{
-    BODY_BYTES_MAX, Message, MessageQueue, Producer, Routed, SendError, SendOutcome, SendResult,
+    BODY_BYTES_MAX, ClientError, Message, MessageQueue, Producer, Routed, SendError, SendOutcome, SendResult,
 };
 use raftmq_message::hash::java_hash;
 use raftmq_message::properties::names;
@@ -117,6 +117,22 @@ impl SendArgs {
             }
             None => producer.send(&message).await,
         };
+        if let Err(SendError {
+            source: ClientError::Unroutable { .. }, outcome: SendOutcome::NotStored, ..
+        }) = &sent
+            && let Ok(Routed { route, .. }) = producer.client().routes().get_for_sending(&self.topic).await
+        {
+            // Only a missing leader passes by itself.
+            let named = self.queue.as_ref().map(|(broker, _)| broker).filter(|broker| !broker.is_empty());
+            if let Some(broker) = named.filter(|broker| !route.brokers.contains_key(*broker)) {
+                return Err(ProblemKind::NotFound.with(format!("the topic has no queue on {broker}")).into());
+            } else if route.nth_writable(0).is_none()
+                && !route.brokers.is_empty()
+                && route.brokers.keys().all(|name| route.leader(name).is_some())
+            {
+                return Err(ProblemKind::Refused.with("the topic's permission allows no sends").into());
+            }
+        }
         let is_delayed =
             [names::DELAY, names::TIMER_DELAY_MS].into_iter().any(|name| message.property(name).is_some());
         Ok(Stored { result: sent.map_err(|error| self.explain(error))?, is_delayed })

@@ -9,7 +9,9 @@ use raftmq_broker::state::{Recall, short_id};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, dlq_topic, retry_topic};
+use raftmq_message::topic::{
+    DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, dlq_topic, retry_topic,
+};
 use raftmq_store::LogSlice;
 
 use super::local::LocalMember;
@@ -77,6 +79,13 @@ impl LocalMember {
         let stored = self.stored_event(message);
         match (message.topic(), time(names::TIMER_OUT_MS)) {
             (SCHEDULE_TOPIC, _) => vec![stored, event(EventKind::Due, Some(self.level_due_ms(message)))],
+            (TRANS_HALF_TOPIC, _) => {
+                let offset = message.queue_offset().cast_unsigned();
+                let open = self.broker().transactions.pending_transactions(None, offset, 1);
+                let is_open = open.iter().any(|own| own.queue_offset == offset);
+                let state = if is_open { EventKind::Undecided } else { EventKind::TransactionEnded };
+                vec![Event { kind: EventKind::Prepared, ..stored }, event(state, None)]
+            }
             (TIMER_TOPIC, Some(due_ms)) => {
                 let recall = Recall { due_ms, offset: message.queue_offset().cast_unsigned() };
                 match self.state().recalls.has(recall) {

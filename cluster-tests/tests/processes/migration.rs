@@ -181,6 +181,10 @@ fn drained_group_holds_orderly_consumers_back_until_it_is_empty() {
         site.folder.run(&entries).1.contains(&format!("lease_ms: {}", i64::MAX))
     });
     site.expect("migrate status", 0, "billing has a backlog of 1 in Orders on broker-a");
+    let mut record: serde_json::Value = site.folder.read("migration.json").parse().unwrap();
+    *record.pointer_mut("/group_ids/broker-b").unwrap() = "00ff".into();
+    std::fs::write(site.folder.path("other.json"), record.to_string()).unwrap();
+    site.expect("migrate undo --yes --record other.json", 1, "is about another broker-b");
     let status: serde_json::Value = site.expect("migrate status --json", 0, "").parse().unwrap();
     assert!(
         status["is_done"] == false && status["from"]["broker-a"]["backlog"].as_u64() > Some(0),

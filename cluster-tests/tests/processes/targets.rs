@@ -190,6 +190,14 @@ fn commands_lose_no_message_unseen() {
     folder.expect("send T x --queue 0 --key later --delay 1h", 0, "broker-a/0 delayed");
     let timeline = || folder.run("message timeline --key later --topic T").1;
     crate::folder::wait_until("the waiting message", || timeline().contains("scheduled"));
+    let mut other = Group::start(&GroupOptions::default()).unwrap();
+    other.wait_all_caught_up(TIMEOUT).unwrap();
+    let mixed = format!(
+        "receive T --addr {} --namesrv {}",
+        other.node(1).addr(PortKind::Admin),
+        group.name_servers()
+    );
+    folder.expect(&mixed, 2, "lead to another cluster");
     folder.expect("receive Unknown", 3, "there is no topic");
     folder.expect("settings set expiry_paused true", 0, "");
     for change in ["topic change T --attribute retention.ms=1", "settings set expiry_paused false"] {

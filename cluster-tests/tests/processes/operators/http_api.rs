@@ -171,6 +171,10 @@ fn every_operation_answers_as_the_description_says() {
     assert_eq!(column(&call("GET /transactions", none(), 200)["items"], "id"), json!(["T0", "T1"]));
     call("POST /transactions/broker-a/0", json!({ "end": "commit" }), 200);
     call("POST /transactions/broker-a/7", json!({ "end": "commit" }), 404);
+    for (offset, state) in [(0, "transaction_ended"), (1, "undecided")] {
+        let path = format!("/topics/RMQ_SYS_TRANS_HALF_TOPIC/messages/broker-a/0/{offset}");
+        wait_until(state, || column(&shop.get(&path)["timeline"], "kind") == json!(["prepared", state]));
+    }
     let rollback = |id| {
         let node = shop.group.node(id).addr(raftmq_cluster_tests::harness::PortKind::Admin);
         shop.folder.run(&format!("admin rollback 1 --addr {node}")).0
