@@ -1,7 +1,7 @@
 //! Waits until the program behind a pipe has read a line. A pipe buffers hundreds of lines, which a group
 //! would otherwise count as consumed although `head` has ended before them.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
@@ -10,6 +10,8 @@ use rustix::io::ioctl_fionread;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 use tokio::time::{Instant, timeout};
+
+use crate::commands::terminal::note;
 
 /// A waiting reader takes a line within this time, which is too short for a sleep.
 const SPIN_TIME: Duration = Duration::from_micros(200);
@@ -20,7 +22,8 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct OutputPipe {
     /// `None` if standard output is no pipe.
     pipe: Option<Sender>,
-    has_been_read: bool,
+    /// True once the reader has read, or if a person can end the wait.
+    is_patient: bool,
 }
 
 impl OutputPipe {
@@ -29,7 +32,7 @@ impl OutputPipe {
         let pipe = is_pipe.then(|| io::stdout().as_fd().try_clone_to_owned().ok()).flatten();
         // Nothing is written through this sender, so the pipe can stay a blocking one.
         let pipe = pipe.and_then(|own| Sender::from_owned_fd_unchecked(own).ok());
-        Self { pipe, has_been_read: false }
+        Self { pipe, is_patient: io::stderr().is_terminal() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -45,14 +48,15 @@ impl OutputPipe {
         while ioctl_fionread(pipe)? > 0 {
             if is_closed {
                 return Err(ErrorKind::BrokenPipe.into());
-            } else if !self.has_been_read && began.elapsed() > FIRST_READ_TIMEOUT {
+            } else if !self.is_patient && began.elapsed() > FIRST_READ_TIMEOUT {
+                note("warning: nobody reads the output, so messages now count as consumed once written");
                 self.pipe = None;
                 return Ok(());
             } else if began.elapsed() > SPIN_TIME {
                 is_closed = timeout(POLL_INTERVAL, pipe.ready(Interest::ERROR)).await.is_ok();
             }
         }
-        self.has_been_read = true;
+        self.is_patient = true;
         Ok(())
     }
 }
