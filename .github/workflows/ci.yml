@@ -17,7 +17,8 @@ jobs:
       # The cache holds compiled dependencies, and cargo-deny.
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && sudo apt-get install --yes gcc python3-venv shellcheck
-      - run: cargo install --locked cargo-deny
+      - run: cargo install --locked cargo-deny@0.19.0
+      - run: GOBIN=$HOME/.cargo/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
       # Tests of full disks need mount namespaces, which Ubuntu refuses to users by default.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
