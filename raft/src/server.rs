@@ -354,6 +354,7 @@ impl MemberSession {
                 return Ok(Some(message));
             }
             if since.elapsed() >= DISK_SPACE_TIMEOUT {
+                message.append_request().iter().for_each(|request| group_disk_space.record_refusal(request));
                 let disk_full = io::Error::new(io::ErrorKind::StorageFull, DISK_FULL_REASON);
                 return self.send_refusal(disk_full).await.map(|()| None);
             }

@@ -172,3 +172,9 @@ fn seed_fails_at_its_time_limit() {
     assert!(!run.status.success());
     assert!(String::from_utf8_lossy(&run.stdout).contains("Ends was broken"));
 }
+
+#[test]
+fn leader_with_the_largest_disk_leaves_its_followers_the_space_to_carry() {
+    let kinds = "manymessages,manyqueues,fewinodes,farclock,longdelays";
+    run_simulator(&["--from", "900015", "--count", "1", "--kinds", kinds]);
+}

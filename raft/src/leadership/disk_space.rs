@@ -57,6 +57,8 @@ pub(crate) struct GroupDiskSpace {
     term_entries_free_space: AtomicBool,
     /// The size of the admitted changes whose outcome is awaited.
     admitted_bytes: AtomicU64,
+    /// The leader's commit index when this member last had no space for its entries.
+    refused_commit: AtomicU64,
 }
 
 /// Counts a change as in flight until it is dropped.
@@ -82,6 +84,8 @@ struct FollowerSpace {
 #[derive(Clone, Copy, Debug)]
 struct FollowerDiskReport {
     received_at: Duration,
+    /// The end of the leader's committed log at that time.
+    log_end: u64,
     level: SpaceLevel,
     /// In percent, as in [`DiskReport::used`].
     used: u8,
@@ -103,6 +107,16 @@ impl FollowerSpace {
         };
         let others = self.reports.iter().filter(move |(id, _)| **id != own).filter(is_current);
         others.map(|(id, report)| DiskReport { node: node_of(*id), used: report.used })
+    }
+
+    /// Withdraws the space for deliveries that was reported before the log reached this end. A leader with a
+    /// larger disk would otherwise take the followers' space for parcels between two reports.
+    fn outdate_reports(&mut self, log_end: u64) {
+        for report in self.reports.values_mut() {
+            if report.level == SpaceLevel::Deliveries && report.log_end < log_end {
+                report.level = SpaceLevel::Consumers;
+            }
+        }
     }
 
     /// Checks that a majority has the space level `needed`.
@@ -161,6 +175,7 @@ impl GroupDiskSpace {
             follower_space: Mutex::default(),
             term_entries_free_space: AtomicBool::new(false),
             admitted_bytes: AtomicU64::new(0),
+            refused_commit: AtomicU64::new(0),
         }
     }
 
@@ -171,7 +186,11 @@ impl GroupDiskSpace {
 
     /// Returns this member's space level, as far as every possible leader can read it.
     pub(crate) fn level_to_report(&self) -> SpaceLevel {
-        if self.check_own_disk().is_ok() {
+        let last = self.store.log().last().map_or(0, |last| last.index);
+        if last < self.refused_commit.load(Ordering::Relaxed) {
+            // The entries that this member lacks may take all the space that it has gained.
+            SpaceLevel::Exhausted
+        } else if self.check_own_disk().is_ok() {
             SpaceLevel::Messages
         } else if self.members.level() >= SpaceLevel::FEATURE_LEVEL && self.store.has_spare_space_for(0) {
             if self.store.has_space_to_deliver(0) { SpaceLevel::Deliveries } else { SpaceLevel::Consumers }
@@ -210,7 +229,10 @@ impl GroupDiskSpace {
         if is_far_ahead || !fits {
             return Err(disk_full);
         }
-        self.follower_space.lock().check_majority(self.own, level, self.clock.monotonic())
+        let earliest_end = self.store.log().end().saturating_sub(self.store.last_space_bytes());
+        let mut followers = self.follower_space.lock();
+        followers.outdate_reports(earliest_end);
+        followers.check_majority(self.own, level, self.clock.monotonic())
     }
 
     /// Checks that there is room for a table change of `bytes` bytes whose effect is to free disk space. Such a change may use
@@ -257,6 +279,7 @@ impl GroupDiskSpace {
         let report = |id: &NodeId| {
             follower_space.reports.get(id).copied().unwrap_or(FollowerDiskReport {
                 received_at: now,
+                log_end: 0,
                 level: SpaceLevel::Messages,
                 used: 0,
             })
@@ -274,7 +297,8 @@ impl GroupDiskSpace {
 
     /// Stores a follower's disk report. `used` is in percent, as in [`DiskReport::used`].
     pub(crate) fn record_report(&self, member: NodeId, level: SpaceLevel, used: u8) {
-        let report = FollowerDiskReport { received_at: self.clock.monotonic(), level, used };
+        let log_end = self.store.committed_end();
+        let report = FollowerDiskReport { received_at: self.clock.monotonic(), log_end, level, used };
         let Some(before) = self.follower_space.lock().reports.insert(member, report) else { return };
         let node = node_of(member);
         match (before.has_space(), report.has_space()) {
@@ -296,6 +320,10 @@ impl GroupDiskSpace {
         lacks_entries: impl Fn(NodeId) -> bool,
     ) -> Option<BTreeSet<NodeId>> {
         self.follower_space.lock().majority_with_full_disks(self.own, self.clock.monotonic(), lacks_entries)
+    }
+
+    pub(crate) fn record_refusal(&self, request: &AppendRequest) {
+        self.refused_commit.store(request.leader_commit.map_or(0, |id| id.index), Ordering::Relaxed);
     }
 
     /// Returns true if this member has disk space for the entries of an append request. Such entries may use the reserve of the
@@ -345,7 +373,7 @@ mod tests {
         let report = |id: NodeId| {
             let at = if silent.contains(&id) { NOW - DISK_REPORT_TIMEOUT } else { NOW };
             let level = if full.contains(&id) { SpaceLevel::Consumers } else { SpaceLevel::Messages };
-            (id, FollowerDiskReport { received_at: at, level, used: 0 })
+            (id, FollowerDiskReport { log_end: 0, received_at: at, level, used: 0 })
         };
         let joint_config = JointConfig::from(voter_sets);
         let reports = joint_config.voters().into_iter().map(report).collect();
@@ -409,7 +437,8 @@ mod tests {
     #[test]
     fn disks_of_learners_and_of_silent_members_do_not_count() {
         let mut follower_space = follower_space(&[&[1, 2, 3]], &[], &[3]);
-        let learner = FollowerDiskReport { received_at: NOW, level: SpaceLevel::Messages, used: 95 };
+        let learner =
+            FollowerDiskReport { log_end: 0, received_at: NOW, level: SpaceLevel::Messages, used: 95 };
         follower_space.reports.insert(4, learner);
         follower_space.reports.values_mut().for_each(|report| report.used = 95);
         let disks: Vec<_> = follower_space.disks(1, NOW).collect();
