@@ -17,7 +17,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq}
             exp_annotations:
               summary: "Prometheus has no target in the job raftmq"
-              runbook: docs/monitoring.md#nodes-without-metrics
+              runbook: docs/operate/monitoring.md#nodes-without-metrics
 
   - name: node that stays down is reported, and a restart is not
     interval: 1m
@@ -32,7 +32,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq, instance: n1}
             exp_annotations:
               summary: "n1 does not answer scrapes"
-              runbook: docs/monitoring.md#nodes-without-metrics
+              runbook: docs/operate/monitoring.md#nodes-without-metrics
 
   - name: group without a lease is reported, and an election is not
     interval: 1m
@@ -54,7 +54,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c, broker_name: a}
             exp_annotations:
               summary: "a has no leader, so it stores no messages"
-              runbook: docs/monitoring.md#no-leader
+              runbook: docs/operate/monitoring.md#no-leader
 
   - name: group whose nodes are all down has no leader until its targets are removed
     interval: 1m
@@ -69,7 +69,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c, broker_name: a}
             exp_annotations:
               summary: "a has no leader, so it stores no messages"
-              runbook: docs/monitoring.md#no-leader
+              runbook: docs/operate/monitoring.md#no-leader
       - {alertname: RaftMQNoLeader, eval_time: 65m, exp_alerts: []}
 
   - name: member that stays stopped is reported
@@ -84,7 +84,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq, instance: n1, cluster: c, broker_name: a}
             exp_annotations:
               summary: "The member of a on n1 does not run"
-              runbook: docs/monitoring.md#member-stopped
+              runbook: docs/operate/monitoring.md#member-stopped
 
   - name: member that does not catch up is reported
     interval: 1m
@@ -99,7 +99,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq, instance: n1, cluster: c, broker_name: a}
             exp_annotations:
               summary: "The member of a on n1 is not ready"
-              runbook: docs/monitoring.md#lost-redundancy
+              runbook: docs/operate/monitoring.md#lost-redundancy
 
   - name: group of three loses its redundancy with one member, also across a change of leader
     interval: 1m
@@ -117,7 +117,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, broker_name: a, peer: "3"}
             exp_annotations:
               summary: "Node 3 stores no entries from the leader of a"
-              runbook: docs/monitoring.md#member-unreachable
+              runbook: docs/operate/monitoring.md#member-unreachable
       - {alertname: RaftMQRedundancyLost, eval_time: 11m, exp_alerts: []}
       - alertname: RaftMQRedundancyLost
         eval_time: 12m
@@ -125,7 +125,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c, broker_name: a}
             exp_annotations:
               summary: "a stops if one more member fails"
-              runbook: docs/monitoring.md#lost-redundancy
+              runbook: docs/operate/monitoring.md#lost-redundancy
 
   - name: group of five loses its redundancy with two members
     interval: 1m
@@ -141,7 +141,7 @@ tests:
           - exp_labels: {severity: critical, cluster: c, broker_name: a}
             exp_annotations:
               summary: "a stops if one more member fails"
-              runbook: docs/monitoring.md#lost-redundancy
+              runbook: docs/operate/monitoring.md#lost-redundancy
 
   - name: single voter has no redundancy to lose
     interval: 1m
@@ -163,7 +163,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, broker_name: a}
             exp_annotations:
               summary: "a has had 5 or more elections in 15 minutes"
-              runbook: docs/monitoring.md#frequent-elections
+              runbook: docs/operate/monitoring.md#frequent-elections
 
   - name: third restart is reported
     interval: 1m
@@ -177,7 +177,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq, instance: n1}
             exp_annotations:
               summary: "The broker on n1 has restarted 3 times in an hour"
-              runbook: docs/monitoring.md#broker-restarted
+              runbook: docs/operate/monitoring.md#broker-restarted
 
   - name: clock that is behind is reported
     interval: 1m
@@ -191,7 +191,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, broker_name: a, peer: "2"}
             exp_annotations:
               summary: "The clocks of node 2 and the leader of a differ by 2s"
-              runbook: docs/monitoring.md#clock-skew
+              runbook: docs/operate/monitoring.md#clock-skew
 
   - name: upgrade is reported after a day, until it is finished
     interval: 1m
@@ -206,7 +206,7 @@ tests:
           - exp_labels: {severity: info, cluster: c, broker_name: a}
             exp_annotations:
               summary: "The upgrade of a has not been finished for a day"
-              runbook: docs/monitoring.md#upgrade-unfinished
+              runbook: docs/operate/monitoring.md#upgrade-unfinished
       - {alertname: RaftMQUpgradeUnfinished, eval_time: 25h, exp_alerts: []}
 
   - name: falling disk space is reported once the disk is 70 % full
@@ -223,7 +223,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq, instance: n1, cluster: c, broker_name: a}
             exp_annotations:
               summary: "The disk of n1 is filling: 25% is free"
-              runbook: docs/monitoring.md#disk-full
+              runbook: docs/operate/monitoring.md#disk-full
 
   - name: steady disk space is reported only below 10 %
     interval: 1m
@@ -239,7 +239,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq, instance: n1, cluster: c, broker_name: a}
             exp_annotations:
               summary: "The disk of n1 is filling: 5% is free"
-              runbook: docs/monitoring.md#disk-full
+              runbook: docs/operate/monitoring.md#disk-full
 
   - name: full disk is reported
     interval: 1m
@@ -253,7 +253,7 @@ tests:
           - exp_labels: {severity: critical, job: raftmq, instance: n1, cluster: c, broker_name: a}
             exp_annotations:
               summary: "The member of a on n1 stores nothing, as disks are full"
-              runbook: docs/monitoring.md#disk-full
+              runbook: docs/operate/monitoring.md#disk-full
 
   - name: corrupt entry is reported unless it is repaired
     interval: 1m
@@ -267,7 +267,7 @@ tests:
           - exp_labels: {severity: critical, job: raftmq, instance: n1, cluster: c, broker_name: a}
             exp_annotations:
               summary: "The log of a on n1 has corrupt entries that are not repaired"
-              runbook: docs/monitoring.md#corrupt-data
+              runbook: docs/operate/monitoring.md#corrupt-data
 
   - name: slow syncs are reported
     interval: 1m
@@ -283,7 +283,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq, instance: n1, cluster: c, broker_name: a}
             exp_annotations:
               summary: "1 % of the syncs of a on n1 take over 250 ms"
-              runbook: docs/monitoring.md#slow-syncs
+              runbook: docs/operate/monitoring.md#slow-syncs
 
   - name: table is reported from 80 % of its limit
     interval: 1m
@@ -298,7 +298,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, broker_name: a, table: topics}
             exp_annotations:
               summary: "The topics of a are at 80% of their limit"
-              runbook: docs/monitoring.md#table-limit
+              runbook: docs/operate/monitoring.md#table-limit
 
   - name: lasting refusals are reported by their cause, and those of an election are not
     interval: 1m
@@ -315,14 +315,14 @@ tests:
           - exp_labels: {severity: critical, cluster: c, broker_name: a, reason: busy}
             exp_annotations:
               summary: "a refuses valid sends: busy"
-              runbook: docs/monitoring.md#refused-sends
+              runbook: docs/operate/monitoring.md#refused-sends
       - alertname: RaftMQInvalidSends
         eval_time: 30m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, broker_name: a, reason: no_topic}
             exp_annotations:
               summary: "Producers keep sending messages that a cannot accept: no_topic"
-              runbook: docs/monitoring.md#refused-sends
+              runbook: docs/operate/monitoring.md#refused-sends
 
   - name: consumer group that has stopped is reported
     interval: 1m
@@ -337,7 +337,7 @@ tests:
           - exp_labels: {severity: warning, cluster: c, broker_name: a, consumer_group: g, topic: T}
             exp_annotations:
               summary: "g is 20m 0s behind in T on a"
-              runbook: docs/monitoring.md#consumer-lag
+              runbook: docs/operate/monitoring.md#consumer-lag
 
   - name: first and later dead letters are reported
     interval: 1m
@@ -350,7 +350,7 @@ tests:
           - exp_labels: {severity: info, cluster: c, broker_name: a, consumer_group: g}
             exp_annotations:
               summary: "g has new dead letters on a"
-              runbook: docs/monitoring.md#dead-letters
+              runbook: docs/operate/monitoring.md#dead-letters
       - {alertname: RaftMQDeadLetters, eval_time: 30m, exp_alerts: []}
       - alertname: RaftMQDeadLetters
         eval_time: 40m
@@ -358,7 +358,7 @@ tests:
           - exp_labels: {severity: info, cluster: c, broker_name: a, consumer_group: g}
             exp_annotations:
               summary: "g has new dead letters on a"
-              runbook: docs/monitoring.md#dead-letters
+              runbook: docs/operate/monitoring.md#dead-letters
 
   - name: events are reported for 15 minutes, except those of a planned restart
     interval: 1m
@@ -375,14 +375,14 @@ tests:
           - exp_labels: {severity: critical, job: raftmq, instance: n1, event: two-groups}
             exp_annotations:
               summary: "n1 has logged the event two-groups"
-              runbook: docs/monitoring.md#two-groups
+              runbook: docs/operate/monitoring.md#two-groups
       - alertname: RaftMQEvent
         eval_time: 21m
         exp_alerts:
           - exp_labels: {severity: warning, job: raftmq, instance: n1, event: early-deletion}
             exp_annotations:
               summary: "n1 has logged the event early-deletion"
-              runbook: docs/monitoring.md#early-deletion
+              runbook: docs/operate/monitoring.md#early-deletion
       - {alertname: RaftMQEvent, eval_time: 40m, exp_alerts: []}
 
   - name: event before the first scrape is reported, and again after a restart
@@ -397,7 +397,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq, instance: n1, event: host-setup}
             exp_annotations:
               summary: "n1 has logged the event host-setup"
-              runbook: docs/monitoring.md#host-setup
+              runbook: docs/operate/monitoring.md#host-setup
       - {alertname: RaftMQEvent, eval_time: 25m, exp_alerts: []}
       - alertname: RaftMQEvent
         eval_time: 31m
@@ -405,7 +405,7 @@ tests:
           - exp_labels: {severity: warning, job: raftmq, instance: n1, event: host-setup}
             exp_annotations:
               summary: "n1 has logged the event host-setup"
-              runbook: docs/monitoring.md#host-setup
+              runbook: docs/operate/monitoring.md#host-setup
 
   - name: task stalls and recovers
     interval: 1m
@@ -421,7 +421,7 @@ tests:
               summary: >-
                 The task timers of a makes no progress:
                 `raftmq cluster overview` names the cause and the remedy
-              runbook: docs/monitoring.md#task-stalled
+              runbook: docs/operate/monitoring.md#task-stalled
       - {alertname: RaftMQTaskStalled, eval_time: 4m, exp_alerts: []}
 
   - name: inodes run out
@@ -437,4 +437,4 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: "Only 8% of the inodes of n1 are free"
-              runbook: docs/monitoring.md#disk-full
+              runbook: docs/operate/monitoring.md#disk-full

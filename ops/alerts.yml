@@ -9,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus has no target in the job raftmq"
-          runbook: docs/monitoring.md#nodes-without-metrics
+          runbook: docs/operate/monitoring.md#nodes-without-metrics
 
       - alert: RaftMQNodeDown
         expr: up{job="raftmq"} == 0
@@ -17,7 +17,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer scrapes"
-          runbook: docs/monitoring.md#nodes-without-metrics
+          runbook: docs/operate/monitoring.md#nodes-without-metrics
 
       # The rule looks back a day, so that it also knows a group whose nodes are all down. It forgets targets that are removed.
       - alert: RaftMQNoLeader
@@ -28,7 +28,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.broker_name }} has no leader, so it stores no messages"
-          runbook: docs/monitoring.md#no-leader
+          runbook: docs/operate/monitoring.md#no-leader
 
       - alert: RaftMQMemberStopped
         expr: raftmq_member_running == 0
@@ -36,7 +36,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The member of {{ $labels.broker_name }} on {{ $labels.instance }} does not run"
-          runbook: docs/monitoring.md#member-stopped
+          runbook: docs/operate/monitoring.md#member-stopped
 
       - alert: RaftMQMemberUnreachable
         expr: max by (cluster, broker_name, peer) (raftmq_peer_online) == 0
@@ -44,7 +44,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.peer }} stores no entries from the leader of {{ $labels.broker_name }}"
-          runbook: docs/monitoring.md#member-unreachable
+          runbook: docs/operate/monitoring.md#member-unreachable
 
       - alert: RaftMQMemberNotReady
         expr: raftmq_member_ready == 0
@@ -52,7 +52,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The member of {{ $labels.broker_name }} on {{ $labels.instance }} is not ready"
-          runbook: docs/monitoring.md#lost-redundancy
+          runbook: docs/operate/monitoring.md#lost-redundancy
 
       # A group of 2n + 1 voters can lose n of them.
       - alert: RaftMQRedundancyLost
@@ -64,7 +64,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.broker_name }} stops if one more member fails"
-          runbook: docs/monitoring.md#lost-redundancy
+          runbook: docs/operate/monitoring.md#lost-redundancy
 
       # A rolling upgrade takes one or two elections.
       - alert: RaftMQFrequentElections
@@ -72,7 +72,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.broker_name }} has had {{ $value }} or more elections in 15 minutes"
-          runbook: docs/monitoring.md#frequent-elections
+          runbook: docs/operate/monitoring.md#frequent-elections
 
       # The CPU time begins at 0 in each new process.
       - alert: RaftMQFrequentRestarts
@@ -80,7 +80,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The broker on {{ $labels.instance }} has restarted {{ $value }} times in an hour"
-          runbook: docs/monitoring.md#broker-restarted
+          runbook: docs/operate/monitoring.md#broker-restarted
 
       - alert: RaftMQClockSkew
         expr: max by (cluster, broker_name, peer) (abs(raftmq_peer_clock_ahead_seconds)) > 1
@@ -88,7 +88,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clocks of node {{ $labels.peer }} and the leader of {{ $labels.broker_name }} differ by {{ $value | humanizeDuration }}"
-          runbook: docs/monitoring.md#clock-skew
+          runbook: docs/operate/monitoring.md#clock-skew
 
       - alert: RaftMQUpgradeUnfinished
         expr: max by (cluster, broker_name) (raftmq_highest_feature_level) > max by (cluster, broker_name) (raftmq_feature_level)
@@ -96,7 +96,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "The upgrade of {{ $labels.broker_name }} has not been finished for a day"
-          runbook: docs/monitoring.md#upgrade-unfinished
+          runbook: docs/operate/monitoring.md#upgrade-unfinished
 
   - name: raftmq-storage
     rules:
@@ -110,7 +110,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is filling: {{ $value | humanizePercentage }} is free"
-          runbook: docs/monitoring.md#disk-full
+          runbook: docs/operate/monitoring.md#disk-full
 
       - alert: RaftMQFewInodes
         expr: raftmq_disk_free_inodes / raftmq_disk_inodes < 0.1
@@ -118,7 +118,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Only {{ $value | humanizePercentage }} of the inodes of {{ $labels.instance }} are free"
-          runbook: docs/monitoring.md#disk-full
+          runbook: docs/operate/monitoring.md#disk-full
 
       - alert: RaftMQTaskStalled
         expr: raftmq_task_stalled_seconds > 120
@@ -127,7 +127,7 @@ groups:
           summary: >-
             The task {{ $labels.task }} of {{ $labels.broker_name }} makes no progress:
             `raftmq cluster overview` names the cause and the remedy
-          runbook: docs/monitoring.md#task-stalled
+          runbook: docs/operate/monitoring.md#task-stalled
 
       - alert: RaftMQDiskFull
         expr: raftmq_disk_full == 1
@@ -135,7 +135,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The member of {{ $labels.broker_name }} on {{ $labels.instance }} stores nothing, as disks are full"
-          runbook: docs/monitoring.md#disk-full
+          runbook: docs/operate/monitoring.md#disk-full
 
       - alert: RaftMQLogCorrupt
         expr: raftmq_log_corrupt_frames > 0
@@ -143,7 +143,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The log of {{ $labels.broker_name }} on {{ $labels.instance }} has corrupt entries that are not repaired"
-          runbook: docs/monitoring.md#corrupt-data
+          runbook: docs/operate/monitoring.md#corrupt-data
 
       - alert: RaftMQSlowSyncs
         expr: histogram_quantile(0.99, rate(raftmq_sync_seconds_bucket[5m])) > 0.25
@@ -151,7 +151,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "1 % of the syncs of {{ $labels.broker_name }} on {{ $labels.instance }} take over 250 ms"
-          runbook: docs/monitoring.md#slow-syncs
+          runbook: docs/operate/monitoring.md#slow-syncs
 
       - alert: RaftMQTableNearLimit
         expr: max by (cluster, broker_name, table) (raftmq_table_entries / raftmq_table_entries_limit) >= 0.8
@@ -159,7 +159,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.table }} of {{ $labels.broker_name }} are at {{ $value | humanizePercentage }} of their limit"
-          runbook: docs/monitoring.md#table-limit
+          runbook: docs/operate/monitoring.md#table-limit
 
   - name: raftmq-clients
     rules:
@@ -173,7 +173,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.broker_name }} refuses valid sends: {{ $labels.reason }}"
-          runbook: docs/monitoring.md#refused-sends
+          runbook: docs/operate/monitoring.md#refused-sends
 
       - alert: RaftMQInvalidSends
         expr: |
@@ -184,7 +184,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Producers keep sending messages that {{ $labels.broker_name }} cannot accept: {{ $labels.reason }}"
-          runbook: docs/monitoring.md#refused-sends
+          runbook: docs/operate/monitoring.md#refused-sends
 
       - alert: RaftMQConsumerLag
         expr: |
@@ -195,7 +195,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }} on {{ $labels.broker_name }}"
-          runbook: docs/monitoring.md#consumer-lag
+          runbook: docs/operate/monitoring.md#consumer-lag
 
       # A series begins with its first dead letter, which increase() misses. The second term finds such series.
       - alert: RaftMQDeadLetters
@@ -208,7 +208,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.consumer_group }} has new dead letters on {{ $labels.broker_name }}"
-          runbook: docs/monitoring.md#dead-letters
+          runbook: docs/operate/monitoring.md#dead-letters
 
   - name: raftmq-events
     rules:
@@ -225,7 +225,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has logged the event {{ $labels.event }}"
-          runbook: "docs/monitoring.md#{{ $labels.event }}"
+          runbook: "docs/operate/monitoring.md#{{ $labels.event }}"
 
       # This leaves out the events whose state another rule watches. Some of them also occur in every planned restart.
       - alert: RaftMQEvent
@@ -237,4 +237,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has logged the event {{ $labels.event }}"
-          runbook: "docs/monitoring.md#{{ $labels.event }}"
+          runbook: "docs/operate/monitoring.md#{{ $labels.event }}"

@@ -290,7 +290,7 @@ mod tests {
                 page += &reference(verb, &path);
             }
         }
-        crate::generated_pages::check_page("docs/cli.md", &page);
+        crate::generated_pages::check_page("docs/reference/cli.md", &page);
     }
 
     #[test]

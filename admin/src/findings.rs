@@ -38,7 +38,7 @@ pub(crate) fn of_node(node: &NodeParts) -> Vec<Finding> {
             "Read the node's log. The member starts again by itself once the cause is gone.",
         ))
     });
-    let remedy = "Turn on TLS and access control, as docs/security.md describes, or keep strangers away with a firewall.";
+    let remedy = "Turn on TLS and access control, as docs/operate/security.md describes, or keep strangers away with a firewall.";
     stopped
         .chain(
             node.exposure
@@ -83,12 +83,16 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
             "It has not been founded yet: {}",
             reports[0].waits.as_deref().unwrap_or("its nodes are starting")
         );
-        return vec![finding(Critical, text, "Start all its nodes, as docs/deployment.md describes.")];
+        return vec![finding(
+            Critical,
+            text,
+            "Start all its nodes, as docs/operate/deployment.md describes.",
+        )];
     }
     if broker.leader.is_none() {
         let remedy = "An election takes less than a second. If this stays, start the nodes that are down \
                       or repair the network between them. If a majority is lost for good, follow \
-                      docs/recovery.md.";
+                      docs/operate/recovery.md.";
         found.push(finding(Critical, "There is no leader, so no message is stored or delivered.", remedy));
     }
     found.extend(
@@ -137,7 +141,7 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
         found.push(finding(
             Info,
             "The members run different releases.",
-            "Complete the upgrade, as docs/upgrades.md describes.",
+            "Complete the upgrade, as docs/operate/upgrades.md describes.",
         ));
     }
     found.extend(

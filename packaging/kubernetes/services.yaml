@@ -1,4 +1,4 @@
-# The addresses of a RaftMQ group. See docs/installation.md.
+# The addresses of a RaftMQ group. See docs/start/installation.md.
 
 # Clients use this one address as their name server, and their routes name it as the broker. Any node serves any client.
 apiVersion: v1

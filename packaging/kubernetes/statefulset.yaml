@@ -1,4 +1,4 @@
-# A RaftMQ group of three nodes, for Kubernetes 1.28 or later. It needs the secret `raftmq`. See docs/installation.md.
+# A RaftMQ group of three nodes, for Kubernetes 1.28 or later. It needs the secret `raftmq`. See docs/start/installation.md.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: raftmq
 spec:
   serviceName: raftmq-nodes
-  # The members are in the group's log, so another number here does not change them. See docs/membership.md.
+  # The members are in the group's log, so another number here does not change them. See docs/operate/membership.md.
   replicas: 3
   # A pod's ordinal is its node's number, which starts at 1.
   ordinals:

@@ -1,4 +1,4 @@
-"""Starts the systems that the benchmark scripts compare, runs loads on them, and writes the results into docs/performance.md."""
+"""Starts the systems that the benchmark scripts compare, runs loads on them, and writes the results into docs/reports/performance.md."""
 
 from __future__ import annotations
 
@@ -155,8 +155,8 @@ def table(heading: list[str], rows: Iterable[list[str]]) -> str:
 
 
 def write_section(marker: str, text: str) -> None:
-    """Replaces the text between two markers of docs/performance.md."""
-    page, begin, end = REPOSITORY / "docs/performance.md", f"<!-- {marker} -->\n", f"<!-- end of {marker} -->\n"
+    """Replaces the text between two markers of docs/reports/performance.md."""
+    page, begin, end = REPOSITORY / "docs/reports/performance.md", f"<!-- {marker} -->\n", f"<!-- end of {marker} -->\n"
     before, rest = page.read_text().split(begin)
     page.write_text(f"{before}{begin}\n{text}\n{end}{rest.split(end)[1]}")
 

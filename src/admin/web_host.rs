@@ -148,7 +148,7 @@ mod tests {
         };
         let rows: String = raftmq_api::OPERATIONS.iter().map(row).collect();
         crate::generated_pages::check_page(
-            "docs/api.md",
+            "docs/reference/api.md",
             &format!("\n| request | operation | needs |\n|---|---|---|\n{rows}\n"),
         );
     }

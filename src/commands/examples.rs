@@ -1,4 +1,4 @@
-//! The examples in the help. `docs/cli.md` lists each one beside the command of `mqadmin` for the same task.
+//! The examples in the help. `docs/reference/cli.md` lists each one beside the command of `mqadmin` for the same task.
 
 use clap::Command;
 

@@ -33,7 +33,7 @@ pub(crate) fn overview() -> String {
     SETTINGS.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the tables of `docs/configuration.md`.
+/// Returns the tables of `docs/reference/configuration.md`.
 #[cfg(test)]
 pub(super) fn markdown() -> String {
     let code =

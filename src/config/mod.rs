@@ -11,7 +11,7 @@
 //! | `import` | converts RocketMQ's files |
 //! | `resolve` | combines defaults, the file, the environment and flags |
 //! | `catalog` | the settings as the HTTP API shows and changes them |
-//! | `document` | describes settings, for `raftmq config explain` and `docs/configuration.md` |
+//! | `document` | describes settings, for `raftmq config explain` and `docs/reference/configuration.md` |
 
 mod assignment;
 mod broker_args;

@@ -256,5 +256,5 @@ fn missing_and_contradictory_settings_name_their_remedy() {
 
 #[test]
 fn document_lists_every_setting() {
-    check_page("docs/configuration.md", &document::markdown());
+    check_page("docs/reference/configuration.md", &document::markdown());
 }

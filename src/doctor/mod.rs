@@ -53,12 +53,9 @@ pub(crate) async fn run(args: &DoctorArgs, world: &World) -> anyhow::Result<()> 
         note(&format!("This examines this host and its node at {node}, whatever {} names.", target.origin));
     }
     let mut findings = vec![settings, host::kernel(), host::open_files(), host::memory_maps(), host::clock()];
-    findings.extend(
-        config
-            .args
-            .exposure()
-            .map(|exposure| Finding::warning("security", format_args!("{exposure}: see docs/security.md"))),
-    );
+    findings.extend(config.args.exposure().map(|exposure| {
+        Finding::warning("security", format_args!("{exposure}: see docs/operate/security.md"))
+    }));
     findings.extend(host::disk(&config.args, world));
     findings.extend(node::check(&config, world).await);
     let text = findings.iter().map(Finding::to_string).collect::<Vec<_>>().join("\n");

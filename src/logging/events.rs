@@ -1,5 +1,5 @@
 //! The events that need an operator. A log statement names one with the field `event`, such as `event = "disk-full"`. Its line
-//! then has the remedy, and refers to the section of that name in `docs/monitoring.md`.
+//! then has the remedy, and refers to the section of that name in `docs/operate/monitoring.md`.
 
 /// A kind of event that needs an operator.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
     event("delayed-message-skipped", "send the message again if it is needed"),
     event("setting-differs", "run the command that this line names, or change the file"),
     event("upgrade-unfinished", "upgrade all members, and run `raftmq cluster finish-upgrade`"),
-    event("unsecured", "turn on acl and enforce tls, as docs/security.md describes"),
+    event("unsecured", "turn on acl and enforce tls, as docs/operate/security.md describes"),
     event("certificate", "renew or correct the certificate that this line names"),
     event("tls-refused", "give the client TLS and the right certificates, as this line says"),
     event("acl-key-differs", "give all nodes the same acl_key_file, or set this user's secret again"),
@@ -59,7 +59,7 @@ impl OperatorEvent {
 
     /// Returns the place in the documentation that describes the event.
     pub(super) fn entry(&self) -> String {
-        format!("docs/monitoring.md#{}", self.name)
+        format!("docs/operate/monitoring.md#{}", self.name)
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
             find_logged_events(&root.join(folder).join("src"), &mut logged);
         }
         assert_eq!(logged, EVENTS.iter().map(|event| event.name.to_owned()).collect());
-        let page = std::fs::read_to_string(root.join("docs/monitoring.md")).unwrap();
+        let page = std::fs::read_to_string(root.join("docs/operate/monitoring.md")).unwrap();
         for event in EVENTS {
             assert!(page.contains(&format!("\n### {}\n", event.name)), "{} has no section", event.name);
         }

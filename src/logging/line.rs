@@ -173,7 +173,7 @@ pub(super) mod tests {
             text.starts_with("T  WARN node 2 broker-b: the disk is full free=7 client=a\\nb\\x1b remedy=\""),
             "{text}"
         );
-        assert!(text.ends_with(" see=docs/monitoring.md#disk-full"), "{text}");
+        assert!(text.ends_with(" see=docs/operate/monitoring.md#disk-full"), "{text}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The definition of every metric. A row is the source of its samples, its help and its line in `docs/metrics.md`.
+//! The definition of every metric. A row is the source of its samples, its help and its line in `docs/reference/metrics.md`.
 
 use std::fmt;
 
@@ -316,7 +316,7 @@ mod tests {
         };
         let rows: String = FAMILIES.iter().map(row).collect();
         check_page(
-            "docs/metrics.md",
+            "docs/reference/metrics.md",
             &format!("| metric | type | labels | meaning |\n|---|---|---|---|\n{rows}"),
         );
     }

@@ -1,4 +1,4 @@
-//! The paths that show one member's tables. `docs/http-api.md` explains their fields.
+//! The paths that show one member's tables. `docs/reference/http-api.md` explains their fields.
 
 use std::sync::Arc;
 

@@ -145,7 +145,7 @@ impl SecurityFolder {
              new DefaultMQProducer(\"group\", new AclClientRPCHook(new SessionCredentials(\"client\", \"{client}\")))\n         \
              4.x has the hook in the artifact rocketmq-acl\n\
              Go       producer.WithCredentials(primitive.Credentials{{AccessKey: \"client\", SecretKey: \"{client}\"}}), producer.WithTls(true)\n         \
-             WithTls is not in release 2.1.2: docs/secure-clients.md names a revision that has it\n\
+             WithTls is not in release 2.1.2: docs/develop/secure-clients.md names a revision that has it\n\
              Rust     ClientConfig::new(name_servers).with_credentials(\"client\", \"{client}\")\n         \
              .with_tls(&TlsFiles {{ ca: {ca:?}.into(), certificate: None, key: None }})?\n\
              mqadmin  the options of Java in JAVA_OPT, and in conf/tools.yml:\n         \

@@ -1,7 +1,7 @@
 //! Every request code, from every kind of caller, on every port of a group with access control.
 //!
 //! The requests and the permissions that they need are in `compat/security/requests.json`, whose README describes the format.
-//! `UPDATE_DOCS=1 cargo test --workspace --test processes permission_matrix` rewrites the table in `docs/security.md`.
+//! `UPDATE_DOCS=1 cargo test --workspace --test processes permission_matrix` rewrites the table in `docs/operate/security.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -542,7 +542,7 @@ fn sample_names(server: Server) -> BTreeSet<&'static str> {
 
 #[test]
 fn every_request_code_has_a_sample() {
-    let document = read("docs/requests.md");
+    let document = read("docs/reference/requests.md");
     let rows = document.lines().filter_map(|line| {
         let mut cells = line.split('|').skip(1).map(str::trim);
         Some((cells.next()?.parse::<i32>().ok()?, cells.next()?))
@@ -614,7 +614,7 @@ A number is the response code, `x` a denial, and `-` no answer. RaftMQ and Rocke
 B is the broker and N the name server. RaftMQ answers alike on a leader, on a follower and on the VIP port; on the other server, a code \
 gets `x x 3 3 3 3`.
 Where a request needs a super user, the fourth caller is an ordinary user with all permissions.
-[The samples](../compat/security/README.md) describe the callers, and why some permitted requests get an error.
+[The samples](../../compat/security/README.md) describe the callers, and why some permitted requests get an error.
 ";
 
 #[test]
@@ -628,13 +628,17 @@ fn documented_matrix_is_current() {
     let table = format!(
         "\n{LEGEND}\n| code | name | server | needs | RaftMQ | RocketMQ {old} | RocketMQ {new} |\n|---|---|---|---|---|---|---|\n{rows}\n"
     );
-    let document = read("docs/security.md");
+    let document = read("docs/operate/security.md");
     let (head, rest) =
-        document.split_once("<!-- matrix -->\n").expect("docs/security.md has the start marker");
-    let (written, tail) = rest.split_once("<!-- /matrix -->").expect("docs/security.md has the end marker");
+        document.split_once("<!-- matrix -->\n").expect("docs/operate/security.md has the start marker");
+    let (written, tail) =
+        rest.split_once("<!-- /matrix -->").expect("docs/operate/security.md has the end marker");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         let document = format!("{head}<!-- matrix -->\n{table}<!-- /matrix -->{tail}");
-        return fs::write(Path::new(ROOT).join("docs/security.md"), document).unwrap();
+        return fs::write(Path::new(ROOT).join("docs/operate/security.md"), document).unwrap();
     }
-    assert!(written == table, "the matrix in docs/security.md is outdated; run this test with UPDATE_DOCS=1");
+    assert!(
+        written == table,
+        "the matrix in docs/operate/security.md is outdated; run this test with UPDATE_DOCS=1"
+    );
 }

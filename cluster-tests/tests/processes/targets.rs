@@ -31,7 +31,7 @@ const PLAIN_COMMANDS: [(&str, i32); 12] = [
 
 /// Returns the words of each command in the table of tasks, which has an example of every command.
 fn documented_commands() -> Vec<Vec<&'static str>> {
-    let tasks = include_str!("../../../docs/cli.md").split("\n## Tasks").nth(1).unwrap();
+    let tasks = include_str!("../../../docs/reference/cli.md").split("\n## Tasks").nth(1).unwrap();
     let rows = tasks.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| task"));
     let lines = rows.filter_map(|row| row.split(" | `").nth(1)?.split('`').next());
     let words = |line: &'static str| {

@@ -59,11 +59,11 @@ def main() -> None:
     if arguments.command != "docs":
         sys.exit(0 if asyncio.run(run(arguments)) else 1)
     if results.load("cases-raftmq"):
-        results.put_table("docs/grpc-results.md", "table", suite.table())
+        results.put_table("docs/reports/grpc.md", "table", suite.table())
     if results.load("rates"):
-        results.put_table("docs/grpc-results.md", "speed tables", speed.tables())
+        results.put_table("docs/reports/grpc.md", "speed tables", speed.tables())
     if results.load("failover"):
-        results.put_table("docs/failover.md", "gRPC tables", failover.tables())
+        results.put_table("docs/reports/failover.md", "gRPC tables", failover.tables())
 
 
 if __name__ == "__main__":

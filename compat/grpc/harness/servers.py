@@ -48,7 +48,7 @@ class Group:
         return 10911 + 100 * (node - 1) + self.port_offset
 
     def access(self, language: str) -> dict[str, str]:
-        # docs/grpc.md explains why the other clients cannot use a list.
+        # docs/develop/grpc.md explains why the other clients cannot use a list.
         takes_list = language in ("java", "go-plain") or language == "python" and not self.authority.exists()
         return {"endpoints": ";".join(self.addresses) if takes_list else self.addresses[0]}
 

@@ -1,5 +1,5 @@
 //! The table of requests, with an entry for each request code that this broker knows. Requests are dispatched according
-//! to it, and `docs/requests.md` is generated from it. To add a request, write its handler and its entry.
+//! to it, and `docs/reference/requests.md` is generated from it. To add a request, write its handler and its entry.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -607,7 +607,7 @@ mod tests {
 
     use super::*;
 
-    const DOCUMENT_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/requests.md");
+    const DOCUMENT_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/requests.md");
 
     fn describe(resource: ProtectedResource) -> &'static str {
         match resource {
@@ -623,7 +623,7 @@ mod tests {
         }
     }
 
-    /// Generates the contents of `docs/requests.md` from `REQUESTS`.
+    /// Generates the contents of `docs/reference/requests.md` from `REQUESTS`.
     fn render_document() -> String {
         let mut out = String::from(
             "# Requests\n\n\
@@ -631,7 +631,7 @@ mod tests {
              table in `front/src/dispatch/requests.rs`. Every other code is refused with code 3 and its \
              name. *Served by*: the group's leader, the member from which a consumer group reads, or any \
              member from its own state. Clients may send a request to any member: one that cannot serve \
-             it forwards it to the leader. *Permission*: the one that [access control](security.md) \
+             it forwards it to the leader. *Permission*: the one that [access control](../operate/security.md) \
              requires; a consumer group's retry topic requires it on the group instead, and Sub for Pub. \
              *Answer*: at once; in turn, before the connection's next request is handled; later, while \
              the connection handles further requests.\n\n\
@@ -690,13 +690,13 @@ mod tests {
         assert_eq!(find_spec(99_999).err().unwrap().remark, " request type 99999 not supported");
     }
 
-    /// Run `cargo test write_the_document -- --ignored` to update `docs/requests.md`.
+    /// Run `cargo test write_the_document -- --ignored` to update `docs/reference/requests.md`.
     #[test]
     fn document_matches_request_table() {
         let written = std::fs::read_to_string(DOCUMENT_PATH).unwrap_or_default();
         assert!(
             written == render_document(),
-            "docs/requests.md is outdated; update it with: cargo test write_the_document -- --ignored"
+            "docs/reference/requests.md is outdated; update it with: cargo test write_the_document -- --ignored"
         );
     }
 

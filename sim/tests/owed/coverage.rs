@@ -36,9 +36,11 @@ fn tables() -> [Vec<String>; 5] {
     let actions = OPERATIONS.iter().filter(|spec| spec.method != "GET").map(|spec| spec.name.to_owned());
     let may_change =
         |right: &str| ["Create", "Update", "Delete", "super"].iter().any(|own| right.contains(own));
-    let requests = table_rows(include_str!("../../../docs/requests.md")).filter(|row| may_change(row[3]));
-    let (_, settings) =
-        include_str!("../../../docs/configuration.md").split_once("## Settings of a group").unwrap();
+    let requests =
+        table_rows(include_str!("../../../docs/reference/requests.md")).filter(|row| may_change(row[3]));
+    let (_, settings) = include_str!("../../../docs/reference/configuration.md")
+        .split_once("## Settings of a group")
+        .unwrap();
     // A name in this table is a text, or a constant that spells it.
     let attributes = include_str!("../../../front/src/handlers/attributes.rs").split("Attribute {\n");
     let attributes = attributes.filter_map(|row| row.trim_start().strip_prefix("name: ")?.split(',').next());

@@ -27,7 +27,7 @@ fn rule_inputs() -> Markup {
 
 pub(super) async fn users(visit: &mut Visit, query: ListUsers) -> Result<View, Problem> {
     let content = html! {
-        @if visit.session.user.is_none() { p.notice.info { "Access control is off, so users have no effect. docs/security.md says how to turn it on." } }
+        @if visit.session.user.is_none() { p.notice.info { "Access control is off, so users have no effect. docs/operate/security.md says how to turn it on." } }
         div.actions {
             (visit.form("Create a user", PutUser { create: true, ..Default::default() }, &["create"], html! {
                 (input("Name", "name").required())

@@ -104,7 +104,7 @@ fn commands_print_what_the_transcript_says() {
 
 #[test]
 fn transcript_has_every_documented_command() {
-    let page = include_str!("../../../../docs/cli.md");
+    let page = include_str!("../../../../docs/reference/cli.md");
     let documented: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("### `raftmq ")).collect();
     assert!(documented.len() > 40);
     for usage in documented {
