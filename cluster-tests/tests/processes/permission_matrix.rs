@@ -1,7 +1,7 @@
 //! Every request code, from every kind of caller, on every port of a group with access control.
 //!
 //! The requests and the permissions that they need are in `compat/security/requests.json`, whose README describes the format.
-//! `UPDATE_DOCS=1 cargo test --workspace --test processes permission_matrix` rewrites the table in `docs/operate/security.md`.
+//! `UPDATE_DOCS=1 cargo test --workspace --test processes permission_matrix` rewrites the table in `docs/reports/permissions.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -628,17 +628,17 @@ fn documented_matrix_is_current() {
     let table = format!(
         "\n{LEGEND}\n| code | name | server | needs | RaftMQ | RocketMQ {old} | RocketMQ {new} |\n|---|---|---|---|---|---|---|\n{rows}\n"
     );
-    let document = read("docs/operate/security.md");
+    let document = read("docs/reports/permissions.md");
     let (head, rest) =
-        document.split_once("<!-- matrix -->\n").expect("docs/operate/security.md has the start marker");
+        document.split_once("<!-- matrix -->\n").expect("docs/reports/permissions.md has the start marker");
     let (written, tail) =
-        rest.split_once("<!-- /matrix -->").expect("docs/operate/security.md has the end marker");
+        rest.split_once("<!-- /matrix -->").expect("docs/reports/permissions.md has the end marker");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         let document = format!("{head}<!-- matrix -->\n{table}<!-- /matrix -->{tail}");
-        return fs::write(Path::new(ROOT).join("docs/operate/security.md"), document).unwrap();
+        return fs::write(Path::new(ROOT).join("docs/reports/permissions.md"), document).unwrap();
     }
     assert!(
         written == table,
-        "the matrix in docs/operate/security.md is outdated; run this test with UPDATE_DOCS=1"
+        "the matrix in docs/reports/permissions.md is outdated; run this test with UPDATE_DOCS=1"
     );
 }
