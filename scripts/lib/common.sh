@@ -41,6 +41,12 @@ put_table() {
   printf '%s\n' "$text" >"$1"
 }
 
+# put_folded_table FILE TABLE: like put_table, with counts in place of the rows that have no finding
+put_folded_table() {
+  awk -f "$root/scripts/lib/fold-table.awk" "$2" >"$2.folded"
+  put_table "$1" "$2.folded"
+}
+
 need_python() {
   command -v python3 >/dev/null || die "'python3' not found: --follower needs it"
 }

@@ -59,7 +59,7 @@ def main() -> None:
     if arguments.command != "docs":
         sys.exit(0 if asyncio.run(run(arguments)) else 1)
     if results.load("cases-raftmq"):
-        results.put_table("docs/reports/grpc.md", "table", suite.table())
+        results.put_table("docs/reports/grpc.md", "table", results.fold(suite.table()))
     if results.load("rates"):
         results.put_table("docs/reports/grpc.md", "speed tables", speed.tables())
     if results.load("failover"):

@@ -163,13 +163,13 @@ async def run_faults(names: list[str], languages: list[str], rounds: int, port_o
 
 
 def summary(column: str, values: list[float | None]) -> str:
-    """Returns the median, and the worst value if there are several."""
+    """Returns the median, and the worst value if that differs."""
     known = [value for value in values if value is not None]
     if not known:
         return "–"
     style = ".2f" if column.endswith(", s") else "g"
     median, worst = ("no end" if math.isinf(value) else format(value, style) for value in (statistics.median(known), max(known)))
-    return f"{median} ({worst})" if len(known) > 1 else median
+    return f"{median} ({worst})" if worst != median else median
 
 
 def tables() -> str:

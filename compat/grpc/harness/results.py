@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,12 @@ def empty_logs(name: str) -> Path:
 
 def row(cells: Iterable[str]) -> str:
     return f"| {' | '.join(cells)} |"
+
+
+def fold(table: str) -> str:
+    """Replaces the rows that have no finding by counts."""
+    program = REPOSITORY / "scripts/lib/fold-table.awk"
+    return subprocess.check_output(["awk", "-f", program], input=table, encoding="utf-8").rstrip("\n")
 
 
 def put_table(page: str, marker: str, table: str) -> None:
