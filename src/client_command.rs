@@ -47,7 +47,7 @@ impl NameServerArgs {
     }
 }
 
-/// Returns the class of a client's error. docs/develop/clients.md explains the response codes.
+/// Returns the class of a client's error. docs/reference/errors.md explains the response codes.
 pub(crate) fn kind_of(error: &ClientError) -> ProblemKind {
     match error {
         ClientError::Invalid(_) | ClientError::Refused { code: 13 | 23 | 29, .. } => ProblemKind::Invalid,

@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn document_has_the_row_of_every_method() {
-        let document = include_str!("../../../docs/develop/grpc.md");
+        let document = include_str!("../../../docs/reference/grpc.md");
         for method in Method::ALL {
             let MethodSpec { served_by, protected, actions, .. } = spec_of(*method);
             let actions = actions.iter().map(|action| format!("{action:?}")).collect::<Vec<_>>().join(" or ");
@@ -119,7 +119,7 @@ mod tests {
             };
             let member = if served_by == ServedBy::Any { "any" } else { "leader" };
             let row = format!("| `{}` | {member} | {right} |", method.name());
-            assert!(document.contains(&row), "docs/develop/grpc.md lacks {row}");
+            assert!(document.contains(&row), "docs/reference/grpc.md lacks {row}");
         }
     }
 }
