@@ -1,4 +1,4 @@
-//! Tests of members that come back after an absence. They cover the cases in the table in `docs/operate/recovery.md` that no other file
+//! Tests of members that come back after an absence. They cover the cases in the table in `docs/reference/returning-nodes.md` that no other file
 //! in this directory covers. Further tests check that only one group can use a broker name.
 
 use std::collections::BTreeSet;
