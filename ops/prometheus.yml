@@ -1,4 +1,5 @@
-# A Prometheus configuration for the group of `raftmq cluster up`. docs/operate/monitoring.md shows how to use it.
+# A Prometheus configuration for the group of `raftmq cluster up`.
+# docs/operate/monitoring.md shows how to use it.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -7,7 +7,8 @@ metadata:
     app.kubernetes.io/name: raftmq
 spec:
   serviceName: raftmq-nodes
-  # The members are in the group's log, so another number here does not change them. See docs/operate/membership.md.
+  # The members are in the group's log, so another number here does not change them.
+  # See docs/operate/membership.md.
   replicas: 3
   # A pod's ordinal is its node's number, which starts at 1.
   ordinals:

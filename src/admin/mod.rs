@@ -14,7 +14,8 @@
 //! | `client` | the HTTP client of commands |
 //! | `group_client` | finds a group's leader for commands |
 //!
-//! `docs/reference/http-api.md` lists the paths. Those that `/api/v1` has replaced are in the module `released`.
+//! `docs/reference/http-api.md` lists the paths. Those that `/api/v1` has replaced
+//! are in the module `released`.
 //! No `GET` request waits for the group: answers contain the state that this member knows, even during an election.
 
 pub(crate) mod client;

@@ -1,4 +1,5 @@
-//! The examples in the help. `docs/reference/cli.md` lists each one beside the command of `mqadmin` for the same task.
+//! The examples in the help. `docs/reference/cli.md` lists each one beside the command of `mqadmin`
+//! for the same task.
 
 use clap::Command;
 

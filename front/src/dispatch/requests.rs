@@ -1,5 +1,6 @@
 //! The table of requests, with an entry for each request code that this broker knows. Requests are dispatched according
-//! to it, and `docs/reference/requests.md` is generated from it. To add a request, write its handler and its entry.
+//! to it, and `docs/reference/requests.md` is generated from it. To add a request,
+//! write its handler and its entry.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -631,7 +632,8 @@ mod tests {
              table in `front/src/dispatch/requests.rs`. Every other code is refused with code 3 and its \
              name. *Served by*: the group's leader, the member from which a consumer group reads, or any \
              member from its own state. Clients may send a request to any member: one that cannot serve \
-             it forwards it to the leader. *Permission*: the one that [access control](../operate/security.md) \
+             it forwards it to the leader. *Permission*: the one that \
+             [access control](../operate/security.md) \
              requires; a consumer group's retry topic requires it on the group instead, and Sub for Pub. \
              *Answer*: at once; in turn, before the connection's next request is handled; later, while \
              the connection handles further requests.\n\n\
@@ -696,7 +698,7 @@ mod tests {
         let written = std::fs::read_to_string(DOCUMENT_PATH).unwrap_or_default();
         assert!(
             written == render_document(),
-            "docs/reference/requests.md is outdated; update it with: cargo test write_the_document -- --ignored"
+            "docs/reference/requests.md is outdated; run: cargo test write_the_document -- --ignored"
         );
     }
 

@@ -75,9 +75,9 @@ const DISCOVERED_MEMBERS_MAX: usize = 32;
 
 /// The advice for a directory that has stopped for good.
 const RETIRED_REMEDY: &str = "Keep this directory, as it may have the only copy of some messages. Move it \
-    aside and start the node again, so that it can join that group. docs/operate/recovery.md shows how to read these \
-    messages, and how to go on with this directory instead. A folder groups/ in it belongs to other \
-    groups, and has to stay in its place";
+    aside and start the node again, so that it can join that group. docs/operate/recovery.md shows how to \
+    read these messages, and how to go on with this directory instead. A folder groups/ in it belongs to \
+    other groups, and has to stay in its place";
 
 /// The reason why a directory has changed its Raft id.
 #[derive(Debug)]

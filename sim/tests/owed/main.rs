@@ -1,4 +1,5 @@
-//! Compares a simulated broker with the model of what each group is owed. `docs/internals/testing.md` explains it.
+//! Compares a simulated broker with the model of what each group is owed.
+//! `docs/internals/testing.md` explains it.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "the search is not simulated")]
