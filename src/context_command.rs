@@ -50,6 +50,8 @@ enum ContextAction {
 }
 
 pub(crate) fn run(args: &ContextArgs, world: &World) -> anyhow::Result<()> {
+    let is_change = !matches!(args.action, ContextAction::List | ContextAction::Show(_));
+    let _lock = is_change.then(Contexts::lock).transpose()?;
     let mut all = Contexts::read()?;
     match &args.action {
         ContextAction::List => return list(&all, args.json),

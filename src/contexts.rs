@@ -35,6 +35,12 @@ fn directory() -> Option<PathBuf> {
     Some(path("XDG_CONFIG_HOME").or_else(|| Some(path("HOME")?.join(".config")))?.join("raftmq"))
 }
 
+fn created_directory() -> anyhow::Result<PathBuf> {
+    let dir = directory().context("there is no place for contexts: set HOME or XDG_CONFIG_HOME")?;
+    fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+    Ok(dir)
+}
+
 impl Contexts {
     pub(crate) fn read() -> anyhow::Result<Self> {
         // After `sudo -u`, HOME may be a directory that this user cannot enter.
@@ -48,9 +54,16 @@ impl Contexts {
         }
     }
 
+    /// Keeps other commands from changing the contexts until the result is dropped.
+    #[expect(clippy::disallowed_types, reason = "the file belongs to an operator, and to no node")]
+    pub(crate) fn lock() -> anyhow::Result<impl Sized> {
+        let dir = created_directory()?;
+        let locked = fs::File::open(&dir).and_then(|file| file.lock().map(|()| file));
+        locked.with_context(|| format!("lock {}", dir.display()))
+    }
+
     pub(crate) fn write(&self) -> anyhow::Result<()> {
-        let dir = directory().context("there is no place for contexts: set HOME or XDG_CONFIG_HOME")?;
-        fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+        let dir = created_directory()?;
         let new = dir.join(format!("contexts.{}.new", std::process::id()));
         write_private(&new, &serde_json::to_vec_pretty(self)?)?;
         fs::rename(&new, dir.join("contexts.json")).with_context(|| format!("rename {}", new.display()))

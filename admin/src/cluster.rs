@@ -22,7 +22,7 @@ use crate::overview::Reports;
 use crate::permissions::Caller;
 use crate::sender::Sender;
 use crate::turns::Turns;
-use crate::vanished::KnownBrokers;
+use crate::vanished::{KnownBrokers, LOOKUP_INTERVAL};
 use crate::{consumption, findings};
 
 /// Executes operations for the operators who talk to this node, and for other nodes.
@@ -49,8 +49,21 @@ impl Admin {
         &self.brokers.members.node
     }
 
-    /// Records lag and throughput until the future is dropped.
+    /// Records lag, throughput and the cluster's brokers until the future is dropped.
     pub async fn record_history(self: Arc<Self>) {
+        tokio::join!(biased; self.sample_members(), Box::pin(self.remember_brokers()));
+    }
+
+    async fn remember_brokers(&self) {
+        loop {
+            tokio::time::sleep(LOOKUP_INTERVAL).await;
+            let directory = self.brokers.directory(false).await;
+            self.known
+                .vanished(&directory.select(None).unwrap_or_default(), self.node().world.clock.now_ms());
+        }
+    }
+
+    async fn sample_members(&self) {
         loop {
             tokio::time::sleep(self.node().world.clock.until_next_tick(SAMPLE_INTERVAL)).await;
             for member in &self.node().members {

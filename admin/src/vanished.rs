@@ -1,14 +1,17 @@
 //! Remembers brokers, as name servers forget one at once when all its members are down.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_api::{Finding, Severity};
 
+/// A node looks for brokers at this interval, besides at each operation.
+pub(crate) const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 /// A broker that has been missing for this long counts as taken out of service.
 const REMEMBERED_MS: i64 = 24 * 3_600_000;
 
-/// The brokers that operations have seen, each with the time since which it is missing.
+/// The brokers that this node has seen, each with the time since which it is missing.
 #[derive(Default)]
 pub(crate) struct KnownBrokers(Mutex<BTreeMap<String, Option<i64>>>);
 

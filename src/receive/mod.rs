@@ -18,13 +18,13 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures_util::future::try_join_all;
 use raftmq_api::time::{Position, make_absolute};
-use raftmq_client::MessageSelector;
+use raftmq_client::{Client, ClientError, MessageQueue, MessageSelector, PullConsumer, PullOptions};
 use raftmq_world::World;
 
 use self::direct::DirectReader;
 use self::member::GroupReader;
 use self::print::MessagePrinter;
-use crate::client_command::{NameServerArgs, explain};
+use crate::client_command::{NameServerArgs, explain, kind_of};
 use crate::commands::terminal::local_to_utc_ms;
 use crate::signals::Signals;
 
@@ -80,6 +80,7 @@ pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> 
             until_signal(Box::pin(reader.print_messages(from, ends, args.follow)), args.follow).await
         }
         Some(group) => {
+            check_may_consume(&client, group, &ends[0]).await.map_err(explain)?;
             let selector =
                 args.sql.as_ref().map_or_else(|| MessageSelector::by_tag(&args.tag), MessageSelector::by_sql);
             let joined = Box::pin(GroupReader::join(client, group, &args.topic, selector, &printer)).await;
@@ -93,6 +94,19 @@ pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> 
     match received {
         Err(error) if is_output_closed(&error) => Ok(()),
         received => received,
+    }
+}
+
+/// Fails if the group is paused or forbidden. A member would repeat its refused pulls without end.
+async fn check_may_consume(
+    client: &Client,
+    group: &str,
+    (queue, end): &(MessageQueue, i64),
+) -> Result<(), ClientError> {
+    let consumer = PullConsumer::new(client.clone(), group)?;
+    match Box::pin(consumer.pull(queue, *end, PullOptions::default())).await {
+        Err(error) if kind_of(&error) == raftmq_api::ProblemKind::Forbidden => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -198,6 +198,9 @@ fn commands_lose_no_message_unseen() {
         group.name_servers()
     );
     folder.expect(&mixed, 2, "lead to another cluster");
+    folder.expect("group create paused", 0, "");
+    folder.expect("group change paused --enabled false --yes", 0, "");
+    folder.expect("receive T --group paused", 4, "paused");
     folder.expect("receive Unknown", 3, "there is no topic");
     folder.expect("settings set expiry_paused true", 0, "");
     for change in ["topic change T --attribute retention.ms=1", "settings set expiry_paused false"] {
