@@ -171,4 +171,4 @@ def build_raftmq() -> str:
 
 def build_nats() -> None:
     run(["go", "install", f"github.com/nats-io/nats-server/v2@v{NATS_VERSION}"], env={**os.environ, "GOBIN": str(WORK)})
-    run(["go", "build", "-o", str(WORK / "nats-load")], cwd=REPOSITORY / "bench/nats")
+    run(["go", "build", "-o", str(WORK / "nats-load")], cwd=REPOSITORY / "crates/bench/nats")

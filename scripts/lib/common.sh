@@ -59,3 +59,7 @@ follower_addr() {
   [[ -n $number ]] || die "the group has no follower: $status"
   echo "127.0.0.1:$((10911 + 100 * (number - 1) + $2))"
 }
+
+# The sources of the tests with official clients.
+# shellcheck disable=SC2034
+compat=$root/cluster-tests/compat

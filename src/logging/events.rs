@@ -90,10 +90,8 @@ mod tests {
     #[test]
     fn every_event_is_logged_and_documented() {
         let (root, mut logged) = (Path::new(env!("CARGO_MANIFEST_DIR")), BTreeSet::new());
-        for folder in
-            ["", "access", "tls", "broker", "front", "namesrv", "raft", "remoting", "store", "world"]
-        {
-            find_logged_events(&root.join(folder).join("src"), &mut logged);
+        for folder in ["src", "crates", "raft/src", "store/src"] {
+            find_logged_events(&root.join(folder), &mut logged);
         }
         assert_eq!(logged, EVENTS.iter().map(|event| event.name.to_owned()).collect());
         let page = std::fs::read_to_string(root.join("docs/operate/monitoring.md")).unwrap();

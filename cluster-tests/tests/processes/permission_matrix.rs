@@ -102,7 +102,7 @@ fn read(path: &str) -> String {
 }
 
 static FILE: LazyLock<SampleFile> =
-    LazyLock::new(|| serde_json::from_str(&read("compat/security/requests.json")).unwrap());
+    LazyLock::new(|| serde_json::from_str(&read("cluster-tests/compat/security/requests.json")).unwrap());
 
 fn find_sample(code: i32) -> Option<&'static Sample> {
     FILE.samples.iter().find(|sample| sample.request.code == code)
@@ -553,7 +553,7 @@ fn every_request_code_has_a_sample() {
         assert_eq!(find_sample(code).map(|sample| sample.name.as_str()), Some(name));
     }
     // The name server has no generated document, so its codes come from its handler.
-    let handler = read("namesrv/src/handler.rs");
+    let handler = read("crates/namesrv/src/handler.rs");
     let uses = handler.split("request::").skip(1);
     let names = uses.filter_map(|rest| rest.split(|c: char| !c.is_ascii_uppercase() && c != '_').next());
     assert_eq!(names.filter(|name| !name.is_empty()).collect::<BTreeSet<_>>(), sample_names(Server::Namesrv));
@@ -614,13 +614,13 @@ A number is the response code, `x` a denial, and `-` no answer. RaftMQ and Rocke
 B is the broker and N the name server. RaftMQ answers alike on a leader, on a follower and on the VIP port; on the other server, a code \
 gets `x x 3 3 3 3`.
 Where a request needs a super user, the fourth caller is an ordinary user with all permissions.
-[The samples](../../compat/security/README.md) describe the callers, and why some permitted requests get an error.
+[The samples](../../cluster-tests/compat/security/README.md) describe the callers, and why some permitted requests get an error.
 ";
 
 #[test]
 fn documented_matrix_is_current() {
-    let recordings =
-        ROCKETMQ_VERSIONS.map(|version| read(&format!("compat/security/rocketmq-{version}.tsv")));
+    let recordings = ROCKETMQ_VERSIONS
+        .map(|version| read(&format!("cluster-tests/compat/security/rocketmq-{version}.tsv")));
     let mut samples: Vec<_> = FILE.samples.iter().collect();
     samples.sort_by_key(|sample| sample.request.code);
     let rows: String = samples.into_iter().map(|sample| render_row(sample, &recordings)).collect();

@@ -10,7 +10,7 @@ use super::choices::{Chooser, Kind, Row};
 use super::client::Attempt;
 use super::scene::{B_KEY, BROKER};
 
-const SAMPLES: &str = include_str!("../../../../compat/security/requests.json");
+const SAMPLES: &str = include_str!("../../../compat/security/requests.json");
 
 pub(super) fn rows(chooser: &mut Chooser) -> Vec<Row> {
     let file: Value = serde_json::from_str(SAMPLES).unwrap();

@@ -1,0 +1,70 @@
+//! Requires that the sequences have used every way in which an operator changes a broker, or that a reason
+//! is stated here. The rows come from the broker's tables, or from the pages that are generated from them.
+
+use std::collections::BTreeSet;
+
+use raftmq_api::OPERATIONS;
+use raftmq_remoting::body::{SubscriptionGroupConfig, TopicConfig};
+use serde_json::json;
+
+/// The rows that have no generator, each list with its reason.
+const REASONS: &[(&str, &str)] = &[
+    ("SetMember", "the simulator's runs with changes of membership pop meanwhile"),
+    ("PutUser DeleteUser 50 51 53 3001 3002 3003 3006 3007 3008", "rights decide who asks, not what is owed"),
+    ("CancelDelayed", "it proposes the recalls that producers make here"),
+    ("ImportUsers", "it only stores users"),
+    ("FinishUpgrade", "these members all run one release"),
+    ("52 54 3004 3005 3009 3010 100004 100005", "they need a super user, but only read"),
+    ("100006", "it carries the actions of the operations table between members"),
+    ("100 102 order", "only name servers and producers read them"),
+    ("disk_max_used disk_clean_forcibly no_forced_cleaning", "they need the simulator's full disks"),
+    ("expiry_paused", "the model requires that messages expire"),
+    ("busy_after_ms", "it needs concurrent sends to a slow disk"),
+    ("store_replies trace", "they concern only system topics"),
+    ("queue.type cleanup.policy reserve.time priority.factor", "the broker accepts only the default"),
+    ("topicName groupName attributes", "they hold names, and the attributes that have rows of their own"),
+    ("topicFilterType topicSysFlag groupSysFlag", "the broker only stores them for clients"),
+    ("brokerId whichBrokerWhenConsumeSlowly", "they suggest a member, and the consumers here ask any"),
+];
+
+fn table_rows(page: &str) -> impl Iterator<Item = Vec<&str>> {
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| ")).skip(1);
+    rows.map(|row| row.split(" | ").map(|cell| cell.trim_matches('`')).collect())
+}
+
+fn tables() -> [Vec<String>; 5] {
+    let actions = OPERATIONS.iter().filter(|spec| spec.method != "GET").map(|spec| spec.name.to_owned());
+    let may_change =
+        |right: &str| ["Create", "Update", "Delete", "super"].iter().any(|own| right.contains(own));
+    let requests =
+        table_rows(include_str!("../../../../docs/reference/requests.md")).filter(|row| may_change(row[3]));
+    let (_, settings) = include_str!("../../../../docs/reference/configuration.md")
+        .split_once("## Settings of a group")
+        .unwrap();
+    // A name in this table is a text, or a constant that spells it.
+    let attributes =
+        include_str!("../../../../crates/front/src/handlers/attributes.rs").split("Attribute {\n");
+    let attributes = attributes.filter_map(|row| row.trim_start().strip_prefix("name: ")?.split(',').next());
+    let attributes = attributes.filter(|name| !name.starts_with('&'));
+    let configs = [json!(TopicConfig::default()), json!(SubscriptionGroupConfig::default())];
+    [
+        actions.collect(),
+        requests.map(|row| row[0].to_owned()).collect(),
+        table_rows(settings).map(|row| row[0].to_owned()).collect(),
+        attributes.map(|name| name.trim_matches('"').to_lowercase().replace('_', ".")).collect(),
+        configs.iter().flat_map(|config| config.as_object().unwrap().keys().cloned()).collect(),
+    ]
+}
+
+pub(crate) fn assert_complete(used: &BTreeSet<String>) {
+    let rows = tables().concat();
+    let unused: BTreeSet<_> = rows.iter().filter(|row| !used.contains(*row)).map(String::as_str).collect();
+    let excused: BTreeSet<_> = REASONS.iter().flat_map(|(rows, _)| rows.split(' ')).collect();
+    let missing = &unused - &excused;
+    assert!(
+        missing.is_empty(),
+        "{missing:?} need a generator in cluster-tests/sim/src/owed/generators.rs, or a reason"
+    );
+    let outdated = &excused - &unused;
+    assert!(outdated.is_empty(), "{outdated:?} have a reason, but are used or are in no table");
+}
