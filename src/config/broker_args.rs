@@ -8,8 +8,8 @@ use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::state::DedupWindow;
 use raftmq_raft::{FlushMode, Member};
 
-use crate::logging::LogFormat;
 use crate::security::SecurityArgs;
+use crate::telemetry::logging::LogFormat;
 
 /// The settings of a broker, which is a member of one or more groups.
 #[derive(Clone, Debug)]

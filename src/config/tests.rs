@@ -9,8 +9,8 @@ use raftmq_world::World;
 
 use super::settings::{CONFLICTS, SETTINGS, Scope, Setting};
 use super::*;
-use crate::cli::{Cli, RoleArgs};
-use crate::config_command::{check_start, show};
+use crate::cli::arguments::{Cli, RoleArgs};
+use crate::cli::config::{check_start, show};
 use crate::generated_pages::check_page;
 
 /// Four lines with the settings that every node needs.

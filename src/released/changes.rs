@@ -18,8 +18,8 @@ use raftmq_broker::Error;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::admin::response::{Answer, AuditNote, bad_request, error_response, ok_response, running};
-use crate::member::Member;
+use crate::http::response::{Answer, AuditNote, bad_request, error_response, ok_response, running};
+use crate::node::member::Member;
 
 type Here = (State<Arc<Member>>, Extension<Arc<Admin>>);
 type InPath<T> = Result<Path<T>, PathRejection>;

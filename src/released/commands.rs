@@ -6,14 +6,14 @@ use raftmq_api::text::safe_json;
 use raftmq_api::{ChangeSetting, Request, percent_encoded};
 use raftmq_world::World;
 
-use crate::admin::client::send_request;
-use crate::admin::group_client::AdminClient;
-use crate::commands::operator::{CommonArgs, Operator};
-use crate::commands::terminal::{confirm, is_watched};
+use crate::cli::operations::operator::{CommonArgs, Operator};
+use crate::cli::operations::terminal::{confirm, is_watched};
+use crate::cli::target::TargetArgs;
 use crate::config::settings::Setting;
 use crate::config::{Assignment, ConfigError, Origin};
+use crate::http::client::send_request;
+use crate::http::group_client::AdminClient;
 use crate::output::print_line;
-use crate::target::TargetArgs;
 
 /// The target and the query of the command.
 #[derive(Args, Clone, Debug)]

@@ -20,8 +20,8 @@ use axum::{Extension, Router};
 use raftmq_admin::Admin;
 use raftmq_world::World;
 
-use crate::admin::paths::for_each_group;
-use crate::member::Member;
+use crate::http::paths::for_each_group;
+use crate::node::member::Member;
 
 /// Limits the body of an import, which is a file's text in JSON.
 const IMPORT_BYTES_MAX: usize = 16 << 20;

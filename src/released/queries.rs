@@ -13,10 +13,10 @@ use raftmq_world::Threads;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::admin::response::{Answer, bad_request, error_response, running};
-use crate::admin::view::{MemberView, Page};
 use crate::config::settings::{SETTINGS, Scope};
-use crate::member::{Member, RunningMember};
+use crate::http::response::{Answer, bad_request, error_response, running};
+use crate::http::view::{MemberView, Page};
+use crate::node::member::{Member, RunningMember};
 
 /// A page is full once it has this many entries: topics and their queues, or groups and their offsets.
 const PAGE_ENTRIES_MAX: usize = 10_000;

@@ -10,7 +10,7 @@ use raftmq_tls::{Authority, CertificateRequest, KeyType};
 use raftmq_world::World;
 
 use crate::output::print_line;
-use crate::secret_file::write_private;
+use crate::security::secret_file::write_private;
 
 /// The default validity of a certificate: two years.
 pub(super) const DEFAULT_DAYS: u32 = 730;

@@ -5,11 +5,13 @@
 //! | `args` | the settings |
 //! | `audit_files` | writes the audit log |
 //! | `cert_command` | `raftmq cert` |
+//! | `secret_file` | creates the members' secret |
 //! | `setup` | creates the files for `--secure` |
 
 mod args;
 pub(crate) mod audit_files;
 pub(crate) mod cert_command;
+pub(crate) mod secret_file;
 pub(crate) mod setup;
 
 use std::path::{Path, PathBuf};

@@ -11,7 +11,7 @@ use raftmq_world::Credentials;
 
 use super::args::SecurityArgs;
 use super::cert_command::{DEFAULT_DAYS, issue, open_authority};
-use crate::secret_file::{new_password, new_secret, write_private};
+use crate::security::secret_file::{new_password, new_secret, write_private};
 
 /// The settings that name a node's files, with the names of these files.
 pub(crate) const NODE_FILES: [(&str, &str); 5] = [

@@ -1,0 +1,81 @@
+//! Connects `raftmq send` and `raftmq receive` to the brokers, and adds advice for the user to their error messages.
+
+use std::time::Duration;
+
+use clap::Args;
+use raftmq_api::{Problem, ProblemKind};
+use raftmq_client::{Client, ClientConfig, ClientError};
+use raftmq_world::World;
+use tokio::time::{Instant, sleep};
+
+use crate::cli::target::TargetArgs;
+
+/// A command waits this long for a route, because the leader of a new group first has to register its topics with the name
+/// servers.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between two lookups of a topic's route.
+const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The name servers through which a command finds the brokers.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct NameServerArgs {
+    /// Name servers as host:port;host:port. Default: those of the cluster that `raftmq context show` names
+    #[arg(long, value_name = "LIST")]
+    namesrv: Option<String>,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+impl NameServerArgs {
+    /// Creates a client and waits until the name servers return the topic's route or, for a topic that does not exist yet, the
+    /// default route through which a send creates it.
+    ///
+    /// # Errors
+    /// Fails at once if no name server answers, and after a few seconds if they return no route.
+    pub(crate) async fn connect(&self, world: World, topic: &str) -> anyhow::Result<Client> {
+        let (name_servers, world) = self.target.for_client(self.namesrv.as_deref(), &world).await?;
+        let client = Client::new(ClientConfig { world, ..ClientConfig::new(&name_servers) });
+        client.cluster_info().await.map_err(explain)?;
+        let deadline = Instant::now() + ROUTE_TIMEOUT;
+        while let Err(error) = client.routes().get_for_sending(topic).await {
+            if Instant::now() >= deadline {
+                return Err(explain(error).into());
+            }
+            sleep(ROUTE_POLL_INTERVAL).await;
+        }
+        Ok(client)
+    }
+}
+
+/// Returns the class of a client's error. docs/reference/errors.md explains the response codes.
+pub(crate) fn kind_of(error: &ClientError) -> ProblemKind {
+    match error {
+        ClientError::Invalid(_) | ClientError::Refused { code: 13 | 23 | 29, .. } => ProblemKind::Invalid,
+        ClientError::NoRoute { .. } | ClientError::Refused { code: 17 | 26, .. } => ProblemKind::NotFound,
+        ClientError::NameServer { reason } if reason.contains("code 16") => ProblemKind::Forbidden,
+        ClientError::Refused { code: 16, .. } => ProblemKind::Forbidden,
+        ClientError::Refused { code: 2 | 14, .. } => ProblemKind::Unavailable,
+        ClientError::Refused { .. } => ProblemKind::Refused,
+        ClientError::Malformed { .. } | ClientError::OffsetFile { .. } => ProblemKind::Failed,
+        _ => ProblemKind::Unavailable,
+    }
+}
+
+/// Adds advice for the user to an error of the client.
+pub(crate) fn explain(error: ClientError) -> Problem {
+    kind_of(&error).with(match &error {
+        ClientError::NoRoute { topic, .. } => format!(
+            "there is no topic {topic}; its first message creates it, unless the brokers have \
+             autoCreateTopicEnable off"
+        ),
+        ClientError::NameServer { reason } if kind_of(&error) == ProblemKind::Forbidden => {
+            let refusal = reason.rsplit_once("? ").map_or(&**reason, |(_, refusal)| refusal);
+            format!("{refusal}; check RAFTMQ_CLIENT_TOKEN and its user's rules")
+        }
+        ClientError::NameServer { .. } => format!(
+            "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv \
+             HOST:PORT; a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
+        ),
+        _ => crate::causes::with_causes(&error.into()),
+    })
+}

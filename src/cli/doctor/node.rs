@@ -1,0 +1,137 @@
+//! Checks of the node's ports, of the other nodes, and of the node itself if it runs.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftmq_broker::state::FEATURE_LEVEL;
+use raftmq_world::{Occupant, World};
+use tokio::time::timeout;
+
+use super::finding::Finding;
+use crate::cli::config::group_differences;
+use crate::config::{BrokerArgs, Config};
+use crate::http::group_client::{AdminClient, ClusterResponse};
+use crate::node::occupied::client_addresses;
+use crate::security::world_of_node;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Clocks that differ by more than this many ms get a warning.
+const CLOCK_SKEW_MS_ADVISED: u64 = 1000;
+
+pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
+    let args = &config.args;
+    let as_node = world_of_node(&args.security, world);
+    let node = AdminClient {
+        network: &*as_node.network,
+        addr: args.local_admin_address().to_string(),
+        broker: None,
+    };
+    let mut states = Vec::new();
+    for (_, group) in node.groups().await.unwrap_or_default() {
+        states.extend(group.fetch_cluster(&group.addr).await.ok().filter(|state| state.node_id == args.id));
+    }
+    let Some(first) = states.first() else {
+        let peers = args.peers.iter().map(|peer| (peer.id, peer.raft.clone())).collect();
+        let mut findings = vec![Finding::ok("node", format_args!("node {} does not run", args.id))];
+        findings.extend(ports(args, world));
+        findings.extend(reachability(args, peers, args.namesrv.clone().unwrap_or_default(), world).await);
+        return findings;
+    };
+    let members = first.members.iter().map(|member| (member.id, member.raft.clone())).collect();
+    let mut findings = reachability(args, members, first.name_servers.clone(), world).await;
+    findings.extend(states.iter().flat_map(judge_member));
+    let differences = group_differences(config, world).await.unwrap_or_default();
+    findings.extend(differences.into_iter().map(|difference| Finding::warning("settings", difference)));
+    findings
+}
+
+/// Checks that a node that does not run could listen on its addresses.
+fn ports(args: &BrokerArgs, world: &World) -> Vec<Finding> {
+    let addresses = client_addresses(args).unwrap_or_default().into_iter().chain([args.raft]);
+    let check = |address| match (world.network.listen(address), world.network.occupant(address)) {
+        (Ok(_), _) => Finding::ok("port", format_args!("{address} is free")),
+        (_, Some(Occupant::Known { process_id: 1, .. })) => {
+            Finding::ok("port", format_args!("systemd holds {address} for the node"))
+        }
+        (_, Some(occupant)) => Finding::failure(
+            "port",
+            format_args!("{address} is in use by {occupant}: stop that, or choose another port"),
+        ),
+        (Err(error), None) => Finding::failure(
+            "port",
+            format_args!("cannot listen on {address}: {error}: choose an address of this host"),
+        ),
+    };
+    addresses.map(check).collect()
+}
+
+/// Connects to the other members and to the name servers. They may not have been started yet, so a failure is only a warning.
+async fn reachability(
+    args: &BrokerArgs,
+    members: Vec<(u64, String)>,
+    name_servers: Vec<String>,
+    world: &World,
+) -> Vec<Finding> {
+    let members = members.into_iter().filter(|(id, _)| *id != args.id);
+    let targets = members.map(|(id, address)| ("member", format!("node {id} at {address}"), address));
+    let targets = targets
+        .chain(args.join.clone().map(|address| ("member", format!("the admin API at {address}"), address)));
+    let targets =
+        targets.chain(name_servers.into_iter().map(|address| ("name server", address.clone(), address)));
+    let connect = async |(subject, name, address): (&'static str, String, String)| match timeout(
+        CONNECT_TIMEOUT,
+        world.network.connect(&address),
+    )
+    .await
+    .unwrap_or_else(|late| Err(late.into()))
+    {
+        Ok(_) => Finding::ok(subject, format_args!("{name} can be reached")),
+        Err(error) => Finding::warning(
+            subject,
+            format_args!("{name} cannot be reached ({error}): start it, or check names and firewalls"),
+        ),
+    };
+    join_all(targets.map(connect)).await
+}
+
+fn judge_member(state: &ClusterResponse) -> Vec<Finding> {
+    let name = &state.broker_name;
+    let full = state.disk.as_ref().and_then(|disk| disk.full.as_ref());
+    let mut findings = vec![match state.stopped.as_ref().or(state.waits.as_ref()).or(full) {
+        _ if state.ready => {
+            Finding::ok("node", format_args!("node {} is a ready {} of {name}", state.node_id, state.role))
+        }
+        Some(reason) => Finding::failure("node", format_args!("the member of {name} is not ready: {reason}")),
+        None => Finding::failure(
+            "node",
+            format_args!("the member of {name} knows no leader: start the other nodes"),
+        ),
+    }];
+    let corrupt =
+        |place| Finding::warning("log", format_args!("{name} waits for a repair of {place}: check the disk"));
+    findings.extend(state.damaged.iter().map(corrupt));
+    for member in &state.members {
+        if member.online == Some(false) {
+            findings.push(Finding::warning(
+                "member",
+                format_args!("node {} does not store the log of {name}: check that node", member.id),
+            ));
+        }
+        if let Some(ms) =
+            member.clock_ahead_ms.map(i64::unsigned_abs).filter(|ms| *ms > CLOCK_SKEW_MS_ADVISED)
+        {
+            findings.push(Finding::warning(
+                "clock",
+                format_args!("that of node {} differs by {ms} ms: synchronize both", member.id),
+            ));
+        }
+    }
+    if state.ready && (2..FEATURE_LEVEL).contains(&state.feature_level) {
+        let remedy = "upgrade all members, and run `raftmq cluster finish-upgrade`";
+        findings.push(Finding::warning(
+            "upgrade",
+            format_args!("{name} uses the features of an earlier release: {remedy}"),
+        ));
+    }
+    findings
+}

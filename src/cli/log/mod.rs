@@ -1,0 +1,112 @@
+//! `raftmq log`: verifies and prints the log of a stopped member, of a running one, or of a backup. It changes nothing.
+
+mod print;
+mod verify;
+
+use std::path::PathBuf;
+
+use anyhow::ensure;
+use clap::{Args, Subcommand};
+use raftmq_api::time::format_time;
+use raftmq_world::World;
+
+use crate::cli::backup::source::BackupLog;
+use crate::cli::log_reader::directory::DirectoryLog;
+use crate::cli::log_reader::members::{MembersLog, describe};
+use crate::cli::log_reader::{Extent, Frames, LogSource};
+use crate::cli::receive::is_output_closed;
+use crate::cli::target::TargetArgs;
+use print::{EntriesArgs, MessagesArgs};
+use verify::LogFacts;
+
+const DIRECTORY_REMEDY: &str = "If the group has other members, start this node: it replaces corrupt entries with theirs, and rebuilds corrupt small files. \
+    A node that is alone cannot repair its log. Restore a backup with `raftmq restore`; without one, save the readable messages with `raftmq log messages --json`.";
+const MEMBER_REMEDY: &str = "The member replaces a corrupt entry with another member's when it reads that entry, and checks its whole log after each start. \
+    Restart it, and verify again. A member that is alone needs a backup.";
+const BACKUP_REMEDY: &str = "Keep this backup, as it may have messages that the group has deleted, and make \
+    a new one in another place. `raftmq restore --before-entry` restores up to the first corrupt entry.";
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LogArgs {
+    #[command(subcommand)]
+    action: LogAction,
+    /// The data directory of a stopped member. For additional groups of a node it is groups/NAME in the node's directory
+    #[arg(long, global = true)]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    target: TargetArgs,
+    /// A backup: a directory, or s3://BUCKET/PREFIX
+    #[arg(long, global = true, value_name = "PLACE")]
+    backup: Option<String>,
+    /// The broker name of one of the groups in the node or the backup
+    #[arg(long, global = true, value_name = "NAME")]
+    broker: Option<String>,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+enum LogAction {
+    /// Check every entry, and explain what is corrupt. The exit status is 1 if anything is
+    Verify,
+    /// Print the entries: batches of messages, commands, and changes of the members
+    Entries(EntriesArgs),
+    /// Print the messages, including those of system topics and deleted topics
+    Messages(MessagesArgs),
+}
+
+pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
+    let sources = [args.dir.is_some(), args.target.is_named(), args.backup.is_some()];
+    ensure!(
+        sources.iter().filter(|is_given| **is_given).count() <= 1,
+        "name only one of --dir, --addr and --backup"
+    );
+    if let Some(dir) = &args.dir {
+        ensure!(
+            args.broker.is_none(),
+            "a directory has one group: use --dir DIR/groups/NAME instead of --broker"
+        );
+        let log = DirectoryLog::open(dir, world)?;
+        let (identity, extent) = (log.0.identity(), log.extent());
+        let facts = LogFacts {
+            title: format!("node {} of {}", identity.node_id, identity.broker_name),
+            broker_name: identity.broker_name.clone(),
+            uncommitted_from: log.0.committed().map_or(0, |committed| committed.index + 1),
+            corrupt_files: log.0.corrupt_small_files().iter().map(ToString::to_string).collect(),
+            remedy: DIRECTORY_REMEDY,
+        };
+        return act(&args.action, log, extent, facts).await;
+    }
+    if let Some(place) = &args.backup {
+        let log = BackupLog::open(place, args.broker.as_deref()).await?;
+        let (manifest, extent) = (&log.manifest, log.extent());
+        let doubt = if manifest.is_unconfirmed { " or earlier, as no leader confirmed it" } else { "" };
+        let title =
+            format!("the backup of {} from {}{doubt}", manifest.broker_name, format_time(manifest.began_ms));
+        let corrupt_files = log.snapshot().await.err().iter().map(|error| format!("{error:#}")).collect();
+        let facts =
+            LogFacts { corrupt_files, ..LogFacts::of_committed(title, &manifest.broker_name, BACKUP_REMEDY) };
+        return act(&args.action, log, extent, facts).await;
+    }
+    let target = args.target.resolve(world)?;
+    let client = target.node(args.broker.clone()).await?;
+    let addr = client.addr.clone();
+    let view = describe(&client, &addr).await?;
+    let facts =
+        LogFacts::of_committed(format!("{} at {addr}", view.broker_name), &view.broker_name, MEMBER_REMEDY);
+    let extent = Extent::exact(view.segment_bytes, view.begins_at..view.committed_end);
+    act(&args.action, MembersLog::new(&client, vec![addr], None), extent, facts).await
+}
+
+async fn act(
+    action: &LogAction,
+    source: impl LogSource,
+    extent: Extent,
+    facts: LogFacts,
+) -> anyhow::Result<()> {
+    let frames = Frames::new(source, extent)?;
+    let printed = match action {
+        LogAction::Verify => return verify::verify(frames, &facts).await,
+        LogAction::Entries(args) => print::entries(frames, args, &facts).await,
+        LogAction::Messages(args) => print::messages(frames, args, &facts).await,
+    };
+    printed.or_else(|error| if is_output_closed(&error) { Ok(()) } else { Err(error) })
+}

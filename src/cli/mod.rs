@@ -1,0 +1,37 @@
+//! The command line, with a module for each command.
+//!
+//! | module | content |
+//! |---|---|
+//! | `arguments`, `roles` | the command line; runs the chosen command, from start to stop |
+//! | `target`, `contexts`, `context` | the cluster that a command talks to; named clusters |
+//! | `operations` | topics, groups, messages and the other objects of a cluster |
+//! | `member`, `user`, `config` | members; users; the check and import of a node's settings |
+//! | `send`, `receive`, `client` | sends messages; prints them; connects both to the brokers |
+//! | `backup`, `recover` | copies and restores a group; lets one member go on without its majority |
+//! | `migrate` | moves topics from one broker to another |
+//! | `log`, `log_reader` | verifies and prints a log; reads it from outside its member |
+//! | `trial` | `raftmq dev` and `raftmq cluster`: nodes on this machine |
+//! | `init` | writes the files for real hosts |
+//! | `doctor`, `log_file` | checks a host and writes bug reports; reads the end of a log file |
+
+pub(crate) mod arguments;
+pub(crate) mod backup;
+pub(crate) mod client;
+pub(crate) mod config;
+pub(crate) mod context;
+pub(crate) mod contexts;
+pub(crate) mod doctor;
+pub(crate) mod init;
+pub(crate) mod log;
+pub(crate) mod log_file;
+pub(crate) mod log_reader;
+pub(crate) mod member;
+pub(crate) mod migrate;
+pub(crate) mod operations;
+pub(crate) mod receive;
+pub(crate) mod recover;
+pub(crate) mod roles;
+pub(crate) mod send;
+pub(crate) mod target;
+pub(crate) mod trial;
+pub(crate) mod user;

@@ -1,0 +1,421 @@
+//! The subcommands for topics, groups, messages and the other objects of a cluster.
+
+use clap::{Args, Subcommand};
+use raftmq_api::table::{Cell, Table};
+use raftmq_api::text::{counted, quoted};
+use raftmq_api::*;
+use raftmq_message::properties::names;
+use raftmq_message::topic::dlq_topic;
+use raftmq_world::World;
+use serde_json::json;
+
+use super::details;
+use super::operator::{CommonArgs, Operator, print_json};
+use super::terminal::{local_to_utc_ms, note};
+use crate::cli::receive::{self, ReceiveArgs};
+use crate::cli::send::{self, SendArgs};
+use crate::cli::target::TargetArgs;
+
+// A subcommand with the flags that all share.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct With<T: Subcommand> {
+    #[command(subcommand)]
+    verb: T,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+// An operation with the flags that all share.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Flags<T: Args> {
+    #[command(flatten)]
+    operation: T,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+impl<T: Args + Operation> Flags<T> {
+    /// `addresses` are used if the flags name none.
+    fn operator(&self, addresses: &[String], world: &World) -> anyhow::Result<Operator> {
+        let target = self.common.target.or_addresses(addresses);
+        Operator::new(&CommonArgs { target, ..self.common.clone() }, world)
+    }
+
+    async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
+        self.operator(addresses, world)?.run(self.operation.clone()).await
+    }
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum Noun {
+    /// List, show, create, change or delete topics
+    Topic(With<TopicVerb>),
+    /// List, show, create, change or delete consumer groups; find out why one lags
+    Group(With<GroupVerb>),
+    /// Send, receive, list, search for or show messages
+    #[command(subcommand)]
+    Message(MessageVerb),
+    /// Show, reset or copy the offsets of a consumer group
+    Offset(With<OffsetVerb>),
+    /// List, resend or delete the dead letters of a consumer group
+    Dlq(With<DeadLetterVerb>),
+    /// List or cancel delayed messages
+    Delay(With<DelayVerb>),
+    /// List, commit or roll back open transactions
+    Transaction(With<TransactionVerb>),
+    /// List the connected producers and consumers
+    Client(With<ClientVerb>),
+    /// List or change the settings of a running cluster
+    Settings(With<SettingsVerb>),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum TopicVerb {
+    List(ListTopics),
+    Show(GetTopic),
+    Create(CreateTopic),
+    /// Change a topic; values that are not given stay as they are
+    Change {
+        /// The number of queues on each broker, for both reading and writing
+        #[arg(long, conflicts_with_all = ["read_queues", "write_queues"])]
+        queues: Option<u32>,
+        #[command(flatten)]
+        change: ChangeTopic,
+    },
+    Delete(DeleteTopic),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum GroupVerb {
+    List(ListGroups),
+    Show(GetGroup),
+    Retries(ListRetries),
+    Mode(SetRequestMode),
+    InFlight(ListInFlight),
+    /// Deliver a message in flight again at once
+    Release(LeaseArgs),
+    /// Acknowledge a message in flight without asking its consumer
+    #[command(alias = "ack")]
+    Acknowledge(LeaseArgs),
+    Create(CreateGroup),
+    Change(ChangeGroup),
+    Delete(DeleteGroup),
+}
+
+// Names a queue as lists show it, or by its number.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct QueueArg {
+    /// Only this queue, such as broker-a/0; a number alone means that queue of each broker
+    #[arg(long, value_name = "BROKER/QUEUE")]
+    queue: Option<String>,
+}
+
+impl QueueArg {
+    /// Returns the number of the queue, and sets `broker` if the flag names one.
+    fn select(self, broker: &mut Option<String>) -> Result<Option<u32>, Problem> {
+        let Some(text) = self.queue else { return Ok(None) };
+        let invalid = |reason| ProblemKind::Invalid.with(format!("--queue {} {reason}", quoted(&text)));
+        let parts = text.rsplit_once('/');
+        if parts.is_some_and(|(name, _)| broker.get_or_insert_with(|| name.to_owned()) != name) {
+            return Err(invalid("names another broker than --broker: leave that out"));
+        }
+        let number = parts.map_or(&*text, |(_, number)| number).parse();
+        number.map(Some).map_err(|_| invalid("is not of the form BROKER/QUEUE, as in broker-a/0"))
+    }
+}
+
+// Names a message in flight.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LeaseArgs {
+    group: String,
+    /// The topic, as `group in-flight` shows it
+    topic: String,
+    /// BROKER/QUEUE/OFFSET
+    position: String,
+}
+
+impl LeaseArgs {
+    fn request(self, end: LeaseEnd) -> Result<Request, Problem> {
+        let (broker, queue, offset) = parse_position(&self.position)?;
+        Ok(EndLease { group: self.group, topic: self.topic, broker: broker.to_owned(), queue, offset, end }
+            .into())
+    }
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum MessageVerb {
+    /// Send one message, or one for each line of a file
+    Send(SendArgs),
+    /// Print a topic's messages, one per line
+    Receive(ReceiveArgs),
+    /// List the messages of a topic or a queue, the newest first or from a position on
+    List {
+        #[command(flatten)]
+        queue: QueueArg,
+        #[command(flatten)]
+        flags: Flags<ListMessages>,
+    },
+    /// Find the newest messages with a key or an id
+    Search(Flags<SearchMessages>),
+    /// Show what became of the messages with a key or an id: delay, attempts, dead letters and resends
+    Timeline(Flags<SearchMessages>),
+    /// Show a message with its body, its properties, its consumer groups and its timeline
+    Show {
+        topic: String,
+        /// BROKER/QUEUE/OFFSET, as lists show it
+        position: String,
+        /// Print only the body; byte for byte unless it goes to a terminal
+        #[arg(long, conflicts_with_all = ["json", "csv"])]
+        body: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum OffsetVerb {
+    /// List a consumer group's offset and lag in each queue
+    Show {
+        group: String,
+    },
+    /// Move the offsets of a consumer group in a topic; its consumers may keep running
+    Reset {
+        #[command(flatten)]
+        reset: ResetOffsets,
+        #[command(flatten)]
+        queue: QueueArg,
+    },
+    Copy(CopyOffsets),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum DeadLetterVerb {
+    List(ListDeadLetters),
+    Resend(ResendDeadLetters),
+    /// Delete all dead letters of a consumer group
+    Delete {
+        group: String,
+    },
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum DelayVerb {
+    List(ListDelayed),
+    Cancel(CancelDelayed),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum TransactionVerb {
+    List(ListTransactions),
+    /// Commit a transaction without asking its producer
+    Commit {
+        /// BROKER/OFFSET, as the list shows it
+        position: String,
+    },
+    /// Roll a transaction back without asking its producer
+    Rollback {
+        /// BROKER/OFFSET, as the list shows it
+        position: String,
+    },
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum ClientVerb {
+    List(ListClients),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum SettingsVerb {
+    List(ListSettings),
+    #[command(alias = "change")]
+    Set(ChangeSetting),
+}
+
+// The subcommands of `raftmq cluster` that work on any cluster.
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum ClusterVerb {
+    /// Show all brokers of any cluster with their members, and what needs attention
+    #[command(alias = "show")]
+    Overview {
+        /// Exit with status 1 if a finding is critical
+        #[arg(long, conflicts_with = "csv")]
+        check: bool,
+        #[command(flatten)]
+        flags: Flags<GetOverview>,
+    },
+    /// List the brokers of any cluster with their leaders
+    #[command(alias = "list")]
+    Brokers(Flags<ListBrokers>),
+    /// Move the leadership of all brokers off a node, as before maintenance
+    StepDown(Flags<StepDown>),
+}
+
+impl ClusterVerb {
+    pub(crate) fn target(&self) -> &TargetArgs {
+        let (Self::Overview { flags: Flags { common, .. }, .. }
+        | Self::Brokers(Flags { common, .. })
+        | Self::StepDown(Flags { common, .. })) = self;
+        &common.target
+    }
+
+    /// `addresses` are used if the flags name none.
+    pub(crate) async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
+        match self {
+            Self::Overview { check: false, flags } => flags.run(addresses, world).await,
+            Self::Overview { flags, .. } => {
+                check_overview(flags.operator(addresses, world)?, flags.common.json).await
+            }
+            Self::Brokers(flags) => flags.run(addresses, world).await,
+            Self::StepDown(flags) => flags.run(addresses, world).await,
+        }
+    }
+}
+
+fn end_transaction(position: &str, end: TransactionEnd) -> Result<Request, Problem> {
+    let parts = position
+        .rsplit_once('/')
+        .and_then(|(broker, offset)| Some((broker.to_owned(), offset.parse().ok()?)));
+    let invalid = || {
+        ProblemKind::Invalid
+            .with(format!("{} is not of the form BROKER/OFFSET, as in broker-a/17", quoted(position)))
+    };
+    parts.map(|(broker, offset)| EndTransaction { broker, offset, end }.into()).ok_or_else(invalid)
+}
+
+pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
+    let (common, request): (CommonArgs, Request) = match noun {
+        Noun::Message(verb) => return Box::pin(run_message(verb, world)).await,
+        Noun::Topic(With { verb, common }) => (
+            common,
+            match verb {
+                TopicVerb::List(list) => list.into(),
+                TopicVerb::Show(get) => get.into(),
+                TopicVerb::Create(new) => new.into(),
+                TopicVerb::Change { queues: None, change } => change.into(),
+                TopicVerb::Change { queues, change } => {
+                    ChangeTopic { read_queues: queues, write_queues: queues, ..change }.into()
+                }
+                TopicVerb::Delete(old) => old.into(),
+            },
+        ),
+        Noun::Group(With { verb, common }) => (
+            common,
+            match verb {
+                GroupVerb::List(list) => list.into(),
+                GroupVerb::Show(get) => get.into(),
+                GroupVerb::Retries(list) => list.into(),
+                GroupVerb::Mode(set) => set.into(),
+                GroupVerb::InFlight(list) => list.into(),
+                GroupVerb::Release(lease) => lease.request(LeaseEnd::Release)?,
+                GroupVerb::Acknowledge(lease) => lease.request(LeaseEnd::Acknowledge)?,
+                GroupVerb::Create(new) => new.into(),
+                GroupVerb::Change(change) => change.into(),
+                GroupVerb::Delete(old) => old.into(),
+            },
+        ),
+        Noun::Offset(With { verb, common }) => match verb {
+            OffsetVerb::Show { group } => return show_offsets(group, Operator::new(&common, &world)?).await,
+            OffsetVerb::Reset { mut reset, queue } => {
+                reset.queue = queue.select(&mut reset.broker)?;
+                (common, reset.into())
+            }
+            OffsetVerb::Copy(copy) => (common, copy.into()),
+        },
+        Noun::Dlq(With { verb, common }) => (
+            common,
+            match verb {
+                DeadLetterVerb::List(list) => list.into(),
+                DeadLetterVerb::Resend(resend) => resend.into(),
+                DeadLetterVerb::Delete { group } => {
+                    DeleteTopic { topic: dlq_topic(&group), broker: None }.into()
+                }
+            },
+        ),
+        Noun::Transaction(With { verb, common }) => (
+            common,
+            match verb {
+                TransactionVerb::List(list) => list.into(),
+                TransactionVerb::Commit { position } => end_transaction(&position, TransactionEnd::Commit)?,
+                TransactionVerb::Rollback { position } => {
+                    end_transaction(&position, TransactionEnd::Rollback)?
+                }
+            },
+        ),
+        Noun::Delay(With { verb: DelayVerb::List(list), common }) => (common, list.into()),
+        Noun::Delay(With { verb: DelayVerb::Cancel(cancel), common }) => (common, cancel.into()),
+        Noun::Client(With { verb: ClientVerb::List(list), common }) => (common, list.into()),
+        Noun::Settings(With { verb: SettingsVerb::List(list), common }) => (common, list.into()),
+        Noun::Settings(With { verb: SettingsVerb::Set(change), common }) => (common, change.into()),
+    };
+    Operator::new(&common, &world)?.run(request).await
+}
+
+async fn check_overview(operator: Operator, is_json: bool) -> anyhow::Result<()> {
+    let answer = operator.fetch(GetOverview {}).await?;
+    if is_json { print_json(&answer) } else { details::print(&GetOverview {}.into(), &answer) }?;
+    let findings = split_answer::<Overview>(&answer)?.0.findings;
+    let critical = findings.iter().filter(|finding| finding.severity == Severity::Critical).count();
+    anyhow::ensure!(critical == 0, "the cluster has {}", counted(critical as u64, "critical finding"));
+    Ok(())
+}
+
+async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::Result<()> {
+    let operator = flags.operator(&[], world)?;
+    // Each retry is a result too, and the message itself is the oldest.
+    let search = SearchMessages { limit: Some(PAGE_ITEMS_MAX), ..flags.operation.clone() };
+    let find = async |search: SearchMessages| {
+        let search = Request::from(search).with_absolute_times(world.clock.now_ms(), local_to_utc_ms);
+        Ok::<_, Problem>(split_answer::<Page<Message>>(&operator.fetch(search).await?)?.0.items)
+    };
+    let mut found = find(search.clone()).await?;
+    // A delayed message waits in a system topic.
+    if found.is_empty() && search.topic.is_some() {
+        found = find(SearchMessages { topic: None, ..search.clone() }).await?;
+        found.retain(|message| message.properties.get(names::REAL_TOPIC) == search.topic.as_ref());
+    }
+    if found.is_empty() {
+        let problem = "no message has this key or id: it may have expired, or need a right to its topic";
+        return Err(ProblemKind::NotFound.with(problem).into());
+    }
+    let messages = distinct_messages(&found);
+    let limit = page_size(flags.operation.limit)?;
+    let mut table = Table::of::<Event>(&[]);
+    table.columns.insert(0, "Id");
+    let mut items = Vec::new();
+    for message in messages.iter().take(limit) {
+        let timeline = split_answer::<MessageDetails>(&operator.fetch(message.query()).await?)?.0.timeline;
+        anyhow::ensure!(!timeline.is_empty(), "an earlier release has no timelines: use `message search`");
+        let rows = Table::of(&timeline).rows.into_iter();
+        table.rows.extend(rows.map(|row| [vec![Cell::text(&message.id)], row].concat()));
+        items.push(json!({ "id": message.id, "timeline": timeline }));
+    }
+    if messages.len() > limit {
+        note("There are more messages: raise --limit");
+    }
+    operator.print_list(&table, &json!(Page::whole(items)))
+}
+
+async fn show_offsets(group: String, operator: Operator) -> anyhow::Result<()> {
+    let mut queues = split_answer::<Group>(&operator.fetch(GetGroup { group }).await?)?.0.queues;
+    queues.sort_by_key(|queue| (queue.topic.clone(), queue.broker.clone(), queue.queue));
+    operator.print_list(&Table::of(&queues), &json!(Page::whole(queues.clone())))
+}
+
+async fn run_message(verb: MessageVerb, world: World) -> anyhow::Result<()> {
+    match verb {
+        MessageVerb::Send(args) => send::run(&args, world).await,
+        MessageVerb::Receive(args) => receive::run(&args, world).await,
+        MessageVerb::List { queue, mut flags } => {
+            flags.operation.queue = queue.select(&mut flags.operation.broker)?;
+            flags.run(&[], &world).await
+        }
+        MessageVerb::Timeline(flags) => show_timelines(flags, &world).await,
+        MessageVerb::Search(flags) => flags.run(&[], &world).await,
+        MessageVerb::Show { topic, position, body, common } => {
+            let (operator, (broker, queue, offset)) =
+                (Operator::new(&common, &world)?, parse_position(&position)?);
+            let get = GetMessage { topic, broker: broker.to_owned(), queue, offset };
+            if body { operator.print_body(get).await } else { operator.run(get).await }
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Executes an operation for a command, and prints its result in the requested form.
+
+use std::io::{IsTerminal, Write};
+
+use clap::Args;
+use raftmq_api::table::Table;
+use raftmq_api::text::{counted, many_lines, safe_json};
+use raftmq_api::*;
+use raftmq_world::World;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::remote::{EARLIER_RELEASE, PARTLY_MADE, RemoteService};
+use super::terminal::{confirm, is_watched, list_status, local_to_utc_ms, note, print_table, with_progress};
+use super::{details, earlier_nodes};
+use crate::cli::target::{Target, TargetArgs};
+use crate::http::group_client::{AdminClient, ELECTION_TIMEOUT, POLL_INTERVAL};
+use crate::output::print_line;
+
+/// A list of messages has this many items unless `--limit` says otherwise. Other lists are complete.
+const MESSAGES_DEFAULT: usize = 20;
+
+/// The exit status for each class of error, with its meaning. Any other failure has the status 1.
+pub(crate) const EXIT_STATUSES: [(u8, &[ProblemKind], &str); 6] = [
+    (2, &[ProblemKind::Invalid], "a flag or a value is invalid, or `--yes` is missing"),
+    (3, &[ProblemKind::NotFound], "the topic, group, message or other object does not exist"),
+    (
+        4,
+        &[ProblemKind::LoginRequired, ProblemKind::Forbidden, ProblemKind::TooManyRequests],
+        "the login or a permission is missing, or the user's rate limit is reached",
+    ),
+    (
+        5,
+        &[ProblemKind::Unavailable],
+        "no node answers, or a broker has no leader; nothing is changed, so try again",
+    ),
+    (6, &[ProblemKind::Exists, ProblemKind::Refused], "the change is refused, or the object exists already"),
+    (
+        7,
+        &[ProblemKind::OutcomeUnknown],
+        "the change may have been made, or only on some brokers; look before you repeat it",
+    ),
+];
+
+pub(crate) fn exit_status(kind: ProblemKind) -> u8 {
+    EXIT_STATUSES.iter().find(|(_, kinds, _)| kinds.contains(&kind)).map_or(1, |(status, ..)| *status)
+}
+
+// The flags that all these commands share.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Common options")]
+pub(crate) struct CommonArgs {
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
+    /// Print JSON, as the HTTP API answers
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// Print a list as CSV
+    #[arg(long, global = true, conflicts_with = "json")]
+    pub(crate) csv: bool,
+    /// Do not ask before an action that can lose or repeat messages
+    #[arg(long, short, global = true)]
+    pub(crate) yes: bool,
+}
+
+pub(crate) struct Operator {
+    service: RemoteService,
+    target: Target,
+    args: CommonArgs,
+    now_ms: i64,
+}
+
+pub(crate) fn print_json(value: &Value) -> anyhow::Result<()> {
+    Ok(print_line(safe_json(&format!("{value:#}")))?)
+}
+
+impl Operator {
+    pub(crate) fn new(args: &CommonArgs, world: &World) -> anyhow::Result<Self> {
+        Ok(Self::of_target(args.target.resolve(world)?, args))
+    }
+
+    pub(crate) fn of_target(target: Target, args: &CommonArgs) -> Self {
+        let service = RemoteService::new(target.world.network.clone(), target.addresses.clone());
+        Self { service, now_ms: target.world.clock.now_ms(), target, args: args.clone() }
+    }
+
+    pub(crate) fn is_logged_in_as(&self, user: &str) -> bool {
+        self.target.world.network.credentials().is_some_and(|login| login.access_key == user)
+    }
+
+    /// Returns a client for the paths of the node that executes the operations.
+    pub(crate) async fn node(&self, broker: Option<String>) -> Result<AdminClient<'_>, Problem> {
+        let addr = self.service.address().await?.clone();
+        Ok(AdminClient { network: &*self.target.world.network, addr, broker })
+    }
+
+    async fn name_cluster(&self) -> anyhow::Result<()> {
+        let node = self.node(None).await?;
+        let cluster = node.fetch_cluster(&node.addr).await?.cluster;
+        note(&format!("This changes the cluster {cluster} at {}, from {}.", node.addr, self.target.origin));
+        Ok(())
+    }
+
+    /// Names the cluster and the effect. It asks only a person, as scripts run these without `--yes`.
+    pub(crate) async fn confirm_at_terminal(&self, effect: &str) -> anyhow::Result<()> {
+        if !self.args.yes {
+            self.name_cluster().await?;
+            if is_watched() {
+                return confirm(effect);
+            }
+        }
+        note(effect);
+        Ok(())
+    }
+
+    /// Executes an action, and waits for a leader if there is none. Returns the brokers that have made it.
+    pub(crate) async fn change(&self, request: &Request) -> anyhow::Result<Vec<String>> {
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        let may_pass = |problem: &Problem| {
+            problem.kind == ProblemKind::Unavailable && !problem.detail.starts_with("connect to")
+        };
+        let Done { message, brokers } = loop {
+            match self.fetch(request.clone()).await {
+                Ok(answer) => break split_answer(&answer)?.0,
+                Err(problem) if may_pass(&problem) && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Err(problem) => return self.change_earlier_nodes(request, problem).await,
+            }
+        };
+        let consequences = message.strip_prefix(&request.outcome(&brokers.join(", ")));
+        consequences.filter(|text| !text.is_empty()).inspect(|text| note(&format!("warning:{text}")));
+        Ok(brokers)
+    }
+
+    /// Completes an action on the node's groups if its only failures come from earlier releases, or from
+    /// RocketMQ's brokers during a migration. Released nodes report that only in the text of `problem`.
+    async fn change_earlier_nodes(&self, request: &Request, problem: Problem) -> anyhow::Result<Vec<String>> {
+        let detail = problem.detail.as_str();
+        let (failures, done) = detail.split_once(PARTLY_MADE).unwrap_or((detail, ""));
+        let is_of_node = failures.contains(&format!("; a node of {EARLIER_RELEASE}"));
+        if !is_of_node && !failures.split("; ").all(|failure| failure.contains(EARLIER_RELEASE)) {
+            return Err(problem.into());
+        }
+        let mut done: Vec<_> = done.split_terminator(", ").map(str::to_owned).collect();
+        let only = request.parameters().get("broker").and_then(Value::as_str).map(str::to_owned);
+        // The node's first group comes last, as its users decide about the login.
+        for (name, group) in self.node(only.clone()).await?.groups().await?.into_iter().rev() {
+            if !done.contains(&name) {
+                earlier_nodes::change(&name, &group, request.clone()).await?;
+                done.insert(0, name);
+            }
+        }
+        if only.is_none() {
+            let done = done.join(", ");
+            note(&format!("warning: brokers run RocketMQ or {EARLIER_RELEASE}, so this changes only {done}"));
+        }
+        Ok(done)
+    }
+
+    /// Executes an operation with all its pages, and reports its warnings.
+    pub(crate) async fn fetch(&self, request: impl Into<Request>) -> Result<Value, Problem> {
+        let request = request.into();
+        let is_endless = matches!(
+            request,
+            Request::ListMessages(_)
+                | Request::ListDeadLetters(_)
+                | Request::ListDelayed(_)
+                | Request::ListRetries(_)
+                | Request::ListInFlight(_)
+        );
+        let limit = request.parameters().get("limit").and_then(Value::as_u64).map(|limit| limit as usize);
+        let items_max = limit.unwrap_or(if is_endless { MESSAGES_DEFAULT } else { usize::MAX });
+        let status = parking_lot::Mutex::new("Waiting for the cluster".to_owned());
+        let progress = |items, reached_ms| *status.lock() = list_status(items, reached_ms);
+        let fetched = Box::pin(request.fetch_with_progress(&self.service, items_max, usize::MAX, &progress));
+        let answer = with_progress(fetched, || status.lock().clone()).await?;
+        split_answer::<Value>(&answer)?.1.iter().for_each(|warning| note(&format!("warning: {warning}")));
+        Ok(answer)
+    }
+
+    pub(crate) async fn run(&self, request: impl Into<Request>) -> anyhow::Result<()> {
+        let request = request.into().with_absolute_times(self.now_ms, local_to_utc_ms);
+        if self.args.csv && request.effect().is_some() {
+            return Err(no_list());
+        }
+        if let Some(effect) = request.effect().filter(|_| request.is_destructive() && !self.args.yes) {
+            if let (Request::ResetOffsets(reset), false) = (&request, self.args.json) {
+                let preview = self.fetch(ResetOffsets { preview: true, ..reset.clone() }).await?;
+                details::print_reset(&split_answer(&preview)?.0, true)?;
+            }
+            self.name_cluster().await?;
+            self.extent(&request).await?.inspect(|extent| note(extent));
+            self.expiry(&request).await.inspect(|expiry| note(expiry));
+            confirm(&effect)?;
+        } else {
+            self.confirm_risk(&request).await?;
+        }
+        let answer = match &request {
+            Request::ResendDeadLetters(resend) => json!(self.resend(resend).await?),
+            Request::CancelDelayed(cancel) => json!(self.cancel(cancel.clone()).await?),
+            _ => self.fetch(request.clone()).await?,
+        };
+        match request.table_of(&answer)? {
+            Some(table) => self.print_list(&table, &answer),
+            None if self.args.json => print_json(&answer),
+            None if self.args.csv => Err(no_list()),
+            None => details::print(&request, &answer),
+        }?;
+        anyhow::ensure!(answer["first_failure"].is_null(), "some dead letters were not resent");
+        Ok(())
+    }
+
+    /// Says how many messages an action lets expire, unless it is none.
+    async fn expiry(&self, request: &Request) -> Option<String> {
+        match self.fetch(request.expiry_preview()?).await.and_then(|answer| split_answer::<Expiry>(&answer)) {
+            Ok((expiry, warnings)) if warnings.is_empty() => (expiry.messages > 0).then(|| expiry.summary()),
+            // The action itself reports these.
+            Err(Problem { kind: ProblemKind::Invalid | ProblemKind::NotFound, .. }) => None,
+            _ => Some("It is unknown whether this lets messages expire.".to_owned()),
+        }
+    }
+
+    pub(crate) async fn confirm_risk(&self, request: &Request) -> anyhow::Result<()> {
+        let effect = request.effect().filter(|_| request.is_risky() && !self.args.yes);
+        let risks: Vec<_> = effect.into_iter().chain(self.expiry(request).await).collect();
+        if risks.is_empty() { Ok(()) } else { self.confirm_at_terminal(&risks.join(" ")).await }
+    }
+
+    /// Says how much a destructive action concerns, and fails if its object does not exist.
+    async fn extent(&self, request: &Request) -> Result<Option<String>, Problem> {
+        Ok(Some(match request.clone() {
+            Request::DeleteTopic(DeleteTopic { topic, .. })
+            | Request::ChangeTopic(ChangeTopic { topic, .. }) => {
+                let own = split_answer::<Topic>(&self.fetch(GetTopic { topic }).await?)?.0.summary;
+                format!("The topic has {} on {}.", counted(own.messages, "message"), own.brokers.join(", "))
+            }
+            Request::DeleteGroup(DeleteGroup { group, .. }) => {
+                let own = split_answer::<Group>(&self.fetch(GetGroup { group }).await?)?.0.summary;
+                format!("It has {} and a lag of {}.", counted(own.consumers, "consumer"), own.lag)
+            }
+            Request::CancelDelayed(cancel) => {
+                let list = ListDelayed {
+                    topic: Some(cancel.topic),
+                    limit: Some(PAGE_ITEMS_MAX),
+                    ..Default::default()
+                };
+                let page: Page<DelayedMessage> = split_answer(&self.fetch(list).await?)?.0;
+                let all = counted(page.items.len() as u64, "delayed message");
+                let levels = page.items.iter().filter(|message| message.level.is_some()).count();
+                let bound = if page.after.is_some() { "at least " } else { "" };
+                format!("The topic has {bound}{all}, {levels} of these with a delay level.")
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    pub(super) fn print_list(&self, table: &Table, answer: &Value) -> anyhow::Result<()> {
+        if self.args.json {
+            return print_json(answer);
+        }
+        if self.args.csv {
+            print_line(table.to_csv().trim_end())?;
+        } else {
+            print_table(&table.clone().without(&["Meaning"]))?;
+        }
+        if let Some(after) = answer["after"].as_str() {
+            note(&format!("There is more: raise --limit, or go on with --after {after}"));
+        }
+        Ok(())
+    }
+
+    async fn resend(&self, resend: &ResendDeadLetters) -> Result<Resent, Problem> {
+        let total = parking_lot::Mutex::new(Resent::default());
+        let batches = async {
+            let mut resend = resend.clone();
+            loop {
+                let batch: Resent = split_answer(&self.service.execute(resend.clone().into()).await?)?.0;
+                resend.after.clone_from(&batch.after);
+                let mut total = total.lock();
+                total.add(batch);
+                if resend.after.is_none() {
+                    return Ok(total.clone());
+                }
+            }
+        };
+        with_progress(batches, || total.lock().summary()).await.map_err(|problem: Problem| {
+            match total.lock().resent {
+                0 => problem,
+                resent => problem
+                    .kind
+                    .with(format!("{problem}; {resent} were resent before, and --all goes on with the rest")),
+            }
+        })
+    }
+
+    async fn cancel(&self, mut cancel: CancelDelayed) -> Result<Cancelled, Problem> {
+        let total = parking_lot::Mutex::new(Cancelled::default());
+        let batches = async {
+            loop {
+                let (batch, warnings) =
+                    split_answer::<Cancelled>(&self.service.execute(cancel.clone().into()).await?)?;
+                total.lock().cancelled += batch.cancelled;
+                cancel.after = batch.after;
+                if cancel.after.is_none() {
+                    warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+                    return Ok(total.lock().clone());
+                }
+            }
+        };
+        with_progress(batches, || total.lock().summary()).await.map_err(|problem| {
+            match total.lock().cancelled {
+                0 => problem,
+                done => ProblemKind::OutcomeUnknown
+                    .with(format!("{problem}; {done} were cancelled before: run this again")),
+            }
+        })
+    }
+
+    /// Prints a message's body: byte for byte into a file or a pipe, and with escapes on a terminal.
+    pub(super) async fn print_body(&self, get: GetMessage) -> anyhow::Result<()> {
+        let body = split_answer::<MessageDetails>(&self.fetch(get).await?)?.0.message.body;
+        anyhow::ensure!(
+            !body.is_truncated,
+            "the body is too large for this command: use `raftmq message receive --json`"
+        );
+        let mut out = std::io::stdout();
+        Ok(if out.is_terminal() {
+            print_line(many_lines(body.bytes()))
+        } else {
+            out.write_all(&body.bytes()).and_then(|()| out.flush())
+        }?)
+    }
+}
+
+fn no_list() -> anyhow::Error {
+    ProblemKind::Invalid.with("only lists can be printed as CSV: use --json").into()
+}

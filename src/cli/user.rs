@@ -1,0 +1,241 @@
+//! `raftmq user` and `raftmq config import`: manage the users of a cluster.
+
+use std::io::{BufRead, Read};
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
+use raftmq_access::{check_secret, check_user_name, read_acl_file};
+use raftmq_api::*;
+use raftmq_world::{Credentials, World};
+use serde_json::json;
+
+use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
+use crate::cli::operations::remote::EARLIER_RELEASE;
+use crate::cli::operations::terminal::{is_watched, note};
+use crate::cli::target::TargetArgs;
+use crate::output::print_line;
+use crate::security::secret_file::new_password;
+
+/// The groups whose users a command manages.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct GroupSelection {
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Do not ask at a terminal
+    #[arg(long, short, global = true)]
+    yes: bool,
+    /// Only this broker group. Default: all of the cluster
+    #[arg(long, global = true, value_name = "NAME")]
+    broker: Option<String>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct UserArgs {
+    #[command(flatten)]
+    groups: GroupSelection,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    action: UserAction,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+enum UserAction {
+    /// Show the users with their rules and limits
+    List,
+    Show(GetUser),
+    Audit(ListAudit),
+    /// Create a user, and print its token, NAME:SECRET
+    #[command(alias = "create")]
+    Add(UserValues),
+    /// Change a user. Its open connections end if they lose a right that they use
+    #[command(alias = "change")]
+    Set {
+        #[command(flatten)]
+        values: UserValues,
+        /// Replace the secret by a random one, and print the token
+        #[arg(long, conflicts_with = "secret_from_stdin")]
+        new_secret: bool,
+        /// Let the user log in, or not
+        #[arg(long, value_name = "true|false")]
+        enabled: Option<bool>,
+        /// Remove the permissions and the denials for a resource
+        #[arg(long, value_name = "RESOURCE")]
+        revoke: Vec<String>,
+    },
+    /// Delete a user, and close its connections
+    #[command(alias = "delete")]
+    Remove {
+        name: String,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+struct UserValues {
+    name: String,
+    /// The user's role in the admin API
+    #[arg(long, value_enum)]
+    role: Option<UserRole>,
+    /// Allow actions on a resource, such as Topic:orders=Pub,Sub. This replaces its earlier permissions
+    #[arg(long, value_name = "RULE")]
+    allow: Vec<String>,
+    /// Deny actions on a resource. This replaces its earlier permissions, and adds to its denials
+    #[arg(long, value_name = "RULE")]
+    deny: Vec<String>,
+    /// Limit the sends and pulls on each node; 0 for any
+    #[arg(long, value_name = "NUMBER")]
+    requests_per_second: Option<u64>,
+    /// Limit the bytes that the user sends to and gets from each node; 0 for any
+    #[arg(long, value_name = "NUMBER")]
+    bytes_per_second: Option<u64>,
+    /// Read the secret from the first line of standard input
+    #[arg(long)]
+    secret_from_stdin: bool,
+}
+
+impl GroupSelection {
+    fn operator(&self, json: bool, world: &World) -> anyhow::Result<Operator> {
+        Operator::new(&CommonArgs { target: self.target.clone(), json, csv: false, yes: self.yes }, world)
+    }
+}
+
+pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
+    let operator = args.groups.operator(args.json, world)?;
+    let broker = args.groups.broker.clone();
+    let report = |name: &str, token: Option<String>, outcome: &str| match args.json {
+        true => print_json(&json!({ "name": name, "token": token })),
+        false => Ok(print_line(token.unwrap_or(format!("the user {name} is {outcome}")))?),
+    };
+    let (values, needs_secret, request) = match &args.action {
+        UserAction::List if args.json => {
+            return operator.run(ListUsers { broker, ..ListUsers::default() }).await;
+        }
+        UserAction::Show(get) => return operator.run(GetUser { broker, ..get.clone() }).await,
+        UserAction::Audit(list) => return operator.run(list.clone()).await,
+        UserAction::List => return list(broker, &operator).await,
+        UserAction::Remove { name } => {
+            if operator.is_logged_in_as(name) {
+                note("warning: this is your own login; without another owner, you then need the ACL key");
+            }
+            let request = Request::from(DeleteUser { name: name.clone(), broker });
+            operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
+            operator.change(&request).await?;
+            return report(name, None, "deleted");
+        }
+        UserAction::Add(values) => (values, true, PutUser { create: true, ..PutUser::default() }),
+        UserAction::Set { values, new_secret, enabled, revoke } => {
+            (values, *new_secret, PutUser { enabled: *enabled, revoke: revoke.clone(), ..PutUser::default() })
+        }
+    };
+    let UserValues { name, role, allow, deny, requests_per_second, bytes_per_second, secret_from_stdin } =
+        values.clone();
+    let generated = (needs_secret && !secret_from_stdin).then(new_password).transpose()?;
+    let secret = if secret_from_stdin { Some(read_secret()?) } else { generated.clone() };
+    let request = PutUser { secret, role, allow, deny, requests_per_second, bytes_per_second, ..request };
+    check_user_name(&name).map_err(|why| ProblemKind::Invalid.with(why))?;
+    let get = GetUser { name: name.clone(), broker: broker.clone() };
+    // The brokers that lack the user would store another secret than those that have it.
+    if request.create
+        && generated.is_some()
+        && let Ok(answer) = operator.fetch(get).await
+    {
+        let brokers = split_answer::<User>(&answer)?.0.brokers.join(", ");
+        return Err(ProblemKind::Exists.with(format!("the user {name} exists already on {brokers}")).into());
+    }
+    let locks_out = !request.create && (request.secret.is_some() || request.enabled == Some(false));
+    let request = Request::from(PutUser { name: name.clone(), broker, ..request });
+    if locks_out && is_watched() {
+        operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
+    }
+    let token = generated.map(|secret| Credentials::new(&name, secret).to_token());
+    let Err(error) = operator.change(&request).await else { return report(&name, token, "stored") };
+    // Some brokers may have the new secret, which nobody else knows.
+    if token.is_some()
+        && matches!(error.downcast_ref(), Some(Problem { kind: ProblemKind::OutcomeUnknown, .. }))
+    {
+        report(&name, token, "stored")?;
+    }
+    Err(error)
+}
+
+fn read_secret() -> anyhow::Result<String> {
+    let mut line = String::new();
+    std::io::stdin().lock().take(4096).read_line(&mut line).context("read the secret from standard input")?;
+    let secret = line.trim_end_matches(['\r', '\n']);
+    check_secret(secret).map_err(|why| ProblemKind::Invalid.with(why))?;
+    Ok(secret.to_owned())
+}
+
+async fn list(only: Option<String>, operator: &Operator) -> anyhow::Result<()> {
+    let all = split_answer::<Page<Broker>>(&operator.fetch(ListBrokers {}).await?)?.0.items;
+    let names = only.map_or_else(|| all.into_iter().map(|broker| broker.name).collect(), |name| vec![name]);
+    for name in &names {
+        let answer = match operator.fetch(GetBrokerUsers { broker: name.clone() }).await {
+            Err(problem) if problem.detail.contains(EARLIER_RELEASE) => {
+                note(&format!(
+                    "warning: {name} runs RocketMQ or {EARLIER_RELEASE}, so details may be missing"
+                ));
+                let mut users =
+                    split_answer::<Page<User>>(&operator.fetch(ListUsers::default()).await?)?.0.items;
+                users.retain(|user| user.brokers.contains(name));
+                // A broker that refuses operations has users that are unknown.
+                if users.is_empty() && problem.kind == ProblemKind::Refused {
+                    continue;
+                }
+                BrokerUsers { users, trusted_addresses: Vec::new() }
+            }
+            Err(problem) if problem.kind == ProblemKind::Unavailable && names.len() > 1 => {
+                note(&format!("warning: {problem}"));
+                continue;
+            }
+            answer => split_answer(&answer?)?.0,
+        };
+        let BrokerUsers { users, trusted_addresses } = answer;
+        print_line(format_args!("{name} has {} users", users.len()))?;
+        if !trusted_addresses.is_empty() {
+            print_line(format_args!("requests from {} are not checked", trusted_addresses.join(", ")))?;
+        }
+        users.iter().flat_map(describe).try_for_each(print_line)?;
+    }
+    Ok(())
+}
+
+fn describe(user: &User) -> Vec<String> {
+    let limit = |rate, unit| (rate > 0).then(|| format!("at most {rate} {unit} per second"));
+    let facts = [
+        Some(user.name.clone()),
+        (user.role == UserRole::Own).then(|| "super user".to_owned()),
+        (!user.is_enabled).then(|| "disabled".to_owned()),
+        (!user.trusted_addresses.is_empty())
+            .then(|| format!("needs no signature from {}", user.trusted_addresses.join(" and "))),
+        limit(user.requests_per_second, "requests"),
+        limit(user.bytes_per_second, "bytes"),
+    ];
+    let rules = user.rules.iter().filter_map(|rule| rule.split_once(' '));
+    let rules = rules.map(|(decision, rest)| format!("  {decision:<5} {rest}"));
+    [facts.into_iter().flatten().collect::<Vec<_>>().join(", ")].into_iter().chain(rules).collect()
+}
+
+/// Reports on each line of the file, and stores its accounts if no line has an error.
+pub(crate) async fn import_users(
+    (path, text): (&Path, &str),
+    is_dry_run: bool,
+    groups: &GroupSelection,
+    world: &World,
+) -> anyhow::Result<()> {
+    let file = path.display();
+    let (acl, reports) = read_acl_file(text);
+    reports.iter().try_for_each(|report| print_line(format_args!("{file}:{report}")))?;
+    let errors = reports.iter().filter(|report| report.is_error).count();
+    let acl = acl.with_context(|| format!("nothing is imported, as {file} has errors in {errors} places"))?;
+    ensure!(acl != Default::default(), "{file} has no accounts and no addresses");
+    if is_dry_run {
+        note("An import replaces all rules of the users that exist already, also their denials.");
+        return Ok(print_line(format_args!("{} users would be imported", acl.accounts.len()))?);
+    }
+    let import = ImportUsers { plain_acl: text.to_owned(), broker: groups.broker.clone() };
+    groups.operator(false, world)?.change(&import.into()).await?;
+    Ok(print_line(format_args!("{} users are imported", acl.accounts.len()))?)
+}

@@ -1,0 +1,423 @@
+//! Starts, restarts and stops a member: this node's replica in one Raft group.
+//!
+//! If a node serves several groups, a member that fails does not affect the others, and is restarted: at once if its directory
+//! was reset or repaired, otherwise after growing pauses. If a node serves a single group, the process ends with its member, and
+//! the service manager or supervisor restarts it.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftmq_access::Directory;
+use raftmq_broker::state::{KvConfigTable, State, Views};
+use raftmq_front::{BrokerConfig, BrokerLookup, BrokerServer, ProcessContext, vip_address};
+use raftmq_raft::{Endpoint, Group, Role, RoleState, Secret, StartError, StopReason};
+use raftmq_store::OpenFiles;
+use raftmq_world::{Acceptor, ConnectionLimit, LimitPolicy, LogScope, is_inherited};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use crate::causes::with_causes;
+use crate::config::BrokerArgs;
+use crate::node::member_config::MemberConfig;
+
+/// The pause before restarting a member starts at the minimum and doubles with each consecutive failure, up to the maximum.
+const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A member is restarted without a pause at most this many times in a row.
+const IMMEDIATE_RESTARTS_MAX: u32 = 3;
+/// The longest pause before a restart that the member itself requested, for example to install a snapshot. The leader keeps the
+/// log entries that follow a snapshot for only ten seconds, so a later restart would need a new snapshot.
+const RESTORE_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A member that has started checks at this interval whether it knows the group's settings yet.
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The resources that all members of a node share.
+pub(crate) struct NodeResources {
+    pub(crate) args: BrokerArgs,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) process: Arc<ProcessContext>,
+    pub(crate) files: Arc<OpenFiles>,
+    pub(crate) secret: Option<Secret>,
+    /// Receives an event for each member that ends without being asked to stop.
+    pub(crate) member_ends: mpsc::UnboundedSender<MemberEnd>,
+}
+
+/// An event: a member ended without being asked to stop, or failed to start.
+#[derive(Clone, Debug)]
+pub struct MemberEnd {
+    /// The broker name of the member's group.
+    pub broker_name: String,
+    pub stop_reason: StopReason,
+    /// True if the member has run, and false if its start failed.
+    pub has_run: bool,
+    /// True if the node serves no other group.
+    pub is_only: bool,
+}
+
+impl MemberEnd {
+    /// Returns true if the whole node has to restart. With several groups, each member restarts separately.
+    pub fn should_restart_node(&self) -> bool {
+        self.has_run && self.is_only && self.stop_reason.should_restart
+    }
+}
+
+/// The error of a member that did not start.
+#[derive(Debug)]
+pub(crate) struct StartFailure {
+    pub(crate) error: anyhow::Error,
+    /// True if the error concerns the whole node: invalid settings, or an address that is in use.
+    pub(crate) affects_node: bool,
+}
+
+/// A running member with the server for its clients.
+#[derive(Clone)]
+pub(crate) struct RunningMember {
+    pub(crate) group: Group,
+    pub(crate) server: BrokerServer,
+}
+
+/// The current state of a member.
+#[derive(Default)]
+struct MemberState {
+    /// The running instance. After a failure it stays here until it has been shut down.
+    running: Option<RunningMember>,
+    /// The reason why the member ended or failed to start; `None` while it serves and during its first start.
+    stop_reason: Option<StopReason>,
+}
+
+/// The member of one group on this node, running or not.
+pub(crate) struct Member {
+    config: MemberConfig,
+    resources: Arc<NodeResources>,
+    /// True if the member restarts itself after failures, instead of ending the process.
+    restarts_itself: bool,
+    state: Mutex<MemberState>,
+    /// The tables from the member's most recent start. The node's name server and admin API use them while the member restarts.
+    tables: Mutex<Option<State>>,
+    role: watch::Sender<RoleState>,
+    /// True once the node is stopping. Nothing is started after that.
+    is_stopping: AtomicBool,
+    run_task: Mutex<Option<JoinHandle<()>>>,
+    /// Tasks that accept and immediately close client connections while the member is down. The supervisor keeps the listening
+    /// sockets open, so without these tasks clients would hang in the accept queue.
+    refusal_tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Member {
+    pub(crate) fn new(config: MemberConfig, resources: Arc<NodeResources>, restarts_itself: bool) -> Self {
+        let role = RoleState { role: Role::Stopped, term: 0, leader: None, ready: false };
+        Self {
+            config,
+            resources,
+            restarts_itself,
+            state: Mutex::default(),
+            tables: Mutex::default(),
+            role: watch::Sender::new(role),
+            is_stopping: AtomicBool::default(),
+            run_task: Mutex::default(),
+            refusal_tasks: Mutex::default(),
+        }
+    }
+
+    /// Returns the broker name of the member's group.
+    pub(crate) fn name(&self) -> &str {
+        &self.config.broker.broker_name
+    }
+
+    pub(crate) fn config(&self) -> &BrokerConfig {
+        &self.config.broker
+    }
+
+    fn log_scope(&self) -> LogScope {
+        LogScope::of_group(self.name())
+    }
+
+    /// Returns the running instance, or the reason why there is none.
+    pub(crate) fn running(&self) -> Result<RunningMember, String> {
+        match &*self.state.lock() {
+            MemberState { running: Some(serving), stop_reason: None } => Ok(serving.clone()),
+            MemberState { stop_reason: Some(ended), .. } => Err(ended.reason.clone()),
+            MemberState { .. } => Err("the member is starting".to_owned()),
+        }
+    }
+
+    /// Returns the KV configuration in the group's replicated state, or `None` before the first start.
+    pub(crate) fn kv(&self) -> Option<Arc<KvConfigTable>> {
+        self.tables.lock().as_ref().map(|tables| tables.kv.clone())
+    }
+
+    /// Returns the group's users, or `None` before the first start.
+    pub(crate) fn users(&self) -> Option<Arc<Directory>> {
+        self.tables.lock().as_ref().map(|tables| tables.users.directory())
+    }
+
+    /// Subscribes to the member's Raft role. The subscription stays valid when the member restarts.
+    pub(crate) fn watch_role(&self) -> watch::Receiver<RoleState> {
+        self.role.subscribe()
+    }
+
+    /// Starts the member and serves its group.
+    async fn start(&self) -> Result<(), StartFailure> {
+        let refusal_tasks = std::mem::take(&mut *self.refusal_tasks.lock());
+        for task in refusal_tasks {
+            task.abort();
+            // The task releases its listening socket when it ends, and the member needs that address.
+            let _ = task.await;
+        }
+        let started = self.try_start().await;
+        match started {
+            Ok(running) => {
+                *self.state.lock() = MemberState { running: Some(running), stop_reason: None };
+                Ok(())
+            }
+            Err(failure) => {
+                let should_restart =
+                    matches!(failure.error.downcast_ref(), Some(StartError::RestartRequired(_)));
+                self.record_end(StopReason { reason: with_causes(&failure.error), should_restart }, false);
+                Err(failure)
+            }
+        }
+    }
+
+    async fn try_start(&self) -> Result<RunningMember, StartFailure> {
+        let Self { config, resources, .. } = self;
+        let args = &resources.args;
+        let views = Views::new(&resources.files, &config.dir, args.dedup);
+        let state = State::of(&views);
+        let name_lookup = Arc::new(BrokerLookup::new(&config.broker, resources.process.clone()));
+        let group_config =
+            config.group_config(args, views.derived.clone(), resources.secret.clone(), name_lookup);
+        let group = Group::start(group_config, state.tables(), &resources.endpoint).await;
+        let group = group.map_err(|error| {
+            let is_of_node = matches!(error, StartError::Config(_) | StartError::Listen { .. });
+            let error = anyhow::Error::from(error).context(format!("start the member of {}", self.name()));
+            StartFailure { error, affects_node: is_of_node }
+        })?;
+        *self.tables.lock() = Some(state.clone());
+        match raftmq_front::start(
+            config.broker.clone(),
+            group.clone(),
+            state,
+            views,
+            resources.process.clone(),
+        ) {
+            Ok(server) => Ok(RunningMember { group, server }),
+            Err(error) => {
+                group.shutdown().await;
+                Err(StartFailure {
+                    error: error.context(format!("serve {}", self.name())),
+                    affects_node: true,
+                })
+            }
+        }
+    }
+
+    /// Records why the member does not serve, and reports it to the node. `has_run` is false if it failed to start. The same
+    /// reason is not logged twice in a row.
+    fn record_end(&self, stop_reason: StopReason, has_run: bool) {
+        let previous_reason = self.state.lock().stop_reason.replace(stop_reason.clone());
+        if self.restarts_itself && previous_reason.as_ref() != Some(&stop_reason) {
+            tracing::error!(
+                event = "member-stopped",
+                group = self.name(),
+                "this node does not serve the group: {}",
+                stop_reason.reason
+            );
+        }
+        self.role.send_modify(|role| (role.role, role.leader, role.ready) = (Role::Stopped, None, false));
+        let member_end = MemberEnd {
+            broker_name: self.name().to_owned(),
+            stop_reason,
+            has_run,
+            is_only: !self.restarts_itself,
+        };
+        // The channel is closed if the node itself is stopping.
+        let _ = self.resources.member_ends.send(member_end);
+    }
+
+    /// Starts the member in the background, and restarts it after failures if `restarts_itself` is set. The returned channel gets
+    /// the result of the first start.
+    pub(crate) fn start_and_run(self: &Arc<Self>) -> oneshot::Receiver<Result<(), StartFailure>> {
+        let (sender, receiver) = oneshot::channel();
+        let member = self.clone();
+        let run_task = tokio::spawn(self.log_scope().wrap(async move {
+            // The node may have stopped waiting. It still gets a `MemberEnd` if the start fails.
+            let _ = sender.send(member.start().await);
+            member.run().await;
+        }));
+        *self.run_task.lock() = Some(run_task);
+        receiver
+    }
+
+    /// Waits for the member to end and, if `restarts_itself` is set, keeps restarting it until the node stops.
+    async fn run(&self) {
+        let mut restart_backoff = RestartBackoff::default();
+        loop {
+            if let Ok(running) = self.running() {
+                let began = Instant::now();
+                let stop_reason = tokio::select! {
+                    biased;
+                    stop_reason = self.publish_role(&running.group) => stop_reason,
+                    never = self.report_ignored_settings(&running) => match never {},
+                };
+                self.record_end(stop_reason, true);
+                restart_backoff.reset_after(began.elapsed());
+                if self.restarts_itself {
+                    running.stop().await;
+                    self.state.lock().running = None;
+                }
+            }
+            if !self.restarts_itself {
+                return;
+            }
+            let should_restart =
+                self.state.lock().stop_reason.as_ref().is_some_and(|ended| ended.should_restart);
+            let pause = restart_backoff.next_pause(should_restart);
+            if !pause.is_zero() {
+                self.refuse_clients();
+                sleep(pause).await;
+            }
+            if self.is_stopping.load(Ordering::Relaxed) {
+                return;
+            }
+            if self.start().await.is_ok() {
+                tracing::info!(group = self.name(), "this node serves the group again");
+            }
+        }
+    }
+
+    /// Publishes changes of the member's Raft role until the member ends, and returns the reason why it ended.
+    async fn publish_role(&self, group: &Group) -> StopReason {
+        let mut roles = group.watch_role();
+        loop {
+            self.role.send_replace(roles.borrow_and_update().clone());
+            tokio::select! {
+                stop_reason = group.wait_until_stopped() => return stop_reason,
+                Ok(()) = roles.changed() => {}
+            }
+        }
+    }
+
+    /// Logs each given setting for which the group has another value, once the member is up to date.
+    async fn report_ignored_settings(&self, running: &RunningMember) -> Infallible {
+        let given = &self.resources.args.group_values;
+        // A new group takes the file's settings before it creates its first topic.
+        let is_up_to_date = || running.group.status().ready && running.server.state().topics.count() > 0;
+        while !given.is_empty() && !is_up_to_date() {
+            sleep(SETTINGS_POLL_INTERVAL).await;
+        }
+        let current: Vec<_> = running.server.settings().values().collect();
+        for difference in given.iter().filter_map(|given| given.difference(self.name(), &current)) {
+            tracing::warn!(event = "setting-differs", "{difference}");
+        }
+        pending().await
+    }
+
+    /// Starts tasks that close each new client connection at once, so that clients turn to other brokers. This is only needed for
+    /// sockets that the supervisor holds open; on other ports the kernel refuses connections.
+    fn refuse_clients(&self) {
+        let BrokerConfig { listen, vip, .. } = self.config.broker;
+        let vip = vip.then(|| vip_address(listen).ok()).flatten();
+        let network = &self.resources.process.world().network;
+        for address in [Some(listen), vip].into_iter().flatten().filter(|address| is_inherited(*address)) {
+            let listener = match network.listen(address) {
+                Ok(listener) => listener,
+                Err(error) => {
+                    tracing::warn!(%address, %error, "cannot refuse clients; they wait until the group is served again");
+                    continue;
+                }
+            };
+            let acceptor =
+                Acceptor::new(listener, ConnectionLimit::new("a refused client's", 1, LimitPolicy::Wait));
+            self.refusal_tasks.lock().push(tokio::spawn(async move {
+                loop {
+                    drop(acceptor.next().await);
+                }
+            }));
+        }
+    }
+
+    /// Prepares for shutdown: disables restarts of this member and, if it leads, transfers leadership to another member.
+    pub(crate) async fn transfer_leadership(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        if let Ok(running) = self.running() {
+            self.log_scope().wrap(running.server.transfer_leadership()).await;
+        }
+    }
+
+    /// Serves the clients that still connect to this member, for `timeout` at most.
+    pub(crate) async fn drain(&self, timeout: Duration) {
+        if let Ok(running) = self.running() {
+            self.log_scope().wrap(running.server.drain(timeout)).await;
+        }
+    }
+
+    /// Stops the member permanently.
+    pub(crate) async fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        let tasks =
+            self.run_task.lock().take().into_iter().chain(std::mem::take(&mut *self.refusal_tasks.lock()));
+        for task in tasks.collect::<Vec<_>>() {
+            task.abort();
+            // The result does not matter: the task was aborted or had already ended.
+            let _ = task.await;
+        }
+        let running = self.state.lock().running.take();
+        if let Some(running) = running {
+            self.log_scope().wrap(running.stop()).await;
+        }
+    }
+}
+
+impl RunningMember {
+    async fn stop(&self) {
+        self.server.shutdown().await;
+        self.group.shutdown().await;
+    }
+}
+
+/// Computes the pauses between restarts from the number of consecutive failures, which it holds.
+#[derive(Default)]
+struct RestartBackoff(u32);
+
+impl RestartBackoff {
+    /// Resets the count if the member ran long enough to count as recovered from earlier failures.
+    fn reset_after(&mut self, run_time: Duration) {
+        if run_time >= RESTART_PAUSE_MAX {
+            self.0 = 0;
+        }
+    }
+
+    /// Counts a failure and returns the pause before the next start. `should_restart` means that the member itself requested the
+    /// restart, which gets a short pause or none.
+    fn next_pause(&mut self, should_restart: bool) -> Duration {
+        self.0 += 1;
+        if should_restart && self.0 <= IMMEDIATE_RESTARTS_MAX {
+            return Duration::ZERO;
+        }
+        let longest = if should_restart { RESTORE_PAUSE_MAX } else { RESTART_PAUSE_MAX };
+        (RESTART_PAUSE_MIN * (1 << self.0.min(10)) / 2).min(longest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restart_pause_grows_up_to_limit() {
+        let mut restart_backoff = RestartBackoff::default();
+        let pauses: Vec<_> = (0..9).map(|_| restart_backoff.next_pause(false).as_secs()).collect();
+        assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 60, 60, 60]);
+        restart_backoff.reset_after(RESTART_PAUSE_MIN);
+        assert_eq!(restart_backoff.next_pause(false), RESTART_PAUSE_MAX);
+        restart_backoff.reset_after(RESTART_PAUSE_MAX);
+        let pauses: Vec<_> = (0..5).map(|_| restart_backoff.next_pause(true).as_secs()).collect();
+        assert_eq!(pauses, [0, 0, 0, 5, 5], "only some restarts have no pause");
+    }
+}

@@ -1,0 +1,303 @@
+//! Derives the settings of each member from those of the node. A node runs one member for each broker group that it serves.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use raftmq_front::BrokerConfig;
+use raftmq_raft::{GroupConfig, NameLookup, Secret};
+use raftmq_store::ViewSet;
+use raftmq_world::{Disk, World};
+use tokio::time::timeout;
+
+use crate::config::{BrokerArgs, ServedGroup};
+
+/// The subdirectory for the data of all groups except the first one.
+const GROUPS_DIR: &str = "groups";
+/// The time limit for resolving the advertised host name during startup.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The settings of one group's member.
+pub(crate) struct MemberConfig {
+    pub(crate) dir: PathBuf,
+    is_preferred: bool,
+    pub(crate) broker: BrokerConfig,
+}
+
+impl MemberConfig {
+    /// Derives the settings of each member from those of the node.
+    ///
+    /// # Errors
+    /// The settings contradict each other.
+    pub(crate) fn of_all_groups(args: &BrokerArgs) -> anyhow::Result<Vec<Self>> {
+        let groups = args.groups();
+        let configs: anyhow::Result<_> = groups.iter().map(|group| Self::new(args, group, &groups)).collect();
+        if configs.is_ok() && args.namesrv.as_ref().map_or(args.namesrv_listen.is_none(), Vec::is_empty) {
+            bail!(
+                "no name server is given: set namesrv (--namesrv), or namesrv_listen to run one in this process"
+            );
+        }
+        configs
+    }
+
+    fn new(args: &BrokerArgs, group: &ServedGroup, groups: &[ServedGroup]) -> anyhow::Result<Self> {
+        if args.peers.iter().all(|member| member.id != args.id) {
+            bail!(
+                "peers has no member {}, the id of this node: add it to peers (--peers), or correct id",
+                args.id
+            );
+        }
+        let ServedGroup { name, listen } = group;
+        if groups.iter().filter(|other| other.name == *name).count() > 1 {
+            bail!("the group {name} is given twice: give each group a name of its own");
+        }
+        let is_first = *name == args.broker_name;
+        let advertise = advertised_address(args, group)?;
+        let has_same_address =
+            |other: &&ServedGroup| advertised_address(args, other).is_ok_and(|address| address == advertise);
+        if groups.iter().filter(has_same_address).count() > 1 {
+            bail!(
+                "clients cannot tell the group {name} from another one at {advertise}: give each a port of its own"
+            );
+        }
+        let broker = BrokerConfig {
+            cluster: args.cluster.clone(),
+            broker_name: name.clone(),
+            node_id: args.id,
+            listen: *listen,
+            vip: args.vip,
+            store_host: advertise.parse().unwrap_or(*listen),
+            advertise,
+            namesrv: args.namesrv.clone().unwrap_or_default(),
+            delay_levels: args.message_delay_level.clone(),
+            dynamic_config: args.dynamic_config.clone(),
+            initial_settings: args
+                .group_values
+                .iter()
+                .filter(|given| given.is_initial)
+                .map(|given| (given.name, given.value.clone()))
+                .collect(),
+            histogram_topics: args.histogram_topics.clone(),
+            client_metrics_collector: args.client_metrics_collector.clone(),
+            access: None,
+            initial_users: None,
+        };
+        let dir = if is_first { args.dir.clone() } else { args.dir.join(GROUPS_DIR).join(name) };
+        Ok(Self { dir, is_preferred: is_preferred_leader(args, name, groups), broker })
+    }
+
+    /// Sets `store_host`, the IP address and port in message ids and records, by resolving the advertised host name. Falls back
+    /// to a local address if the name does not resolve.
+    pub(crate) async fn resolve(&mut self, world: &World) {
+        let BrokerConfig { advertise, listen, namesrv, .. } = &self.broker;
+        let resolved = timeout(RESOLVE_TIMEOUT, world.network.resolve(advertise)).await;
+        self.broker.store_host = match resolved.unwrap_or_else(|late| Err(late.into())) {
+            Ok(address) => address,
+            // In Kubernetes the host name of a node may resolve only after the node is ready.
+            Err(error) => {
+                let local_ip = || namesrv.iter().find_map(|server| world.network.local_ip(server));
+                let ip = Some(listen.ip()).filter(|ip| !ip.is_unspecified()).or_else(local_ip);
+                let address = SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), listen.port());
+                tracing::warn!(
+                    event = "host-setup",
+                    %error, advertise, %address,
+                    "cannot resolve the advertised name: message ids contain another address until the next start"
+                );
+                address
+            }
+        };
+    }
+
+    pub(crate) fn group_config(
+        &self,
+        args: &BrokerArgs,
+        derived: ViewSet,
+        secret: Option<Secret>,
+        name_lookup: Arc<dyn NameLookup>,
+    ) -> GroupConfig {
+        GroupConfig {
+            cluster: args.cluster.clone(),
+            broker_name: self.broker.broker_name.clone(),
+            node_id: args.id,
+            dir: self.dir.clone(),
+            views: derived,
+            members: args.peers.to_vec(),
+            bootstrap: args.found,
+            secret,
+            name_lookup: Some(name_lookup),
+            is_preferred: self.is_preferred,
+            can_lead: !args.never_lead,
+            client: self.broker.advertise.clone(),
+            admin: args.admin,
+            flush: args.flush,
+            disk_reserve_bytes: args.disk_reserve,
+            segment_bytes: args.segment_size,
+            heartbeat_ms: args.heartbeat_ms,
+            election_timeout_ms: args.election_ms,
+            finishes_upgrades: args.auto_finish_upgrade,
+        }
+    }
+}
+
+/// Reads the secret with which members authenticate each other. It is optional if only this machine can connect to `--raft`.
+pub(crate) fn read_secret(args: &BrokerArgs, disk: &dyn Disk) -> anyhow::Result<Option<Secret>> {
+    let Some(path) = &args.secret_file else {
+        if args.no_secret || args.raft.ip().is_loopback() {
+            return Ok(None);
+        }
+        bail!(
+            "the address {} of the setting raft accepts connections from strangers: set secret_file (--secret-file) to a file \
+             that all members have, or set no_secret",
+            args.raft
+        );
+    };
+    let content = disk.read(path).with_context(|| format!("read {}", path.display()))?;
+    let content = content.with_context(|| {
+        format!("there is no file {}: copy the members' secret there, or correct secret_file", path.display())
+    })?;
+    Secret::new(&content)
+        .map(Some)
+        .map_err(|e| anyhow!("the secret_file {} cannot be used: {e}", path.display()))
+}
+
+/// Returns true if this node is the preferred leader of the group `name`. If there are several groups, they are sorted by name
+/// and assigned to the nodes round-robin. With a single group, the flag `--preferred` decides.
+fn is_preferred_leader(args: &BrokerArgs, name: &str, groups: &[ServedGroup]) -> bool {
+    let position = groups.iter().filter(|group| group.name.as_str() < name).count();
+    let mut nodes: Vec<_> = args.peers.iter().map(|member| member.id).collect();
+    nodes.sort_unstable();
+    if groups.len() > 1 { nodes[position % nodes.len()] == args.id } else { args.preferred }
+}
+
+/// Returns the address that routes give to the group's clients: `--advertise`, or else the listen address. Groups other than the
+/// first combine the host of `--advertise` with their own listen port.
+fn advertised_address(args: &BrokerArgs, group: &ServedGroup) -> anyhow::Result<String> {
+    let ServedGroup { name, listen } = group;
+    let address = match args.advertise.as_deref().map(|advertise| (advertise, advertise.rsplit_once(':'))) {
+        Some((_, Some((host, _)))) if *name != args.broker_name => format!("{host}:{}", listen.port()),
+        Some((advertise, _)) => advertise.to_owned(),
+        None => listen.to_string(),
+    };
+    let is_unspecified = address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+    if is_unspecified || address.ends_with(":0") {
+        bail!(
+            "clients cannot connect to {address}: set advertise (--advertise) to an address that they can reach"
+        );
+    }
+    Ok(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+    use std::io;
+
+    use clap::Parser;
+    use futures_util::future::BoxFuture;
+    use raftmq_world::{Listener, Network, Stream};
+
+    use super::*;
+    use crate::cli::arguments::Cli;
+
+    const PEERS: &str = "--peers 1=127.0.0.1:10912,2=127.0.0.1:2";
+
+    /// Parses the flags in `line`, together with a fixed `--dir` and `--peers`.
+    fn args(line: &str) -> BrokerArgs {
+        let line = format!("raftmq broker --dir nowhere --namesrv-listen 127.0.0.1:9876 {PEERS} {line}");
+        Cli::try_parse_from(line.split_whitespace()).unwrap().into_broker().unwrap()
+    }
+
+    fn member_configs(line: &str) -> anyhow::Result<Vec<MemberConfig>> {
+        MemberConfig::of_all_groups(&args(line))
+    }
+
+    #[test]
+    fn contradictory_configuration_is_refused() {
+        let plan = &member_configs("--id 1 --namesrv a:1;b:2").unwrap()[0];
+        assert_eq!(plan.broker.advertise, "127.0.0.1:10911");
+        assert_eq!(plan.broker.namesrv, ["a:1", "b:2"]);
+        for (line, why) in [
+            ("--id 3", "no member 3"),
+            ("--id 1 --listen 0.0.0.0:10911", "--advertise"),
+            ("--id 1 --advertise 0.0.0.0:10911", "--advertise"),
+            ("--id 1 --group b=127.0.0.1:1 --group b=127.0.0.1:2", "twice"),
+            ("--id 1 --group broker-a=127.0.0.1:1", "twice"),
+            ("--id 1 --group b=127.0.0.2:10911 --advertise mq.example:10911", "a port of its own"),
+        ] {
+            let error = member_configs(line).err().unwrap().to_string();
+            assert!(error.contains(why), "{line}: {error}");
+        }
+    }
+
+    /// A network that resolves a single host name.
+    #[derive(Debug)]
+    struct SingleHostNetwork;
+
+    impl Network for SingleHostNetwork {
+        fn listen(&self, _: SocketAddr) -> io::Result<Listener> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+            Box::pin(ready(Err(io::ErrorKind::Unsupported.into())))
+        }
+
+        fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<SocketAddr>> {
+            let port = address.strip_prefix("mq.example:").and_then(|port| port.parse().ok());
+            let address = port.map(|port| SocketAddr::from(([10, 0, 0, 9], port)));
+            Box::pin(ready(address.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))))
+        }
+
+        fn local_ip(&self, _: &str) -> Option<IpAddr> {
+            Some([10, 0, 0, 1].into())
+        }
+    }
+
+    #[tokio::test]
+    async fn routes_hold_host_name_and_message_ids_hold_its_address() {
+        let world = World { network: Arc::new(SingleHostNetwork), ..World::system() };
+        let line = "--id 1 --listen 0.0.0.0:1 --group b=0.0.0.0:2 --namesrv n:9 --advertise";
+        for (host, expected) in
+            [("mq.example", ["10.0.0.9:7", "10.0.0.9:2"]), ("other.example", ["10.0.0.1:1", "10.0.0.1:2"])]
+        {
+            let mut plans = member_configs(&format!("{line} {host}:7")).unwrap();
+            for ((plan, port), expected) in plans.iter_mut().zip([7, 2]).zip(expected) {
+                plan.resolve(&world).await;
+                assert_eq!(plan.broker.advertise, format!("{host}:{port}"));
+                assert_eq!(plan.broker.store_host.to_string(), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn groups_have_separate_directories_ports_and_leaders() {
+        let line = "--group c=0.0.0.0:3 --group b=0.0.0.0:2 --listen 0.0.0.0:1 --advertise 10.0.0.9:7 --broker-name a";
+        let configs_of_node = |node: u64| member_configs(&format!("--id {node} {line}")).unwrap();
+        let (first, second) = (configs_of_node(1), configs_of_node(2));
+        let dir_and_address =
+            |plan: &MemberConfig| (plan.dir.display().to_string(), plan.broker.advertise.clone());
+        let expected = [
+            ("nowhere", "10.0.0.9:7"),
+            ("nowhere/groups/c", "10.0.0.9:3"),
+            ("nowhere/groups/b", "10.0.0.9:2"),
+        ];
+        assert_eq!(
+            first.iter().map(dir_and_address).collect::<Vec<_>>(),
+            expected.map(|(a, b)| (a.into(), b.into()))
+        );
+        let are_preferred =
+            |plans: &[MemberConfig]| plans.iter().map(|plan| plan.is_preferred).collect::<Vec<_>>();
+        assert_eq!(
+            (are_preferred(&first), are_preferred(&second)),
+            (vec![true, true, false], vec![false, false, true])
+        );
+        assert_eq!(
+            are_preferred(&member_configs("--id 1").unwrap()),
+            [false],
+            "one group may be led from any node"
+        );
+        assert_eq!(are_preferred(&member_configs("--id 1 --preferred").unwrap()), [true]);
+    }
+}

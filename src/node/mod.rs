@@ -1,0 +1,18 @@
+//! A broker process.
+//!
+//! | module | content |
+//! |---|---|
+//! | `process` | members of one or more groups, the HTTP port and a name server |
+//! | `member_config`, `member` | the settings of one group's member; its start and its restarts |
+//! | `kv` | the KV configuration of the node's name server |
+//! | `join` | fetches the settings of a group that this node joins |
+//! | `occupied` | waits until an earlier process has released addresses and directories |
+//! | `private_data` | closes data on disk to the other users of the host |
+
+pub(crate) mod join;
+pub(crate) mod kv;
+pub(crate) mod member;
+pub(crate) mod member_config;
+pub(crate) mod occupied;
+pub(crate) mod private_data;
+pub(crate) mod process;

@@ -1,0 +1,309 @@
+//! A broker process: a member of each of its groups, the admin API, and a name server if requested.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use raftmq_front::{Limits, ProcessContext};
+use raftmq_namesrv::Namesrv;
+use raftmq_raft::{Endpoint, RoleState, StartError, StopReason};
+use raftmq_store::OpenFiles;
+use raftmq_tls::PeerKind;
+use raftmq_world::World;
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+
+use crate::config::BrokerArgs;
+use crate::http::{self, AdminServer};
+use crate::node::join;
+use crate::node::kv::GroupKv;
+use crate::node::member::{Member, MemberEnd, NodeResources, StartFailure};
+use crate::node::member_config::{MemberConfig, read_secret};
+use crate::node::occupied;
+use crate::released;
+use crate::security::{Security, read_initial_users};
+
+/// During startup, once one of this node's members has started, the node waits at most this long for the rest of them.
+const OTHER_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A running broker process.
+pub struct Node {
+    namesrv: Option<Namesrv>,
+    members: Vec<Arc<Member>>,
+    admin: AdminServer,
+    /// Records lag and throughput.
+    history: JoinHandle<()>,
+    member_ends: Mutex<mpsc::UnboundedReceiver<MemberEnd>>,
+}
+
+impl Node {
+    /// Starts the node. It checks its addresses before it opens the logs, so that a port in use is detected early.
+    ///
+    /// If a node serves several groups, a member that cannot start is tried again while the others serve.
+    ///
+    /// # Errors
+    /// The settings contradict each other, an address is in use, or no member can start.
+    pub async fn start(args: &BrokerArgs, world: World) -> anyhow::Result<Self> {
+        occupied::wait_for_node(args, &world).await?;
+        let security = Security::load(&args.security, &world)?;
+        let initial_users = read_initial_users(&args.security, &*world.disk)?;
+        security.keep_current(&world);
+        let (members_world, world) =
+            (security.secured(&world, PeerKind::Members), security.secured(&world, PeerKind::Clients));
+        let args = &join::joined_settings(args, &world).await?;
+        let mut configs = MemberConfig::of_all_groups(args)?;
+        let secret = read_secret(args, &*world.disk)?;
+        let kv = Arc::new(GroupKv::default());
+        let mut namesrv =
+            args.namesrv_listen.map(|listen| start_namesrv(listen, &security, &kv, &world)).transpose()?;
+        for config in &mut configs {
+            (config.broker.access, config.broker.initial_users) =
+                (security.access.clone(), initial_users.clone());
+            if let (None, Some(own)) = (&args.namesrv, &namesrv) {
+                config.broker.namesrv = vec![own.local_addr().to_string()];
+            }
+            config.resolve(&world).await;
+        }
+        let world = security.for_client_ports(&world);
+        let bound = http::bind(args.admin, world.clone())?;
+        let (connections, connections_per_address) =
+            (args.security.max_connections, args.security.max_connections_per_address);
+        let limits = Limits { connections, connections_per_address, ..Limits::default() };
+        let (sender, member_ends) = mpsc::unbounded_channel();
+        let resources = Arc::new(NodeResources {
+            args: args.clone(),
+            endpoint: Endpoint::new(args.raft, members_world),
+            files: OpenFiles::for_world(&world),
+            process: Arc::new(ProcessContext::new(limits, world)),
+            secret,
+            member_ends: sender,
+        });
+        // With several groups, each member restarts by itself. With a single group, the process exits when its member ends.
+        let restarts_itself = configs.len() > 1;
+        let member = |config| Arc::new(Member::new(config, resources.clone(), restarts_itself));
+        let members: Vec<_> = configs.into_iter().map(member).collect();
+        kv.set_member(&members[0]);
+        if let Some(error) = start_error(start_members(&members).await, restarts_itself) {
+            join_all(members.iter().map(|member| member.stop())).await;
+            if let Some(namesrv) = &mut namesrv {
+                namesrv.shutdown().await;
+            }
+            return Err(error);
+        }
+        let admin_addr = bound.local_addr();
+        let operations = http::web_host::new_admin(&members, args, resources.process.world().clone());
+        resources.process.set_admin_handler(operations.handler());
+        let history = raftmq_world::spawn(operations.clone().record_history());
+        let released = released::routes(&members, operations.clone(), resources.process.world());
+        let admin = bound.serve(&members, args, operations, released);
+        if let Some(exposure) = args.exposure() {
+            tracing::warn!(event = "unsecured", "{exposure}");
+        }
+        tracing::info!(
+            node_id = args.id,
+            clients = %args.listen,
+            members = %args.raft,
+            admin = %admin_addr,
+            groups = members.len(),
+            version = env!("CARGO_PKG_VERSION"),
+            "the node has started"
+        );
+        Ok(Self { namesrv, members, admin, history, member_ends: Mutex::new(member_ends) })
+    }
+
+    /// Returns the name of each group, with a receiver for this node's role in it.
+    pub fn watch_roles(&self) -> Vec<(String, watch::Receiver<RoleState>)> {
+        self.members.iter().map(|member| (member.name().to_owned(), member.watch_role())).collect()
+    }
+
+    /// Returns the current term if this node is able to serve clients as the group's leader right now, otherwise `None`. Unlike
+    /// [`watch_roles`](Self::watch_roles), this checks that the leader's lease is still valid.
+    pub fn serving_term(&self, broker_name: &str) -> Option<u64> {
+        let member = self.members.iter().find(|member| member.name() == broker_name)?;
+        let role = member.running().ok()?.group.role();
+        role.ready.then_some(role.term)
+    }
+
+    /// Waits until the node has to end because its only member has ended, and returns the reason. With several groups, members
+    /// restart separately and this never returns.
+    pub async fn wait_for_end(&self) -> StopReason {
+        loop {
+            let member_end = self.next_member_end().await;
+            if member_end.is_only {
+                return member_end.stop_reason;
+            }
+        }
+    }
+
+    /// Waits for the next member that ends by itself or fails to start.
+    pub async fn next_member_end(&self) -> MemberEnd {
+        match self.member_ends.lock().await.recv().await {
+            Some(member_end) => member_end,
+            // The members hold senders, so the channel stays open as long as this node exists.
+            None => pending().await,
+        }
+    }
+
+    /// Transfers leadership away from this node if possible, and then serves the clients that still connect to it, for `timeout`
+    /// at most. Call [`stop`](Self::stop) afterwards.
+    pub async fn drain(&self, timeout: Duration) {
+        join_all(self.members.iter().map(|member| member.transfer_leadership())).await;
+        join_all(self.members.iter().map(|member| member.drain(timeout))).await;
+        // Transfer again: during the drain, this node may have been re-elected because no other member could lead.
+        join_all(self.members.iter().map(|member| member.transfer_leadership())).await;
+    }
+
+    /// Stops all parts of the node. The name server stops last, so that clients can still ask it for other brokers. All addresses
+    /// are free on return, so the node can be started again at once.
+    pub async fn stop(&mut self) {
+        self.history.abort();
+        join_all(self.members.iter().map(|member| member.stop())).await;
+        self.admin.shutdown().await;
+        if let Some(namesrv) = &mut self.namesrv {
+            namesrv.shutdown().await;
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.history.abort();
+    }
+}
+
+/// Starts the name server of a node, which has the KV configuration and the users of the node's first group.
+fn start_namesrv(
+    listen: SocketAddr,
+    security: &Security,
+    kv: &Arc<GroupKv>,
+    world: &World,
+) -> anyhow::Result<Namesrv> {
+    let mut config = security.namesrv_config(listen);
+    if let Some(access) = &mut config.access {
+        let kv = kv.clone();
+        access.users = Some(Arc::new(move || kv.users()));
+    }
+    raftmq_namesrv::start(&config, kv.clone(), world)
+}
+
+/// Starts the members and returns the results. After the first success it waits for the others only for a limited time: a member
+/// with a corrupt log may be unable to start until it can repair the log from other nodes.
+async fn start_members(members: &[Arc<Member>]) -> Vec<Result<(), StartFailure>> {
+    let mut pending_starts: FuturesUnordered<_> = members.iter().map(Member::start_and_run).collect();
+    let (mut started, mut deadline) = (Vec::new(), None);
+    loop {
+        let overdue = async {
+            match deadline {
+                Some(until) => sleep_until(until).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            // The inner result is an error if the member's task panicked.
+            first_start = pending_starts.next() => match first_start {
+                Some(first_start) => started.extend(first_start.ok()),
+                None => return started,
+            },
+            () = overdue => return started,
+        }
+        if started.iter().any(Result::is_ok) {
+            deadline.get_or_insert(Instant::now() + OTHER_MEMBERS_TIMEOUT);
+        }
+    }
+}
+
+/// Decides from the members' start results whether the node's start fails, and returns the error if so. It fails if an error
+/// affects the whole node, or if no member is running or about to restart at once.
+fn start_error(started: Vec<Result<(), StartFailure>>, restarts_itself: bool) -> Option<anyhow::Error> {
+    let is_served = started.iter().any(|started| match started {
+        Ok(()) => true,
+        // A member that is about to restart itself at once counts as serving.
+        Err(failure) => restarts_itself && requires_restart(&failure.error),
+    });
+    let failures = started.into_iter().filter_map(Result::err);
+    let mut failures: Vec<_> = failures.filter(|refused| refused.affects_node || !is_served).collect();
+    failures.sort_by_key(|refused| !refused.affects_node);
+    failures.into_iter().next().map(|refused| refused.error)
+}
+
+/// Returns true if a node that failed to start should be started again at once, because one of its directories is being reset.
+pub fn requires_restart(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(StartError::RestartRequired(_)))
+}
+
+#[cfg(test)]
+mod http_tests;
+
+#[cfg(test)]
+mod tests {
+    use anyhow::anyhow;
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::arguments::Cli;
+
+    /// Parses the flags in `line`, together with a fixed `--dir`, `--peers` and `--id`.
+    fn args(line: &str) -> BrokerArgs {
+        let line = format!("raftmq broker --dir nowhere --peers 1=127.0.0.1:10912 --id 1 {line}");
+        Cli::try_parse_from(line.split_whitespace()).unwrap().into_broker().unwrap()
+    }
+
+    #[test]
+    fn secret_is_required_beyond_loopback() {
+        let reached = |line: &str| read_secret(&args(line), &*World::system().disk);
+        assert_eq!(reached("").unwrap(), None);
+        assert_eq!(reached("--raft 0.0.0.0:1 --no-secret").unwrap(), None);
+        for (line, why) in [("--raft 0.0.0.0:1", "strangers"), ("--secret-file /no/such", "no file")] {
+            let error = reached(line).unwrap_err().to_string();
+            assert!(error.contains(why), "{line}: {error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn stopped_node_frees_its_addresses() {
+        let (dir, world) = (tempfile::tempdir().unwrap(), World::system());
+        let free = || {
+            let listener = world.network.listen(([127, 0, 0, 1], 0).into()).unwrap();
+            listener.local_addr().unwrap()
+        };
+        let [clients, members, admin] = [free(), free(), free()];
+        let line = format!(
+            "raftmq broker --found --dir {} --id 1 --peers 1={members} --raft {members} --listen {clients} --admin {admin} \
+             --namesrv 127.0.0.1:1 --segment-size 1MiB",
+            dir.path().display()
+        );
+        let args = Cli::try_parse_from(line.split_whitespace()).unwrap().into_broker().unwrap();
+        let mut node = Box::pin(Node::start(&args, world.clone())).await.unwrap();
+        node.stop().await;
+        // There is no `await` between `stop` and `listen`, so this passes only if `stop` itself has closed the sockets.
+        for address in [clients, members, admin] {
+            world.network.listen(address).unwrap();
+        }
+    }
+
+    #[test]
+    fn node_starts_if_any_member_starts() {
+        let of_member = |words: &str| StartFailure { error: anyhow!("{words}"), affects_node: false };
+        let restart_required = || StartFailure {
+            error: anyhow::Error::from(StartError::RestartRequired("reset".into()))
+                .context("start the member"),
+            affects_node: false,
+        };
+        let words = |started| start_error(started, true).map(|error| format!("{error:#}"));
+        assert_eq!(words(vec![Ok(()), Ok(())]), None);
+        assert_eq!(words(vec![Ok(()), Err(of_member("corrupt")), Err(restart_required())]), None);
+        assert_eq!(words(vec![Err(of_member("a")), Err(of_member("b"))]), Some("a".into()));
+        assert_eq!(words(vec![Err(of_member("a")), Err(restart_required())]), None);
+        assert!(
+            start_error(vec![Err(restart_required())], false)
+                .is_some_and(|error| super::requires_restart(&error))
+        );
+        let taken = StartFailure { error: anyhow!("address taken"), affects_node: true };
+        assert_eq!(words(vec![Ok(()), Err(of_member("a")), Err(taken)]), Some("address taken".into()));
+    }
+}
