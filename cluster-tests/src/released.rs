@@ -1,7 +1,7 @@
 //! The broker binary of the last release, for upgrade tests.
 //!
 //! `tests/released/` contains one compressed binary for each processor architecture of the test machines.
-//! `scripts/released-binary REVISION` builds such a binary.
+//! `scripts/check/released-binary REVISION` builds such a binary.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -24,7 +24,7 @@ pub fn released_binary(dir: &Path) -> Result<Option<PathBuf>> {
     let packed = match File::open(&packed) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             eprintln!(
-                "SKIPPED: there is no {}; `scripts/released-binary {RELEASED_REVISION}` makes it",
+                "SKIPPED: there is no {}; `scripts/check/released-binary {RELEASED_REVISION}` makes it",
                 packed.display()
             );
             return Ok(None);

@@ -1,4 +1,4 @@
-# Tests of alerts.yml, which `scripts/check-monitoring --rules` runs. Each alert fires in one test at least, and stays silent in
+# Tests of alerts.yml, which `scripts/check/monitoring --rules` runs. Each alert fires in one test at least, and stays silent in
 # one. A series has a value for each minute; "1x5" stands for six times 1, and "0+2x5" for 0, 2, ... 10.
 rule_files: [alerts.yml]
 evaluation_interval: 1m

@@ -1,5 +1,5 @@
 # Prometheus alert rules for RaftMQ. They expect the job name "raftmq". The annotation `runbook` names the section of the
-# documentation that has the remedy. `scripts/check-monitoring --rules` runs their tests, which are in alerts.test.yml.
+# documentation that has the remedy. `scripts/check/monitoring --rules` runs their tests, which are in alerts.test.yml.
 groups:
   - name: raftmq-members
     rules:

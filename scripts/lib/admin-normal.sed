@@ -1,4 +1,4 @@
-# Removes the parts of mqadmin's output that always differ between two brokers: see scripts/admin-compat.
+# Removes the parts of mqadmin's output that always differ between two brokers: see scripts/compat/admin.
 # stack traces, and log lines of libraries
 /^[[:space:]]*at /d
 /\|-(INFO|WARN)/d

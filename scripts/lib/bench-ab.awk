@@ -1,4 +1,4 @@
-# Prints the comparison of scripts/bench-ab from its rounds.tsv: round, build, workload, figure, value. A build is slower if an
+# Prints the comparison of scripts/bench/ab from its rounds.tsv: round, build, workload, figure, value. A build is slower if an
 # interval of speed is entirely below -v speed_min=N, or a median ratio of CPU time is above -v cpu_max=N. -v others_max=N limits
 # the percentage of CPU time that other processes may use. Exits with 1 if the new build is slower.
 BEGIN { FS = "\t" }

@@ -100,7 +100,7 @@ def raftmq(binary: str, server_binary: str, settings: str, folder: str) -> Itera
 @contextmanager
 def dledger(binary: str, folder: str) -> Iterator[System]:
     """Starts RocketMQ in DLedger mode without syncs, and warms up its compiler."""
-    script, place = str(REPOSITORY / "scripts/java-cluster"), ["--dir", folder, "--port", str(JAVA_PORT)]
+    script, place = str(REPOSITORY / "scripts/compat/java-cluster"), ["--dir", folder, "--port", str(JAVA_PORT)]
     try:
         run([script, "up", *place, "--flush", "ASYNC_FLUSH", "--set", "enableBatchPush=true"])
         brokers = [line.split() for line in run([script, "status", *place]).splitlines()]

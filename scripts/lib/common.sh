@@ -2,7 +2,7 @@
 # Shared functions of most scripts. Sourced, not run; expects `set -euo pipefail`, and the path of the repository in $root.
 
 die() {
-  echo "${0##*/}: $*" >&2
+  echo "${0##*scripts/}: $*" >&2
   exit 1
 }
 

@@ -1,4 +1,4 @@
-# Prints the Markdown tables of scripts/consumer-compat. The input is the results (files named BROKER-CLIENT.tsv) and then the
+# Prints the Markdown tables of scripts/compat/consumers. The input is the results (files named BROKER-CLIENT.tsv) and then the
 # list of cases. -v java=VERSION names the Java broker, and -v clients="A B ..." the clients in their order. A cell contains the
 # result with both brokers, or "RaftMQ / RocketMQ" if they differ.
 BEGIN {

@@ -1,4 +1,4 @@
-%% Runs the cases of scripts/consumer-compat that rocketmq-client-erl supports. This is the client of EMQX's connector, which is
+%% Runs the cases of scripts/compat/consumers that rocketmq-client-erl supports. This is the client of EMQX's connector, which is
 %% used unmodified.
 %%
 %% The arguments are those of the other suites: name server addresses (separated by ";"), address of the leader, broker name, a

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The tests with the official Java client, which are compiled once for each version of the client. scripts/java-clients
+<!-- The tests with the official Java client, which are compiled once for each version of the client. scripts/compat/java-clients
      builds them with -Drocketmq.version=V. All output is below the repository's target/. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>

@@ -28,7 +28,7 @@ import org.apache.rocketmq.common.message.MessageExt;
 import raftmq.failover.Security;
 
 /**
- * The cases of scripts/secure-clients for the Java clients. Arguments: name servers, a prefix, and the cases, which run at the same
+ * The cases of scripts/compat/secure-clients for the Java clients. Arguments: name servers, a prefix, and the cases, which run at the same
  * time. A case uses the existing topic PREFIX-CASE and groups of the same name, and prints "ok CASE" or "failed CASE REASON".
  * Credentials and TLS come from the environment, see {@link Security}.
  */

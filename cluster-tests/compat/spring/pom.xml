@@ -1,6 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <!-- The tests with rocketmq-spring. They share everything except their cases with the tests of the Java client, compat/java.
-     The starter determines the versions of Spring Boot and of the client. scripts/consumer-compat builds the tests. All output
+     The starter determines the versions of Spring Boot and of the client. scripts/compat/consumers builds the tests. All output
      is below the repository's target/. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>

@@ -1,4 +1,4 @@
-//! `raftmq migrate` and `raftmq cluster drain` between two groups. `scripts/migration` has RocketMQ's brokers and official clients.
+//! `raftmq migrate` and `raftmq cluster drain` between two groups. `scripts/compat/migration` has RocketMQ's brokers and official clients.
 
 mod from_rocketmq;
 mod rocketmq;

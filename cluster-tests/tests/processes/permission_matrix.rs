@@ -563,8 +563,9 @@ fn every_request_code_has_a_sample() {
 fn recorded_answers(recording: &str, code: i32, server: Server) -> String {
     let start = format!("{code}\t{}\t", format!("{server:?}").to_lowercase());
     let row = recording.lines().find_map(|line| line.strip_prefix(&start));
-    let row = row
-        .unwrap_or_else(|| panic!("RocketMQ's answers to {code} are missing: run scripts/security-matrix"));
+    let row = row.unwrap_or_else(|| {
+        panic!("RocketMQ's answers to {code} are missing: run scripts/compat/security-matrix")
+    });
     let cells = row.split('\t').map(|cell| match cell {
         "none" => "-",
         _ if cell.starts_with("denied:") => "x",

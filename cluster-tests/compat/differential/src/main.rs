@@ -1,4 +1,4 @@
-//! The command line of the differential tester. `scripts/differential` starts the brokers for it.
+//! The command line of the differential tester. `scripts/compat/differential` starts the brokers for it.
 
 #![allow(
     clippy::disallowed_methods,

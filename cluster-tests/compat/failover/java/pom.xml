@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- scripts/failover and scripts/secure-clients build this application with -Drocketmq.version=V. All output is below the
+<!-- scripts/compat/failover and scripts/compat/secure-clients build this application with -Drocketmq.version=V. All output is below the
      repository's target/. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>

@@ -1,1 +1,1 @@
-"""Runs the official RocketMQ 5 clients through their drivers. scripts/grpc-compat is the entry point."""
+"""Runs the official RocketMQ 5 clients through their drivers. scripts/compat/grpc is the entry point."""

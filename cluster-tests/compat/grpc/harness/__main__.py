@@ -1,4 +1,4 @@
-"""Runs what scripts/grpc-compat asks for, once that script has built the drivers."""
+"""Runs what scripts/compat/grpc asks for, once that script has built the drivers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def list_of(known: Collection[str]) -> Callable[[str], list[str]]:
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="scripts/grpc-compat", add_help=False, allow_abbrev=False)
+    parser = argparse.ArgumentParser(prog="scripts/compat/grpc", add_help=False, allow_abbrev=False)
     parser.add_argument("command", choices=["cases", "failover", "speed", "docs"])
     parser.add_argument("--clients", type=list_of(FAULT_TITLES))
     parser.add_argument("--against", type=list_of(suite.SYSTEMS), default=list(suite.SYSTEMS))

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The libraries of RocketMQ's proxy, broker and name server, which scripts/grpc-compat downloads. -->
+<!-- The libraries of RocketMQ's proxy, broker and name server, which scripts/compat/grpc downloads. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>raftmq</groupId>

@@ -1,4 +1,4 @@
-// The cases of scripts/secure-clients for the Go client. Arguments: name servers, a prefix, and the cases, which run at the same
+// The cases of scripts/compat/secure-clients for the Go client. Arguments: name servers, a prefix, and the cases, which run at the same
 // time. A case uses the existing topic PREFIX-CASE and groups of the same name, and prints "ok CASE" or "failed CASE REASON".
 // RAFTMQ_CLIENT_TOKEN (NAME:SECRET) has the credentials, and RAFTMQ_CLIENT_CA_FILE turns TLS on.
 package main

@@ -1,4 +1,4 @@
-//! `raftmq migrate` from a stand-in for RocketMQ. `scripts/migration-seeds` has the real one.
+//! `raftmq migrate` from a stand-in for RocketMQ. `scripts/compat/migration-seeds` has the real one.
 
 use std::process::Child;
 use std::sync::{Arc, Mutex, MutexGuard};

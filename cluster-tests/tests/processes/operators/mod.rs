@@ -1,4 +1,4 @@
-//! The three interfaces for operators. `scripts/check-web-ui` also runs the pages in a browser.
+//! The three interfaces for operators. `scripts/check/web-ui` also runs the pages in a browser.
 //!
 //! | module | subject |
 //! |---|---|

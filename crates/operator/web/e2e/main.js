@@ -1,4 +1,4 @@
-// Runs the tests of the web UI. See scripts/check-web-ui.
+// Runs the tests of the web UI. See scripts/check/web-ui.
 import assert from "node:assert/strict";
 import { mkdirSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";

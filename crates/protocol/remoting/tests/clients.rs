@@ -1,6 +1,6 @@
 //! Tests that frames sent by real clients are decoded correctly by the decoders that the broker uses.
 //!
-//! `clients/*.jsonl` contains frames that clients sent with their default settings, recorded by `scripts/record-frames`. Some
+//! `clients/*.jsonl` contains frames that clients sent with their default settings, recorded by `scripts/compat/record-frames`. Some
 //! lines in `dotnet.jsonl` and `php.jsonl` were not recorded but derived from the client's source code, which they cite. Each
 //! line has the original header and the body, with message bodies shortened. The test compares each decoded field with the value
 //! in the line. [`OTHER_UNREAD_MEMBERS`] lists the fields that no decoder reads.

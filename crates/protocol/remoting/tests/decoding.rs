@@ -1,7 +1,7 @@
 //! Compares decoded headers and bodies with the results of RocketMQ's own decoders for the same bytes (4.9.7 with
 //! fastjson 1, 5.4.0 with fastjson 2).
 //!
-//! `scripts/decoders` recorded RocketMQ's results in `decoding/java-*.json`. The inputs set each field of each header and body to
+//! `scripts/compat/decoders` recorded RocketMQ's results in `decoding/java-*.json`. The inputs set each field of each header and body to
 //! each kind of value, one at a time, and also include text that is not quite JSON. Where the two RocketMQ versions agree, our
 //! result must be the same. Where they differ, it must match one of them, and we must accept any input that either accepts.
 //! [`differences`] lists the exceptions with their reasons.
