@@ -1,6 +1,6 @@
-# The addresses of a RaftMQ group. See docs/start/installation.md.
+# `scripts/check/chart --write` generates this from the chart. See docs/start/kubernetes.md.
 
-# Clients use this one address as their name server, and their routes name it as the broker. Any node serves any client.
+# Clients use this one address as their name server, and their routes name it as the broker.
 apiVersion: v1
 kind: Service
 metadata:

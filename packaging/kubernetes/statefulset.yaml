@@ -1,4 +1,6 @@
-# A RaftMQ group of three nodes, for Kubernetes 1.28 or later. It needs the secret `raftmq`. See docs/start/installation.md.
+# `scripts/check/chart --write` generates this from the chart. See docs/start/kubernetes.md.
+
+# The nodes of RaftMQ, for Kubernetes 1.28 or later.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -15,8 +17,8 @@ spec:
     start: 1
   # The group is created only when all nodes answer, so no pod may wait for another one to be ready.
   podManagementPolicy: Parallel
-  # An update waits this long before it stops the next node, so that DNS caches learn the new address of the last one.
-  minReadySeconds: 30
+  updateStrategy:
+    type: RollingUpdate
   selector:
     matchLabels:
       app.kubernetes.io/name: raftmq
@@ -46,19 +48,22 @@ spec:
                   matchLabels:
                     app.kubernetes.io/name: raftmq
       securityContext:
+        fsGroup: 10911
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10911
         runAsNonRoot: true
         runAsUser: 10911
-        runAsGroup: 10911
-        fsGroup: 10911
-        # Otherwise each start would visit the files of all queues.
-        fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
       containers:
         - name: raftmq
           image: localhost/raftmq:0.2.0
-          # The supervisor restarts a broker at once and keeps its connections, where Kubernetes would take seconds.
-          args: [supervise, --, --found]
+          imagePullPolicy: IfNotPresent
+          # The supervisor restarts a broker at once and keeps its connections; Kubernetes would take seconds.
+          args:
+            - supervise
+            - --
+            - --found
           env:
             - name: NAMESPACE
               valueFrom:
@@ -88,6 +93,10 @@ spec:
               value: raftmq-1.raftmq-nodes:9876;raftmq-2.raftmq-nodes:9876;raftmq-3.raftmq-nodes:9876
             - name: RAFTMQ_DRAIN
               value: "40"
+            - name: RAFTMQ_CLUSTER
+              value: "DefaultCluster"
+            - name: RAFTMQ_BROKER_NAME
+              value: "broker-a"
           ports:
             - name: clients
               containerPort: 10911
@@ -97,14 +106,16 @@ spec:
               containerPort: 10912
             - name: admin
               containerPort: 8081
+          # If RAFTMQ_TLS is enforcing, each httpGet needs the scheme HTTPS.
           # After some crashes a start reads the whole log. This allows an hour for that.
           startupProbe:
             httpGet:
               path: /health
               port: admin
             periodSeconds: 2
+            timeoutSeconds: 2
             failureThreshold: 1800
-          # The supervisor handles hangs. This probe is patient, because a broker that it restarts may have to read the log.
+          # The supervisor handles hangs. This probe is patient, as a restarted broker may read the whole log.
           livenessProbe:
             httpGet:
               path: /health
@@ -117,19 +128,23 @@ spec:
             httpGet:
               path: /health/ready
               port: admin
+            # DNS caches must learn this pod's address before an update or an eviction stops the next pod.
+            # Evictions ignore minReadySeconds, and with Parallel so do the updates of older versions.
+            initialDelaySeconds: 30
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
-          # There are no limits: a throttled leader misses heartbeats, and a limit of memory includes the page cache.
           resources:
             requests:
               cpu: 500m
               memory: 1Gi
           securityContext:
             allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
             capabilities:
-              drop: [ALL]
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - name: data
               mountPath: /var/lib/raftmq

@@ -1,0 +1,65 @@
+{{- /* Refuses values that contradict each other. values.schema.json checks each value alone. */}}
+{{- $name := include "raftmq.name" . }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
+  {{- fail (cat $name "is no name for a StatefulSet and its service: set fullnameOverride to at most 52"
+    "letters, digits and hyphens, with a letter first") }}
+{{- end }}
+
+{{- $service := .Values.service }}
+{{- $ports := list 8081 9876 10912 (int $service.namesrvPort) }}
+{{- $groups := list }}
+{{- range .Values.groups }}
+  {{- if has .name $groups }}
+    {{- fail (cat "groups has" .name "twice: give each group a name of its own") }}
+  {{- else if has (int .port) $ports }}
+    {{- fail (cat "the port" .port "of" .name "is taken: choose one that is not in" (uniq $ports)) }}
+  {{- end }}
+  {{- $groups = append $groups .name }}
+  {{- $ports = append $ports (int .port) }}
+{{- end }}
+{{- if and .Values.updates.readyGroup (not (has .Values.updates.readyGroup $groups)) }}
+  {{- fail (cat "updates.readyGroup names no group: choose one of" $groups) }}
+{{- end }}
+
+{{- $owners := dict
+  "^(id|peers|found|join|join_as_learner|namesrv)$" "replicas"
+  "^(listen|group|broker_name)$" "groups"
+  "^(advertise|namesrv_listen|raft|admin)$" "service"
+  "^(secret_file|no_secret)$" "members"
+  "^cluster$" "cluster" "^dir$" "storage" "^drain$" "updates" "^tls" "tls" "^acl" "acl" }}
+{{- range $key, $_ := .Values.settings }}
+  {{- range $pattern, $owner := $owners }}
+    {{- if regexMatch $pattern $key }}
+      {{- fail (printf "the chart decides settings.%s: remove it, and see the value `%s`" $key $owner) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- with .Values.tls }}
+  {{- if and .existingSecret .issuerRef }}
+    {{- fail "tls.existingSecret and tls.issuerRef both provide the certificate: set only one" }}
+  {{- else if and (eq .mode "disabled") (or .existingSecret .issuerRef (ne .clientAuth "none")) }}
+    {{- fail "tls has values that do nothing while TLS is disabled: set tls.mode" }}
+  {{- end }}
+{{- end }}
+{{- if and .Values.acl.existingSecret (eq .Values.acl.mode "disabled") }}
+  {{- fail "acl.existingSecret does nothing while access control is disabled: set acl.mode" }}
+{{- end }}
+
+{{- $hasLogins := eq .Values.acl.mode "enforcing" }}
+{{- if ne $service.type "ClusterIP" }}
+  {{- if not $service.advertisedHost }}
+    {{- fail "clients outside the cluster cannot resolve the service's name: set service.advertisedHost" }}
+  {{- else if not (or $hasLogins $service.allowUnsecured) }}
+    {{- fail (cat "anyone who reaches the" $service.type "could read and delete all messages:"
+      "set acl.mode=enforcing, or service.allowUnsecured=true") }}
+  {{- end }}
+{{- end }}
+
+{{- if .Values.monitoring.podMonitor }}
+  {{- if and $hasLogins (not .Values.monitoring.tokenSecret) }}
+    {{- fail "Prometheus needs a login: set monitoring.tokenSecret; the Secret can be created later" }}
+  {{- else if and .Values.networkPolicy.enabled (not .Values.networkPolicy.adminFrom) }}
+    {{- fail "the network policy would block Prometheus: name its pods in networkPolicy.adminFrom" }}
+  {{- end }}
+{{- end }}

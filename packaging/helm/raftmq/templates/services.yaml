@@ -1,0 +1,58 @@
+{{- $service := .Values.service -}}
+# Clients use this one address as their name server, and their routes name it as the broker.
+apiVersion: v1
+kind: Service
+{{ include "raftmq.metadata" (list . "") }}
+  {{- with $service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  {{- if ne $service.type "ClusterIP" }}
+  type: {{ $service.type }}
+  externalTrafficPolicy: {{ $service.externalTrafficPolicy }}
+  {{- end }}
+  {{- with $service.loadBalancerClass }}
+  loadBalancerClass: {{ . }}
+  {{- end }}
+  {{- with $service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
+  selector:
+    {{- include "raftmq.selector" . | nindent 4 }}
+  ports:
+    {{- range $index, $group := .Values.groups }}
+    - name: {{ include "raftmq.portName" $index }}
+      port: {{ $group.port }}
+      targetPort: {{ include "raftmq.portName" $index }}
+      {{- if eq $service.type "NodePort" }}
+      nodePort: {{ $group.port }}
+      {{- end }}
+    {{- end }}
+    - name: namesrv
+      port: {{ $service.namesrvPort }}
+      targetPort: namesrv
+      {{- if eq $service.type "NodePort" }}
+      nodePort: {{ $service.namesrvPort }}
+      {{- end }}
+---
+# This service gives each node a name, such as {{ include "raftmq.nodeHosts" . | fromYamlArray | first }}.
+apiVersion: v1
+kind: Service
+{{ include "raftmq.metadata" (list . "-nodes") }}
+spec:
+  clusterIP: None
+  # A node becomes ready only after it has reached the others.
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "raftmq.selector" . | nindent 4 }}
+  ports:
+    - name: raft
+      port: 10912
+      targetPort: raft
+    - name: namesrv
+      port: 9876
+      targetPort: namesrv
+    - name: admin
+      port: 8081
+      targetPort: admin
