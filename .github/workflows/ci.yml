@@ -12,6 +12,9 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6
+        with:
+          # The check of upgrades builds an earlier release from its commit.
+          fetch-depth: 0
       # This installs the toolchain of rust-toolchain.toml, whose version is a part of the cache's key.
       - run: rustup toolchain install
       # The cache holds compiled dependencies, and cargo-deny.
