@@ -17,7 +17,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{- end -}}
 
-{{/* Takes the root and the suffix of the object's name. It ends with the labels, so that more can follow. */}}
+{{/* Takes the root and the suffix of the object's name. It ends with the labels, so more can follow. */}}
 {{- define "raftmq.metadata" -}}
 {{- $root := first . -}}
 metadata:
