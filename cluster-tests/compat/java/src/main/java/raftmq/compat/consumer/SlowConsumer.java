@@ -8,7 +8,7 @@ import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
 /**
- * Consumes a backlog with a push consumer that is slow on one message in a thousand, for scripts/bench/pop.
+ * Consumes a backlog with a push consumer that is slow on one message in a thousand, for scripts/bench/run pop.
  *
  * <p>Arguments: name server addresses, topic, measured seconds, then runs such as POP:2000, with the mode and the time of a slow
  * message in ms. It prints each run with its messages a second.

@@ -1,37 +1,35 @@
-#!/usr/bin/env python3
-"""Measures what one user's consumers that stop reading do to another user. See docs/reports/security.md.
+"""Measures what one user's consumers that stop reading do to another user.
 
 Each row starts a secured group with default settings. Every paused consumer has its own connection and group,
 and waits at four queues, which then get one large message each. Meanwhile another user sends and receives
 with all three protocols, at the leader and at a follower. At the end, some paused consumers read again.
 
-The script fails if a request of the other user fails, a term ends, or a node's own memory reaches 256 MiB.
-RAFTMQ_BIN names a binary to use; otherwise a release is built.
+It fails if a request of the other user fails, a term ends, or a node's own memory reaches 256 MiB.
+--bytes is the size of each large message, and --seconds the length of the pause.
 """
 
-from __future__ import annotations
-
-import argparse
 import http.client
 import json
 import os
-import re
 import ssl
-import sys
-import tempfile
 import threading
 import time
+from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1]))
-from lib.bench_systems import REPOSITORY, run
-from lib.raw_clients import GrpcClient, PopClient, PullClient
+from bench.raw_clients import GrpcClient, PopClient, PullClient
+from bench.systems import System, admin_address, client_port, new_folder, raftmq, read_login
+from bench.usage import memory_mib
+from lib.commands import find_raftmq, note, run
+from lib.reports import publish, table
 
 CLIENTS: dict[str, type[PullClient | GrpcClient]] = {"pull": PullClient, "pop": PopClient, "grpc": GrpcClient}
 NODES = {"leader": 1, "follower": 2}
 # A route is a protocol and the role of the member that gets the connection.
 ROUTES = [f"{protocol}-{role}" for protocol in CLIENTS for role in NODES]
+OPTIONS = {"--only": {"nargs": "+", "choices": [*ROUTES, "mixed"]}, "--consumers": 500, "--bytes": 4_000_000,
+           "--seconds": 6.0, "--port-offset": 21500, "--write": False}
 QUEUES = 4
 RESUMED_CONSUMERS = 12
 # Official consumers wait this long for the answer to a long poll.
@@ -42,40 +40,36 @@ MEMORY_MIB_MAX = 256
 class Group:
     """A running group, which node 1 leads."""
 
-    def __init__(self, binary: str, folder: str, port_offset: int) -> None:
-        self.binary = binary
-        self.port_offset = port_offset
-        self.authority = f"{folder}/security/ca.pem"
-        self.tls = ssl.create_default_context(cafile=self.authority)
-        self.token = re.findall("'(.*)'", Path(folder, "security/admin.env").read_text())[0]
-        status = run([binary, "cluster", "--dir", folder, "status"])
-        self.pids = [int(line.split()[1]) for line in status.splitlines()[1:]]
+    def __init__(self, system: System, folder: Path, offset: int) -> None:
+        self.system = system
+        self.offset = offset
+        self.address = admin_address(1, offset)
+        self.login = read_login(folder, "admin")
+        self.tls = ssl.create_default_context(cafile=folder / "security/ca.pem")
         self.manage("member transfer 1")
 
     def manage(self, command: str) -> str:
-        login = {"RAFTMQ_CLIENT_TOKEN": self.token, "RAFTMQ_CLIENT_CA_FILE": self.authority}
-        address = f"127.0.0.1:{8081 + self.port_offset}"
-        return run([self.binary, *command.split(), "--addr", address], env=login).strip()
+        return run(self.system.generator, *command.split(), "--addr", self.address, env=self.login).strip()
 
     def add_user(self, name: str) -> str:
         return self.manage(f"user add {name} --allow Topic:{name}*=Pub,Sub --allow Group:{name}*=Sub")
 
     def connect(self, route: str, token: str) -> PullClient | GrpcClient:
         protocol, role = route.split("-")
-        return CLIENTS[protocol](self.tls, 10811 + 100 * NODES[role] + self.port_offset, token)
+        return CLIENTS[protocol](self.tls, client_port(NODES[role], self.offset), token)
 
     def term(self) -> int:
-        connection = http.client.HTTPSConnection("127.0.0.1", 8081 + self.port_offset, context=self.tls)
-        connection.request("GET", "/cluster", headers={"Authorization": f"Bearer {self.token}"})
+        connection = http.client.HTTPSConnection(self.address, context=self.tls, timeout=30)
+        token = self.login["RAFTMQ_CLIENT_TOKEN"]
+        connection.request("GET", "/cluster", headers={"Authorization": f"Bearer {token}"})
         return int(json.load(connection.getresponse())["term"])
 
     def peak_memory_mib(self, done: threading.Event) -> int:
         """Returns the most resident memory that any node has had, without mapped files."""
-        peak = 0
+        peak = 0.0
         while not done.wait(0.02):
-            statuses = "".join(Path(f"/proc/{pid}/status").read_text() for pid in self.pids)
-            peak = max(peak, *map(int, re.findall(r"RssAnon:\s*(\d+)", statuses)))
-        return peak // 1024
+            peak = max(peak, *map(memory_mib, self.system.pids))
+        return int(peak)
 
 
 def exchange_messages(group: Group, route: str, token: str, done: threading.Event) -> list[float]:
@@ -94,7 +88,7 @@ def exchange_messages(group: Group, route: str, token: str, done: threading.Even
     return times
 
 
-def pause_consumers(group: Group, routes: list[str], token: str, args: argparse.Namespace) -> int:
+def pause_consumers(group: Group, routes: list[str], token: str, args: Namespace) -> int:
     """Returns the number of consumers that have got their message when they read again."""
     consumers = [group.connect(routes[number % len(routes)], token) for number in range(args.consumers)]
     for number, consumer in enumerate(consumers):
@@ -112,13 +106,14 @@ def pause_consumers(group: Group, routes: list[str], token: str, args: argparse.
         for consumer in consumers[:: max(args.consumers // RESUMED_CONSUMERS, 1)][:RESUMED_CONSUMERS]:
             resumed += body in consumer.answer()
     except OSError as error:
-        print(f"the paused user: {error}", file=sys.stderr)
+        note(f"the paused user: {error}")
     for consumer in consumers:
         consumer.socket.close()
     return resumed
 
 
-def measure(group: Group, row: str, args: argparse.Namespace) -> bool:
+def measure(group: Group, row: str, args: Namespace) -> tuple[list[object], bool]:
+    """Returns the cells of a row, and whether it has passed."""
     group.manage(f"topic create paused --queues {QUEUES}")
     for route in ROUTES:
         group.manage(f"topic create healthy-{route} --queues 1")
@@ -135,42 +130,25 @@ def measure(group: Group, row: str, args: argparse.Namespace) -> bool:
             resumed = pause_consumers(group, ROUTES if row == "mixed" else [row], paused, args)
         finally:
             done.set()
-    failures = [f"{route}: {loop.exception()}\n" for route, loop in zip(ROUTES, loops) if loop.exception()]
-    sys.stderr.writelines(failures)
+    errors = zip(ROUTES, (loop.exception() for loop in loops), strict=True)
+    failures = [f"{route}: {error}" for route, error in errors if error]
+    note(f"{row} is measured", *failures)
     times = [seconds for loop in loops if not loop.exception() for seconds in loop.result()]
     slowest = f"{max(times) * 1000:.0f} ms" if times else "unknown"
     elections = group.term() - term
     expected = min(RESUMED_CONSUMERS, args.consumers)
-    print(f"| {row} | {len(times):,} | {len(failures)} | {slowest} | {elections} | {memory.result()} MiB "
-          f"| {resumed} of {expected} |", flush=True)
-    return not failures and not elections and memory.result() < MEMORY_MIB_MAX and resumed == expected
+    peak = memory.result()
+    cells = [f"{len(times):,}", len(failures), slowest, elections, f"{peak} MiB", f"{resumed} of {expected}"]
+    return [row, *cells], not failures and not elections and peak < MEMORY_MIB_MAX and resumed == expected
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--only", nargs="+", choices=[*ROUTES, "mixed"], default=[*ROUTES, "mixed"])
-    parser.add_argument("--consumers", type=int, default=500)
-    parser.add_argument("--bytes", type=int, default=4_000_000, help="size of each large message")
-    parser.add_argument("--seconds", type=float, default=6, help="length of the pause")
-    parser.add_argument("--port-offset", type=int, default=21500)
-    args = parser.parse_args()
-    if "RAFTMQ_BIN" not in os.environ:
-        run(["cargo", "build", "--release", "--bin", "raftmq"], cwd=REPOSITORY)
-    binary = os.path.abspath(os.environ.get("RAFTMQ_BIN", REPOSITORY / "target/release/raftmq"))
-    print("| paused consumers | other user's messages | failures | slowest | elections | memory | read again |")
-    print("|---" * 7 + "|", flush=True)
-    passed = True
-    for row in args.only:
-        with tempfile.TemporaryDirectory() as folder:
-            cluster = [binary, "cluster", "--dir", folder]
-            try:
-                flags = f"--secure --unsupervised --port-offset {args.port_offset} -- --drain 0"
-                run([*cluster, "up", *flags.split()])
-                passed &= measure(Group(binary, folder, args.port_offset), row, args)
-            finally:
-                run([*cluster, "down"])
-    sys.exit(not passed)
-
-
-if __name__ == "__main__":
-    main()
+def main(args: Namespace) -> bool:
+    binary = find_raftmq()
+    results = []
+    for row in args.only or [*ROUTES, "mixed"]:
+        with new_folder() as data, raftmq(binary, data, "--secure -- --drain 0", args.port_offset) as system:
+            results.append(measure(Group(system, data, args.port_offset), row, args))
+    heading = ["other user's messages", "failures", "slowest", "elections", "memory", "read again"]
+    text = table(["paused consumers", *heading], (cells for cells, _ in results))
+    publish(text, "bench-paused-consumers", args.write, "security.md")
+    return all(has_passed for _, has_passed in results)

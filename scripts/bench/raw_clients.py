@@ -45,7 +45,8 @@ class PullClient(Connection):
     def request(self, code: int, body: bytes = b"", **values: object) -> None:
         self.requests += 1
         fields = {name: str(value) for name, value in sorted({**values, "AccessKey": self.user}.items())}
-        fields["Signature"] = base64.b64encode(self.signature("".join(fields.values()).encode() + body)).decode()
+        signature = self.signature("".join(fields.values()).encode() + body)
+        fields["Signature"] = base64.b64encode(signature).decode()
         header = json.dumps({"code": code, "opaque": self.requests, "extFields": fields}).encode()
         self.socket.sendall(struct.pack("!2I", len(header) + len(body) + 4, len(header)) + header + body)
 
@@ -104,7 +105,8 @@ class GrpcClient(Connection):
         self.write_frame(WINDOW_UPDATE, 0, 0, WINDOW_BYTES.to_bytes(4, "big"))
 
     def write_frame(self, kind: int, flags: int, stream: int, content: bytes) -> None:
-        self.socket.sendall(len(content).to_bytes(3, "big") + struct.pack("!BBI", kind, flags, stream) + content)
+        header = len(content).to_bytes(3, "big") + struct.pack("!BBI", kind, flags, stream)
+        self.socket.sendall(header + content)
 
     def call(self, method: str, request: bytes) -> None:
         self.requests += 1

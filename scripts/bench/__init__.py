@@ -1,0 +1,1 @@
+"""The code of scripts/bench/run that several benchmarks can share."""
