@@ -2,7 +2,7 @@
 
 Arguments: name server addresses (separated by ";"), address of the leader, broker name, a stamp that makes names unique,
 the file for the results, the command that kills the group's leader (or "-"), then the ids of the cases to run;
-scripts/compat/consumers takes them from compat/consumer-points.tsv. A result is a line of four fields with tabs between:
+scripts/compat/consumers takes them from cluster-tests/compat/consumer-points.tsv. A result is a line of four fields with tabs between:
 id, ok or failed, milliseconds, detail. The exit code is 0 if all cases succeed, 1 if one fails, and 2 if the suite cannot
 run.
 

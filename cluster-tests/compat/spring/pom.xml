@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The tests with rocketmq-spring. They share everything except their cases with the tests of the Java client, compat/java.
+<!-- The tests with rocketmq-spring. They share everything except their cases with the tests of the Java client, cluster-tests/compat/java.
      The starter determines the versions of Spring Boot and of the client. scripts/compat/consumers builds the tests. All output
      is below the repository's target/. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">

@@ -2,7 +2,7 @@
 
 package main
 
-// This file needs a client that is newer than v2.1.2. scripts/compat/secure-clients builds it with compat/secure-clients/go/go.mod.
+// This file needs a client that is newer than v2.1.2. scripts/compat/secure-clients builds it with cluster-tests/compat/secure-clients/go/go.mod.
 
 import (
 	"github.com/apache/rocketmq-client-go/v2/consumer"

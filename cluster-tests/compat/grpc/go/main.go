@@ -1,4 +1,4 @@
-// The driver of the Go client. compat/grpc/README.md describes its requests.
+// The driver of the Go client. cluster-tests/compat/grpc/README.md describes its requests.
 package main
 
 import (

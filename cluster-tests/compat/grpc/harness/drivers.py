@@ -1,4 +1,4 @@
-"""Starts the driver of a client, and offers its producers and consumers as objects. compat/grpc/README.md has the protocol."""
+"""Starts the driver of a client, and offers its producers and consumers as objects. cluster-tests/compat/grpc/README.md has the protocol."""
 
 from __future__ import annotations
 

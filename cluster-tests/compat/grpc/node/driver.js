@@ -1,4 +1,4 @@
-// The driver of the Node.js client. compat/grpc/README.md describes its requests.
+// The driver of the Node.js client. cluster-tests/compat/grpc/README.md describes its requests.
 'use strict';
 
 const { createInterface } = require('node:readline');

@@ -1,4 +1,4 @@
-"""The driver of the Python client. compat/grpc/README.md describes its requests."""
+"""The driver of the Python client. cluster-tests/compat/grpc/README.md describes its requests."""
 
 from __future__ import annotations
 

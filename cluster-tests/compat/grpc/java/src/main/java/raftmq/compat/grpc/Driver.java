@@ -33,7 +33,7 @@ import org.apache.rocketmq.client.apis.producer.SendReceipt;
 import org.apache.rocketmq.client.apis.producer.Transaction;
 import org.apache.rocketmq.client.apis.producer.TransactionResolution;
 
-/** The driver of the Java client. compat/grpc/README.md describes its requests. */
+/** The driver of the Java client. cluster-tests/compat/grpc/README.md describes its requests. */
 public final class Driver {
     /** The client has no default for the time that a receive waits. */
     private static final Duration AWAIT = Duration.ofSeconds(10);
