@@ -124,7 +124,15 @@ def tables() -> str:
         return f"{statistics.median(rates):,.0f} ({min(rates):,.0f}–{max(rates):,.0f})"
 
     lines = [results.row(["server and protocol", "sends a second", "messages received and acknowledged a second"]), "|---|--:|--:|"]
-    lines += [results.row([name, spread(rates["sends"]), spread(rates["receives"])]) for name, rates in results.load("rates").items()]
+    measured = results.load("rates")
+    for name, rates in measured.items():
+        cells = [spread(rates[kind]) for kind in ("sends", "receives")]
+        # The report on performance has the rates of remoting.
+        if name.endswith("remoting"):
+            grpc = measured[name.replace("remoting", "gRPC")]
+            cells = [f"{statistics.median(rates[kind]) / statistics.median(grpc[kind]):.1f} times gRPC"
+                     for kind in ("sends", "receives")]
+        lines.append(results.row([name, *cells]))
     lines += ["", results.row(["10,000 receives wait at", "memory before, MB", "added memory, MB", "% of a core before", "% of a core"])]
     lines.append("|---|--:|--:|--:|--:|")
     for name, (idle_memory, memory, idle_cpu, cpu) in results.load("waiting").items():
