@@ -1,0 +1,80 @@
+//! Tells what still fits on a store's disk.
+
+use super::Store;
+use crate::log::disk_space::{DiskFull, DiskSpace, DiskState};
+use raftmq_world::Disk;
+
+impl Store {
+    /// Returns the disk usage, measured at most a second ago; `None` if it is not known yet.
+    pub fn disk_state(&self) -> Option<DiskState> {
+        self.disk_space.state()
+    }
+
+    /// Returns an error if the disk has too little free space, as of a few milliseconds ago. Then append only the entries that
+    /// cannot be avoided: an append that fails stops the node.
+    pub fn check_disk_space(&self) -> Result<(), DiskFull> {
+        self.present_space().check()
+    }
+
+    fn present_space(&self) -> &DiskSpace {
+        self.disk_space.count_new_pieces(self.log.segments.allocated_end(), self.log.end());
+        &self.disk_space
+    }
+
+    /// Returns the log's share, in percent, of the disk space that other files do not use, as of a few milliseconds ago.
+    pub fn disk_used_percent(&self) -> u8 {
+        self.disk_space.used_percent()
+    }
+
+    /// True if entries of this size can be appended although [`check_disk_space`](Self::check_disk_space) fails. This is for
+    /// entries that other members have already stored.
+    pub fn has_space_for(&self, bytes: u64) -> bool {
+        self.present_space().has_space_for(
+            bytes,
+            self.log.preallocated_bytes(),
+            self.log.segments.allocation_bytes(),
+        )
+    }
+
+    /// True if a command of this size can be appended, if necessary by using the disk space that is normally kept free. A command
+    /// that frees disk space must not fail for lack of it.
+    pub fn has_space_for_command(&self, bytes: u64) -> bool {
+        self.present_space().has_space_for_command(
+            bytes,
+            self.log.preallocated_bytes(),
+            self.log.segments.allocation_bytes(),
+        )
+    }
+
+    /// True if commands of this size can be appended without taking the [last space](Self::last_space_bytes).
+    pub fn has_spare_space_for(&self, bytes: u64) -> bool {
+        let needed = bytes.saturating_mul(2).saturating_add(self.last_space_bytes());
+        self.present_space().has_spare_space_for(needed, self.log.preallocated_bytes())
+    }
+
+    /// Has the disk count as full earlier, to keep space for the copies of this many pending bytes.
+    pub fn keep_space_for(&self, pending_bytes: u64) {
+        self.disk_space.keep_space_for(pending_bytes, self.log.segment_bytes());
+    }
+
+    /// Returns the bytes that are [kept](Self::keep_space_for). They count as used.
+    pub fn kept_bytes(&self) -> u64 {
+        self.disk_space.kept().total()
+    }
+
+    /// True if there are pending messages, and copies of this size leave the space to carry the others.
+    pub fn has_space_to_deliver(&self, bytes: u64) -> bool {
+        let carrying = self.disk_space.kept().carrying;
+        carrying > 0 && self.has_spare_space_for(bytes + carrying / 2)
+    }
+
+    /// Returns the space in the log that a full disk keeps for the entries that free it.
+    pub fn last_space_bytes(&self) -> u64 {
+        self.log.segments.allocation_bytes() / 2
+    }
+
+    /// Returns the bytes by which the log can grow while half of the reserve stays free, if that is known.
+    pub fn spare_bytes(&self) -> Option<u64> {
+        Some(self.present_space().spare_bytes()?.saturating_add(self.log.preallocated_bytes()))
+    }
+}
