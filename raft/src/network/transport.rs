@@ -3,49 +3,36 @@
 //! A *directory* is a node's data directory, seen as a Raft participant: each has its own Raft id, so a node whose disk was
 //! replaced joins as a new member. A *hello* is the handshake message in which a member identifies itself. A *frame* is a log
 //! entry as stored on disk.
-//!
-//! Append requests are pipelined: a limited number of them is in flight at once, and the replies come in the same order.
 
-use std::collections::{BTreeMap, VecDeque};
+mod peer_client;
+mod replication;
+
+use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{Stream, StreamExt};
-use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use futures_util::StreamExt;
 use openraft::network::RPCOption;
-use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderError, TransferLeaderResponse,
-};
-use openraft::{BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use raftmq_store::{EntryId, SegmentSnapshot};
+use raftmq_store::EntryId;
 use raftmq_world::{KeepAlive, Mutation, Network, Stream as WorldStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::clock::Clocks;
 use crate::log::log_purger::RestartingMembers;
 use crate::membership::directory_copies::{HelloProbe, register_restarted};
-use crate::network::commit_notices::CommitNotices;
 use crate::network::handshake::Handshake;
 use crate::network::hello::{DISK_FULL_REASON, NO_MEMBER_REASON, NOT_JOINED_REASON};
 use crate::network::hello::{Hello, PeerRegistry};
-use crate::network::wire::{
-    self, AppendRequest, AppendResponse, ElectionRequest, MembershipReply, Message, MessageKind,
-    SnapshotChunk, SnapshotChunkReply, VoteRequest, VoteResponse,
-};
+use crate::network::wire::{self, MembershipReply, Message, MessageKind};
 use crate::state::member_identity::node_of;
-use crate::state::state_machine::SnapshotContent;
-use crate::types::{CommittedLeaderId, LogId, NodeId, TypeConfig, Vote, log_id};
+use crate::types::{LogId, NodeId, Vote};
 
-/// One replication stream has at most this many requests in flight.
-const WINDOW_REQUESTS_MAX: usize = 64;
-/// A replication stream pauses while its entries in flight total at least this many bytes.
-const WINDOW_BYTES_MAX: usize = 8 << 20;
 /// A replication stream is closed if its oldest request has waited this long for a reply. A follower replies only after it has
 /// synced the entries, so the timeout allows for a slow fsync.
 const REPLICATION_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,8 +41,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A member that has never been reached is not logged as unreachable for this long after the first attempt, because members do
 /// not all start at the same time.
 const START_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// A snapshot is sent in chunks of at most this many bytes.
-const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 const READ_BUFFER_BYTES: usize = 16 * 1024;
 /// A member that is probed for its hello has to answer within this time. It is no shorter than [`CONNECT_TIMEOUT`], so that any
 /// member that others can connect to is seen as running. Otherwise a copy of its directory could be mistaken for it.
@@ -325,34 +310,6 @@ impl Transport {
     }
 }
 
-/// openraft's network client for one member. It connects when it is first used.
-pub(crate) struct PeerClient {
-    transport: Transport,
-    target: NodeId,
-    /// The address that the member had when it joined the group.
-    address: String,
-    connection: Option<Connection>,
-}
-
-impl PeerClient {
-    /// Asks the target member whether it would vote for this member.
-    pub(crate) async fn pre_vote(
-        &mut self,
-        election_request: ElectionRequest,
-        option: &RPCOption,
-    ) -> RpcResult<VoteResponse> {
-        self.call_vote(MessageKind::PreVote, election_request, option).await
-    }
-}
-
-impl RaftNetworkFactory<TypeConfig> for Transport {
-    type Network = PeerClient;
-
-    async fn new_client(&mut self, target: NodeId, node: &BasicNode) -> PeerClient {
-        PeerClient { transport: self.clone(), target, address: node.addr.clone(), connection: None }
-    }
-}
-
 /// An open connection. It is not used again after an error or an incomplete write.
 pub(crate) struct Connection {
     stream: WorldStream,
@@ -431,380 +388,5 @@ impl Connection {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-    }
-}
-
-type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
-
-fn unreachable_error(error: &io::Error) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(error))
-}
-
-impl PeerClient {
-    /// Closes the connection if a write was incomplete.
-    fn close_after_incomplete_write(&mut self) {
-        if self.connection.as_ref().is_some_and(|c| c.is_writing) {
-            self.connection = None;
-        }
-    }
-
-    /// Returns the open connection, or opens a new one.
-    pub(crate) async fn connection(&mut self) -> io::Result<&mut Connection> {
-        self.close_after_incomplete_write();
-        if self.connection.is_none() {
-            self.connection = Some(self.transport.connect(self.target, &self.address).await?);
-        }
-        Ok(self.connection.as_mut().expect("set above"))
-    }
-
-    /// Sends a request and waits for its reply. Closes the connection if the reply is late.
-    async fn call_member(
-        &mut self,
-        option: &RPCOption,
-        write: impl FnOnce(&mut BytesMut, u64),
-    ) -> RpcResult<Message> {
-        let deadline = Instant::now() + option.hard_ttl();
-        let transport = self.transport.clone();
-        let exchange = async {
-            let connection = self.connection().await?;
-            let id = connection.next_request_id();
-            let mut out = BytesMut::new();
-            write(&mut out, id);
-            connection.send(&out, &[]).await?;
-            loop {
-                let message = connection.receive(&transport).await?;
-                // Replies to requests that have timed out are skipped.
-                if message.id == id {
-                    return Ok(message);
-                }
-            }
-        };
-        let outcome = timeout_at(deadline, exchange).await;
-        match outcome {
-            Ok(Ok(message)) => Ok(message),
-            Ok(Err(e)) => {
-                self.connection = None;
-                Err(unreachable_error(&e))
-            }
-            Err(_) => {
-                self.connection = None;
-                Err(self.timeout_error(RPCTypes::Vote, option.hard_ttl()))
-            }
-        }
-    }
-
-    fn timeout_error(&self, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
-        RPCError::Timeout(Timeout {
-            action,
-            id: self.transport.handshake.peer_registry.id(),
-            target: self.target,
-            timeout,
-        })
-    }
-
-    /// Sends a snapshot in chunks, until the member has it or does not need it.
-    async fn send_snapshot(
-        &mut self,
-        vote: Vote,
-        snapshot: &SegmentSnapshot,
-        option: &RPCOption,
-    ) -> RpcResult<SnapshotChunkReply> {
-        let (bytes, last) = (snapshot.encode(), log_id(snapshot.last_entry()));
-        let mut chunk_reply = SnapshotChunkReply::Continue;
-        for at in (0..bytes.len()).step_by(SNAPSHOT_CHUNK_BYTES) {
-            let chunk = bytes.slice(at..bytes.len().min(at + SNAPSHOT_CHUNK_BYTES));
-            let chunk = SnapshotChunk {
-                vote,
-                last_log_id: last,
-                total_bytes: bytes.len() as u64,
-                offset: at as u64,
-                bytes: chunk,
-            };
-            let reply = self.call_member(option, |out, id| wire::put_snapshot_chunk(out, id, &chunk)).await?;
-            chunk_reply =
-                wire::read_chunk_reply(reply).map_err(|e| unreachable_error(&io::Error::other(e)))?;
-            if chunk_reply != SnapshotChunkReply::Continue {
-                break;
-            }
-        }
-        Ok(chunk_reply)
-    }
-
-    /// Sends a vote or pre-vote request, depending on `kind`, and waits for the reply.
-    async fn call_vote(
-        &mut self,
-        kind: MessageKind,
-        election_request: ElectionRequest,
-        option: &RPCOption,
-    ) -> RpcResult<VoteResponse> {
-        let reply = self
-            .call_member(option, |out, id| wire::put_election_request(out, kind, id, &election_request))
-            .await?;
-        wire::read_vote_reply(reply).map_err(|e| unreachable_error(&io::Error::other(e)))
-    }
-}
-
-/// An append request without a reply yet.
-struct InFlightAppend {
-    id: u64,
-    prev: Option<LogId>,
-    last: Option<LogId>,
-    bytes: usize,
-    sent_at: Instant,
-}
-
-/// A stream of append requests to one member, and the replies to them.
-struct AppendStream<'a, S> {
-    peer_client: &'a mut PeerClient,
-    /// `None` once the stream of requests has ended.
-    requests: Option<S>,
-    commit_notices: CommitNotices,
-    in_flight: VecDeque<InFlightAppend>,
-    bytes: usize,
-    ended: bool,
-}
-
-/// The next event of an append stream.
-enum StreamEvent {
-    Reply(io::Result<Message>),
-    Request(Option<AppendRequest>),
-    CommitNoticeDue,
-    TimedOut,
-}
-
-impl<S> AppendStream<'_, S>
-where
-    S: Stream<Item = AppendRequest> + OptionalSend + Unpin,
-{
-    /// Returns the result of the oldest request in flight, or `None` when all are answered and no more requests come.
-    async fn next(&mut self) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
-        while !self.ended {
-            if self.requests.is_none() && self.in_flight.is_empty() {
-                return None;
-            }
-            let outcome = match self.next_stream_event().await {
-                StreamEvent::Reply(Ok(message)) => self.on_reply(message).transpose(),
-                StreamEvent::Reply(Err(e)) => Some(Err(unreachable_error(&e))),
-                StreamEvent::Request(Some(request)) => {
-                    let request = self.commit_notices.pass(request, Instant::now());
-                    self.send_if_any(request).await
-                }
-                StreamEvent::Request(None) => {
-                    self.requests = None;
-                    self.send_held_notice().await
-                }
-                StreamEvent::CommitNoticeDue => self.send_held_notice().await,
-                StreamEvent::TimedOut => Some(Err(self
-                    .peer_client
-                    .timeout_error(RPCTypes::AppendEntries, REPLICATION_REPLY_TIMEOUT))),
-            };
-            if let Some(outcome) = outcome {
-                if !matches!(outcome, Ok(Ok(_))) {
-                    self.ended = true;
-                }
-                if outcome.is_err() {
-                    self.peer_client.connection = None;
-                }
-                return Some(outcome);
-            }
-        }
-        None
-    }
-
-    async fn next_stream_event(&mut self) -> StreamEvent {
-        let has_window = self.in_flight.len() < WINDOW_REQUESTS_MAX && self.bytes < WINDOW_BYTES_MAX;
-        let transport = self.peer_client.transport.clone();
-        // The connection is opened only when there is a request to send. openraft backs off after a failure by delaying the next
-        // request, so this also delays the reconnect.
-        let Some(connection) = self.peer_client.connection.as_mut() else {
-            return match (&mut self.requests, self.in_flight.is_empty()) {
-                (Some(requests), true) => StreamEvent::Request(requests.next().await),
-                _ => StreamEvent::Reply(Err(io::ErrorKind::NotConnected.into())),
-            };
-        };
-        let deadline = self.in_flight.front().map(|oldest| oldest.sent_at + REPLICATION_REPLY_TIMEOUT);
-        let waiting = deadline.is_some();
-        let notice_due = self.commit_notices.due();
-        let requests = &mut self.requests;
-        let next_request = async {
-            match requests {
-                Some(requests) => requests.next().await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            biased;
-            reply = connection.receive(&transport), if waiting => StreamEvent::Reply(reply),
-            request = next_request, if has_window => StreamEvent::Request(request),
-            () = tokio::time::sleep_until(notice_due.unwrap_or_else(Instant::now)), if notice_due.is_some() => StreamEvent::CommitNoticeDue,
-            () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if waiting => StreamEvent::TimedOut,
-        }
-    }
-
-    async fn send_held_notice(&mut self) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
-        let notice = self.commit_notices.release();
-        self.send_if_any(notice).await
-    }
-
-    /// Returns an outcome only if sending fails.
-    async fn send_if_any(
-        &mut self,
-        request: Option<AppendRequest>,
-    ) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
-        self.send(request?).await.err().map(|e| Err(unreachable_error(&e)))
-    }
-
-    async fn send(&mut self, request: AppendRequest) -> io::Result<()> {
-        // Since this connection was opened, the member may have restarted or been replaced by a copy of its directory.
-        // Acknowledgements from the old process must not be credited to the new one.
-        let peer_registry = self.peer_client.transport.peer_registry();
-        let connection = self.peer_client.connection.as_ref();
-        if connection
-            .is_some_and(|connection| peer_registry.is_superseded(connection.target, connection.boot))
-        {
-            return Err(io::Error::other("the member has restarted"));
-        }
-        let connection = self.peer_client.connection().await?;
-        let id = connection.next_request_id();
-        let mut head = BytesMut::with_capacity(128);
-        let frames = wire::put_append_head(&mut head, id, &request);
-        let bytes = frames.iter().map(|f| f.len()).sum();
-        timeout(REPLICATION_REPLY_TIMEOUT, connection.send(&head, &frames)).await.map_err(|_| {
-            io::Error::new(io::ErrorKind::TimedOut, "the member does not read from the connection")
-        })??;
-        let last = request.entries.last().map(|e| e.log_id).or(request.prev_log_id);
-        self.bytes += bytes;
-        self.in_flight.push_back(InFlightAppend {
-            id,
-            prev: request.prev_log_id,
-            last,
-            bytes,
-            sent_at: Instant::now(),
-        });
-        Ok(())
-    }
-
-    /// Handles a reply. Returns `Ok(None)` for a leftover reply to a request that an earlier `AppendStream` sent on this
-    /// connection.
-    fn on_reply(&mut self, message: Message) -> RpcResult<Option<StreamAppendResult<TypeConfig>>> {
-        let Some(oldest) = self.in_flight.front() else { return Ok(None) };
-        if message.kind == MessageKind::AppendReply && message.id < oldest.id {
-            return Ok(None);
-        }
-        if message.kind != MessageKind::AppendReply || message.id != oldest.id {
-            let what = format!(
-                "received a {:?} message with id {} instead of the reply to {}",
-                message.kind, message.id, oldest.id
-            );
-            return Err(unreachable_error(&io::Error::other(what)));
-        }
-        let (response, clock_ms) =
-            wire::read_append_reply(message).map_err(|e| unreachable_error(&io::Error::other(e)))?;
-        let oldest = self.in_flight.pop_front().expect("looked at above");
-        self.peer_client.transport.clocks.compare_clock(
-            node_of(self.peer_client.target),
-            clock_ms,
-            oldest.sent_at.elapsed(),
-        );
-        self.bytes -= oldest.bytes;
-        if oldest.prev.is_none() && response == AppendResponse::Conflict {
-            return Err(unreachable_error(&io::Error::other(
-                "the member reports a conflict, but no entry precedes the request",
-            )));
-        }
-        Ok(Some(response.into_stream_result(oldest.prev, oldest.last)))
-    }
-}
-
-impl RaftNetworkV2<TypeConfig> for PeerClient {
-    type SnapshotData = SnapshotContent;
-
-    async fn append_entries(
-        &mut self,
-        request: AppendRequest,
-        option: RPCOption,
-    ) -> RpcResult<AppendResponse> {
-        let requests = futures_util::stream::once(std::future::ready(request));
-        let mut replies = self.stream_append(Box::pin(requests), option).await?;
-        match replies.next().await {
-            Some(Ok(result)) => Ok(result.into()),
-            Some(Err(e)) => Err(e),
-            None => Err(unreachable_error(&io::ErrorKind::UnexpectedEof.into())),
-        }
-    }
-
-    fn stream_append<'s, S>(
-        &'s mut self,
-        requests: S,
-        _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
-    {
-        Box::pin(async move {
-            self.close_after_incomplete_write();
-            let stream = AppendStream {
-                peer_client: self,
-                requests: Some(requests),
-                commit_notices: CommitNotices::default(),
-                in_flight: VecDeque::new(),
-                bytes: 0,
-                ended: false,
-            };
-            let replies = futures_util::stream::unfold(stream, |mut stream| async move {
-                stream.next().await.map(|outcome| (outcome, stream))
-            });
-            let replies: BoxStream<'s, _> = Box::pin(replies);
-            Ok(replies)
-        })
-    }
-
-    async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
-        let all_answered = self.transport.all_answered.load(Ordering::Relaxed) == request.vote.leader_id.term;
-        self.call_vote(MessageKind::Vote, ElectionRequest { vote_request: request, all_answered }, &option)
-            .await
-    }
-
-    /// Sends a snapshot to a member whose log ends before this log begins. The member then restarts with it, and the call fails.
-    /// openraft repeats the call, which succeeds once the member replies that its log has the snapshot's last entry.
-    async fn full_snapshot(
-        &mut self,
-        vote: Vote,
-        snapshot: openraft::Snapshot<CommittedLeaderId, NodeId, BasicNode, SnapshotContent>,
-        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let not_sent = |what: &str| StreamingError::Unreachable(Unreachable::new(&io::Error::other(what)));
-        let SnapshotContent::Segment(log_snapshot) = snapshot.snapshot else {
-            return Err(not_sent("the log begins with its first entry, so there is no snapshot to send"));
-        };
-        tokio::select! {
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = self.send_snapshot(vote, &log_snapshot, &option) => match sent {
-                Ok(SnapshotChunkReply::NotNeeded) => Ok(SnapshotResponse::new(vote)),
-                Ok(_) => {
-                    self.transport.restarting_members.add_member();
-                    Err(not_sent("the member restarts with the snapshot"))
-                }
-                Err(RPCError::Timeout(timeout)) => Err(StreamingError::Timeout(timeout)),
-                Err(error) => Err(not_sent(&error.to_string())),
-            },
-        }
-    }
-
-    async fn transfer_leader(
-        &mut self,
-        request: wire::TransferRequest,
-        option: RPCOption,
-    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
-        let reply = self.call_member(&option, |out, id| wire::put_transfer(out, id, &request)).await?;
-        let accepted =
-            wire::read_transfer_reply(reply).map_err(|e| unreachable_error(&io::Error::other(e)))?;
-        let expected = *request.from_leader();
-        Ok(if accepted {
-            Ok(())
-        } else {
-            Err(TransferLeaderError::VoteChanged { expected, actual: expected })
-        })
     }
 }
