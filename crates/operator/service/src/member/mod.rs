@@ -9,7 +9,8 @@
 //! | `leases` | popped messages in flight, and request modes |
 //! | `pending` | delayed messages and transactions |
 //! | `retention` | the consequences of a retention time |
-//! | `report` | the member's state, its settings, leadership and membership |
+//! | `report` | the member's state |
+//! | `settings`, `membership` | replicated settings; changes of members and leadership |
 
 mod backlog;
 mod clients;
@@ -17,12 +18,14 @@ mod dead_letters;
 mod groups;
 mod leases;
 mod local;
+mod membership;
 mod message_details;
 mod messages;
 mod offsets;
 mod pending;
 mod report;
 mod retention;
+mod settings;
 mod timeline;
 mod topics;
 mod traces;
