@@ -9,7 +9,10 @@ use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
 use super::*;
+use crate::http::client;
+use raftmq_raft::GroupStatus;
 use raftmq_world::World;
+use serde_json::json;
 
 /// Returns the status of a healthy leader with one follower.
 fn status() -> GroupStatus {

@@ -1,0 +1,139 @@
+//! The paths for the state and the health of a node's groups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Extension, Json, Router};
+use raftmq_api::percent_encoded;
+use raftmq_raft::GroupStatus;
+use serde_json::json;
+
+use super::index::list_paths;
+use super::response::{error_response, ok_response};
+use super::view;
+use super::view::{BrokerView, ClusterView, Page};
+
+/// The data that the handlers of one group share.
+pub(super) struct SharedState {
+    pub(super) cluster: String,
+    pub(super) broker_name: String,
+    pub(super) name_servers: Vec<String>,
+    /// The status of a stopped member includes the reason.
+    pub(super) source: Box<dyn Fn() -> GroupStatus + Send + Sync>,
+}
+
+impl SharedState {
+    fn status(&self) -> GroupStatus {
+        (self.source)()
+    }
+}
+
+type GroupStateArg = State<Arc<SharedState>>;
+
+/// The axum extractor for the states of all the node's groups.
+type AllGroupStatesArg = State<Arc<[Arc<SharedState>]>>;
+
+/// Describes what the node leaves open to strangers, for `/health`.
+#[derive(Clone)]
+struct Exposure(Option<String>);
+
+pub(super) fn routes(brokers: Vec<SharedState>, exposure: Option<String>) -> Router {
+    let brokers: Arc<[Arc<SharedState>]> = brokers.into_iter().map(Arc::new).collect();
+    let node_routes = Router::new()
+        .route("/brokers", get(list_brokers))
+        .route("/health", get(all_health))
+        .route("/health/ready", get(all_ready))
+        .layer(Extension(Exposure(exposure)))
+        .with_state(brokers.clone());
+    let mut router = node_routes.merge(group_routes().with_state(brokers[0].clone()));
+    for shared in brokers.iter() {
+        let health = Router::new().route("/health", get(health)).route("/health/ready", get(ready));
+        let group_router = group_routes().merge(health).with_state(shared.clone());
+        router = router.nest(&format!("/brokers/{}", percent_encoded(&shared.broker_name)), group_router);
+    }
+    router
+}
+
+/// Returns the HTTP routes of one group, except the health checks.
+fn group_routes() -> Router<Arc<SharedState>> {
+    Router::new().route("/", get(list_paths)).route("/cluster", get(cluster))
+}
+
+async fn list_brokers(State(brokers): AllGroupStatesArg) -> Json<Page<BrokerView>> {
+    let view = |shared: &Arc<SharedState>| BrokerView::new(&shared.broker_name, shared.status());
+    Json(Page::single_page(brokers.iter().map(view).collect()))
+}
+
+/// Handles `GET /cluster`: describes the broker group as this member sees it.
+async fn cluster(State(shared): GroupStateArg) -> Json<ClusterView> {
+    let names = (shared.cluster.as_str(), shared.broker_name.as_str());
+    Json(ClusterView::new(names, shared.name_servers.clone(), shared.status()))
+}
+
+/// Answers the health check of one broker group, which fails if its member on this node has stopped.
+async fn health(State(shared): GroupStateArg) -> Response {
+    health_response(shared.status().stopped, "stopped")
+}
+
+/// Answers the readiness check of one broker group.
+async fn ready(State(shared): GroupStateArg) -> Response {
+    health_response(view::not_ready_reason(&shared.status()), "not ready")
+}
+
+/// Reports the node as healthy while at least one of its groups runs here.
+async fn all_health(
+    State(brokers): AllGroupStatesArg,
+    Extension(Exposure(exposure)): Extension<Exposure>,
+) -> Response {
+    let stopped = reasons_by_group(&brokers, |status| status.stopped);
+    if stopped.len() == brokers.len() {
+        return health_response(Some(describe_reasons(&brokers, &stopped)), "stopped");
+    }
+    let mut body = json!({ "status": "ok" });
+    if !stopped.is_empty() {
+        body["not_served"] = json!(stopped);
+    }
+    if let Some(exposure) = exposure {
+        body["unsecured"] = json!(exposure);
+    }
+    Json(body).into_response()
+}
+
+/// Answers the node's readiness check, which fails with status 503 unless its members of all broker groups are ready.
+async fn all_ready(State(brokers): AllGroupStatesArg) -> Response {
+    let not_ready = reasons_by_group(&brokers, |status| view::not_ready_reason(&status));
+    if not_ready.is_empty() {
+        return health_response(None, "not ready");
+    }
+    let body = json!({ "status": "not ready", "reason": describe_reasons(&brokers, &not_ready), "not_served": not_ready });
+    (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
+}
+
+/// Calls `reason` with each group's status, and collects the reasons that it returns by broker name.
+fn reasons_by_group(
+    brokers: &[Arc<SharedState>],
+    reason: impl Fn(GroupStatus) -> Option<String>,
+) -> BTreeMap<String, String> {
+    let reason = |shared: &Arc<SharedState>| Some((shared.broker_name.clone(), reason(shared.status())?));
+    brokers.iter().filter_map(reason).collect()
+}
+
+/// Joins the reasons why groups are unhealthy or not ready in one line, with the names of the groups if the node has several.
+fn describe_reasons(brokers: &[Arc<SharedState>], reasons: &BTreeMap<String, String>) -> String {
+    let describe = |(name, reason): (&String, &String)| {
+        if brokers.len() > 1 { format!("{name}: {reason}") } else { reason.clone() }
+    };
+    reasons.iter().map(describe).collect::<Vec<_>>().join("; ")
+}
+
+/// Returns the response of a health check: 200, or 503 if there is a reason why the check fails.
+fn health_response(reason: Option<String>, status: &str) -> Response {
+    match reason {
+        None => ok_response(),
+        Some(reason) => error_response(StatusCode::SERVICE_UNAVAILABLE, status, reason),
+    }
+}
