@@ -28,19 +28,19 @@ use crate::group::leader::RemoteLeader;
 use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
 use crate::group::users::{self, UserChangeError};
-use crate::handlers::admin;
-use crate::handlers::assignment::{mode_name, put_request_mode};
-use crate::handlers::convert::topic_config;
-use crate::handlers::topic_and_group_config::{delete_named_group, delete_named_topic, put_topics};
-use crate::handlers::transactions::TransactionReport;
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
 use crate::network::grpc_connection::ConnectionState;
 use crate::network::in_flight::wait_until;
+use crate::remoting::handlers::admin;
+use crate::remoting::handlers::assignment::{mode_name, put_request_mode};
+use crate::remoting::handlers::convert::topic_config;
+use crate::remoting::handlers::topic_and_group_config::{delete_named_group, delete_named_topic, put_topics};
+use crate::remoting::handlers::transactions::TransactionReport;
 use crate::reply::Refusal;
 use crate::{
-    dispatch::connection, dispatch::member_sync, group::stats, grpc, handlers::kv_config,
-    handlers::transactions, leadership_transfer, limits, name_servers::registration,
+    client_port, group::stats, grpc, leadership_transfer, limits, member_sync, name_servers::registration,
+    remoting::handlers::kv_config, remoting::handlers::transactions,
 };
 
 /// A running broker for one Raft group. Clones are handles to the same broker.
@@ -152,7 +152,7 @@ pub fn start(
 /// Accepts clients and serves each of them in a task of its own. Runs until the task is aborted.
 async fn accept_clients(context: Arc<GroupContext>, acceptor: Acceptor) {
     loop {
-        connection::serve_client(&context, acceptor.next().await);
+        client_port::serve_client(&context, acceptor.next().await);
     }
 }
 

@@ -4,15 +4,16 @@
 //! | module | contents |
 //! |---|---|
 //! | `broker_server` | starting and stopping the server of one Raft group |
-//! | `dispatch` | connections, routing of requests to handlers, and forwarding to the leader |
+//! | `client_port` | tells the protocol of a new connection |
 //! | `group` | state of a served group, and resources that all groups share |
-//! | `grpc` | the same for RocketMQ 5's gRPC clients: connections, table of methods, handlers |
-//! | `handlers` | handlers of all remoting requests |
+//! | `grpc` | RocketMQ 5's gRPC protocol: connections, table of methods, handlers, forwarding |
 //! | `leadership_transfer` | planned leadership transfer, without failing requests |
 //! | `limits` | limits, intervals and timeouts |
+//! | `member_sync` | connections to the other members, over which they share their clients |
 //! | `metrics` | the figures that a scrape reports |
 //! | `name_servers` | registration at the name servers, and queries to them |
 //! | `network` | channels to clients, and multiplexed connections between members |
+//! | `remoting` | the remoting protocol: connections, table of requests, handlers, forwarding |
 //! | `reply` | results of handlers |
 //!
 //! Sends are handled in batches: one read of the socket returns many requests, which are split into frames without copying. Each
@@ -30,15 +31,16 @@
 )]
 
 mod broker_server;
-mod dispatch;
+mod client_port;
 mod group;
 mod grpc;
-mod handlers;
 mod leadership_transfer;
 mod limits;
+mod member_sync;
 mod metrics;
 mod name_servers;
 mod network;
+mod remoting;
 mod reply;
 #[cfg(test)]
 mod tests;
@@ -48,9 +50,9 @@ pub use group::config::BrokerConfig;
 pub use group::process_context::{AdminHandler, ProcessContext};
 pub use group::stats::BrokerStats;
 pub use group::users::UserChangeError;
-pub use handlers::transactions::TransactionReport;
 pub use limits::Limits;
 pub use metrics::{BrokerMetrics, ConnectionCount, TopicMetrics};
 pub use name_servers::name_lookup::BrokerLookup;
 pub use network::shares::BudgetUsage;
+pub use remoting::handlers::transactions::TransactionReport;
 pub use reply::{Refusal, RefusalReason};

@@ -43,7 +43,7 @@ fn tables() -> [Vec<String>; 5] {
         .unwrap();
     // A name in this table is a text, or a constant that spells it.
     let attributes =
-        include_str!("../../../../crates/front/src/handlers/attributes.rs").split("Attribute {\n");
+        include_str!("../../../../crates/front/src/remoting/handlers/attributes.rs").split("Attribute {\n");
     let attributes = attributes.filter_map(|row| row.trim_start().strip_prefix("name: ")?.split(',').next());
     let attributes = attributes.filter(|name| !name.starts_with('&'));
     let configs = [json!(TopicConfig::default()), json!(SubscriptionGroupConfig::default())];

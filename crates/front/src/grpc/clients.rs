@@ -20,8 +20,6 @@ use raftmq_world::hash::hash_of;
 use super::call::Call;
 use super::failure::Failure;
 use crate::group::group_context::GroupContext;
-use crate::handlers::convert::consumer_data;
-use crate::handlers::heartbeat::{apply_heartbeat, check_consumer_group, create_missing_groups};
 use crate::limits::{
     CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_REGISTRATION_INTERVAL, HEARTBEAT_BYTES_MAX,
     HEARTBEAT_GROUPS_MAX,
@@ -30,6 +28,8 @@ use crate::network::client_connection::ClientConnection;
 use crate::network::grpc_client::{ClientState, GrpcClient};
 use crate::network::grpc_connection::ConnectionState;
 use crate::network::mux_sessions::ANSWER_ARRIVED;
+use crate::remoting::handlers::convert::consumer_data;
+use crate::remoting::handlers::heartbeat::{apply_heartbeat, check_consumer_group, create_missing_groups};
 
 const ARRIVAL_FIELDS: [&str; 3] = ["group", "clientId", "answer"];
 

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use super::call::{Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use crate::group::group_context::GroupContext;
-use crate::handlers::recall::recall_message;
+use crate::remoting::handlers::recall::recall_message;
 
 /// Stores no message unless all are valid. Those of one request go into one queue, in their order.
 pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallResult {

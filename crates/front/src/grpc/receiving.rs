@@ -16,9 +16,9 @@ use raftmq_message::RecordIter;
 use super::call::{Answer, Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use super::output::message_response;
-use crate::handlers::pop::receive_within_share;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX};
 use crate::network::pieces::Piece;
+use crate::remoting::handlers::pop::receive_within_share;
 
 pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) -> CallResult {
     let (context, queue) = (&call.context, call.own_queue(&request.message_queue)?);

@@ -4,9 +4,9 @@ use raftmq_broker::clients::accepting_broker;
 
 use super::test_cluster::TestCluster;
 use super::*;
-use crate::dispatch::forwarding::forward_alone;
-use crate::dispatch::requests::{Handler, REQUESTS};
 use crate::network::mux::MuxEvent;
+use crate::remoting::forwarding::forward_alone;
+use crate::remoting::requests::{Handler, REQUESTS};
 
 /// Asks the broker that `client` is connected to for the client ids in a consumer group.
 async fn query_members(client: &mut Client, group: &str) -> Vec<String> {

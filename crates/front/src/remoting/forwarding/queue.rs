@@ -5,17 +5,17 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::dispatch::requests;
+use crate::remoting::requests;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_world::hash::HashSet;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::dispatch::forwarding::request::{OpenRequestGuard, ReplyTarget, Request};
 use crate::group::group_context::GroupContext;
 use crate::limits::{LEADER_WAIT_MAX, ROUTE_QUERY_TIMEOUT, SEND_LEADER_WAIT_MAX};
 use crate::network::channel::Channel;
+use crate::remoting::forwarding::request::{OpenRequestGuard, ReplyTarget, Request};
 use crate::reply::Refusal;
 
 pub(super) struct ForwardQueue {

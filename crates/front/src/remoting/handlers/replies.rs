@@ -13,10 +13,10 @@ use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{PushReplyHeader, SendHeader, SendResponse};
 
 use crate::group::group_context::GroupContext;
-use crate::handlers::call_consumer::request_to_client;
-use crate::handlers::sending::{convert_send, create_missing_target};
 use crate::limits::{CLIENT_CALL_TIMEOUT, REPLY_OVERHEAD_BYTES};
 use crate::network::channel::Channel;
+use crate::remoting::handlers::call_consumer::request_to_client;
+use crate::remoting::handlers::sending::{convert_send, create_missing_target};
 use crate::reply::{HandlerResult, Refusal, Reply};
 
 /// Handles requests 324 and 325, with which a consumer replies to a request message. The future succeeds once the requesting

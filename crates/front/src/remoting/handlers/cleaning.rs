@@ -1,7 +1,7 @@
 //! Requests that remove expired data immediately. The broker also does this regularly by itself.
 
 use crate::group::group_context::GroupContext;
-use crate::handlers::topic_and_group_config;
+use crate::remoting::handlers::topic_and_group_config;
 use crate::reply::{HandlerResult, Reply};
 
 /// Handles request 329: starts deleting expired messages from the log now, regardless of the time of day.

@@ -16,15 +16,15 @@ use raftmq_world::{ReadHalf, WriteHalf};
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-use crate::dispatch::forwarding::queue::ForwardQueue;
-use crate::dispatch::forwarding::request::{OpenRequestGuard, Request};
-use crate::dispatch::leader_replies::LeaderReplies;
 use crate::group::leader::wait_for_successor;
 use crate::limits::{CLIENT_RETRY_DELAY_MIN, ORDER_WAIT_MAX};
 use crate::network::buffers;
 use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
 use crate::network::pieces::ANSWER_IN_PIECES;
+use crate::remoting::forwarding::queue::ForwardQueue;
+use crate::remoting::forwarding::request::{OpenRequestGuard, Request};
+use crate::remoting::leader_replies::LeaderReplies;
 use crate::reply::{Refusal, may_be_refused};
 
 /// A client's stream to a member that leads or has led the group.

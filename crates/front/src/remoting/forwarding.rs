@@ -26,13 +26,13 @@ use raftmq_remoting::encode::encode_command;
 use raftmq_remoting::frame::RawFrame;
 use raftmq_remoting::signature::ONE_WAY_FIELD;
 
-use crate::dispatch::forwarding::forward_task::forward_requests;
-use crate::dispatch::forwarding::queue::ForwardQueue;
-use crate::dispatch::forwarding::request::{ReplyTarget, Request};
-use crate::dispatch::requests::{self, ServedBy};
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
 use crate::network::shares::Budget;
+use crate::remoting::forwarding::forward_task::forward_requests;
+use crate::remoting::forwarding::queue::ForwardQueue;
+use crate::remoting::forwarding::request::{ReplyTarget, Request};
+use crate::remoting::requests::{self, ServedBy};
 use crate::reply::Refusal;
 
 /// Forwards the requests of one client. Requests that are already queued are still forwarded after the forwarder is dropped.

@@ -14,11 +14,13 @@ use crate::limits::{ADMIN_REQUEST_BYTES_MAX, HEARTBEAT_BYTES_MAX, SETTINGS_BYTES
 use crate::network::channel::Channel;
 use crate::reply::{HandlerResult, Refusal};
 use crate::{
-    handlers::admin, handlers::assignment, handlers::broker_config, handlers::broker_stats,
-    handlers::call_consumer, handlers::cleaning, handlers::group_info, handlers::heartbeat,
-    handlers::kv_config, handlers::locks, handlers::offset_admin, handlers::offsets, handlers::plain_acl,
-    handlers::pop, handlers::queries, handlers::recall, handlers::replies, handlers::runtime_info,
-    handlers::topic_and_group_config, handlers::transactions, handlers::users,
+    remoting::handlers::admin, remoting::handlers::assignment, remoting::handlers::broker_config,
+    remoting::handlers::broker_stats, remoting::handlers::call_consumer, remoting::handlers::cleaning,
+    remoting::handlers::group_info, remoting::handlers::heartbeat, remoting::handlers::kv_config,
+    remoting::handlers::locks, remoting::handlers::offset_admin, remoting::handlers::offsets,
+    remoting::handlers::plain_acl, remoting::handlers::pop, remoting::handlers::queries,
+    remoting::handlers::recall, remoting::handlers::replies, remoting::handlers::runtime_info,
+    remoting::handlers::topic_and_group_config, remoting::handlers::transactions, remoting::handlers::users,
 };
 
 /// The members that may serve a request.
@@ -629,7 +631,7 @@ mod tests {
         let mut out = String::from(
             "# Requests\n\n\
              The requests of RocketMQ's remoting protocol that this broker knows, generated from the \
-             table in `crates/front/src/dispatch/requests.rs`. Every other code is refused with code 3 and \
+             table in `crates/front/src/remoting/requests.rs`. Every other code is refused with code 3 and \
              its name. *Served by*: the group's leader, the member from which a consumer group reads, or any \
              member from its own state. Clients may send a request to any member: one that cannot serve \
              it forwards it to the leader. *Permission*: the one that \

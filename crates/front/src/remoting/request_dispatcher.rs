@@ -8,15 +8,15 @@ use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::SendBackHeader;
 use raftmq_remoting::{Command, signature};
 
-use crate::dispatch::answers::{claim_body, write_answer};
-use crate::dispatch::authorization::{Authorization, Rejection};
-use crate::dispatch::requests::{self, Handler, RequestSpec, ServedBy};
-use crate::dispatch::send_dispatcher::SendDispatcher;
 use crate::group::group_context::GroupContext;
-use crate::handlers::send_batch::SendBatch;
-use crate::handlers::subscription_refresh;
 use crate::network::channel::Channel;
 use crate::network::shares::{Budget, Holder};
+use crate::remoting::answers::{claim_body, write_answer};
+use crate::remoting::authorization::{Authorization, Rejection};
+use crate::remoting::handlers::send_batch::SendBatch;
+use crate::remoting::handlers::subscription_refresh;
+use crate::remoting::requests::{self, Handler, RequestSpec, ServedBy};
+use crate::remoting::send_dispatcher::SendDispatcher;
 use crate::reply::{HandlerResult, Refusal, may_be_refused};
 
 /// Callback that forwards a single request to the new leader, if this member loses leadership while serving it.

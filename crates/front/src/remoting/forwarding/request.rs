@@ -8,10 +8,10 @@ use raftmq_remoting::header::SendHeader;
 use raftmq_remoting::{Command, Serialization, frame};
 use tokio::time::Instant;
 
-use crate::dispatch::requests::{self, RequestSpec};
 use crate::group::process_context::ProcessContext;
 use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX, OFFSET_QUERY_LEADER_WAIT_MAX};
 use crate::network::channel::Channel;
+use crate::remoting::requests::{self, RequestSpec};
 use crate::reply::may_be_refused;
 
 /// A client's request that is being forwarded to the leader.

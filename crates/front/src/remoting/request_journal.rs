@@ -17,12 +17,12 @@ use raftmq_world::hash::{HashMap, hash_of};
 use raftmq_world::{PreservedConnection, ReadHalf, TcpByteCounts};
 use tokio::io::AsyncReadExt;
 
-use crate::dispatch::requests::{self, Handler};
-use crate::handlers::pull::write_retry_reply;
 use crate::limits::PEEK_BYTES_MAX;
 use crate::network::buffers;
 use crate::network::channel::Channel;
 use crate::network::output_buffer::WRITTEN_COUNTS_AT;
+use crate::remoting::handlers::pull::write_retry_reply;
+use crate::remoting::requests::{self, Handler};
 use crate::reply::{Refusal, may_be_refused};
 
 // The layout of the notes. No record crosses a page boundary, so killing the process cannot leave one half written.

@@ -19,7 +19,6 @@ use tokio::time::sleep;
 use crate::group::group_context::GroupContext;
 use crate::group::record_sources::send_record;
 use crate::grpc::forwarding::{ForwardedCalls, GRPC_CALL, GRPC_CALL_CANCELLED};
-use crate::handlers::convert::consumer_data;
 use crate::limits::{
     CLIENT_CALL_TIMEOUT, MEMBER_CHECK_INTERVAL, MUX_RECONNECT_DELAY, REMOTE_CLIENTS_KEPT_TIME,
 };
@@ -29,8 +28,9 @@ use crate::network::client_connection::{
 use crate::network::mux::{MuxEvent, MuxReader, MuxSession};
 use crate::network::mux_sessions::{ANSWER_ARRIVED, CLIENT_DISCONNECTED};
 use crate::network::pieces::{POSITIONS_ACCEPTED, READ_RECORD};
+use crate::remoting::handlers::convert::consumer_data;
 use crate::reply::Refusal;
-use crate::{dispatch::connection, handlers::heartbeat, name_servers::name_server};
+use crate::{name_servers::name_server, remoting::connection, remoting::handlers::heartbeat};
 
 /// Keeps a connection to every other member. Runs until the task is aborted.
 pub(crate) async fn maintain_connections(context: Arc<GroupContext>) {

@@ -1,4 +1,4 @@
-//! Routes each request from a client's connection to a handler on this member, or forwards it to the leader.
+//! Serves remoting clients: routes each request to a handler on this member, or forwards it to the leader.
 //!
 //! | module | contents |
 //! |---|---|
@@ -6,8 +6,8 @@
 //! | `authorization` | checks who sends a request, and whether it may |
 //! | `connection` | task that reads the requests of one client |
 //! | `forwarding` | requests that are forwarded to the leader |
+//! | `handlers` | handlers of all requests |
 //! | `leader_replies` | reads a leader's answers as fast as their client does |
-//! | `member_sync` | connections to the other members, over which they share their client registrations |
 //! | `request_dispatcher` | execution of one client's requests |
 //! | `request_journal` | record of requests, so that a restarted broker can answer them |
 //! | `requests` | table of all request codes and their handlers |
@@ -17,8 +17,8 @@ mod answers;
 pub(crate) mod authorization;
 pub(crate) mod connection;
 pub(crate) mod forwarding;
+pub(crate) mod handlers;
 mod leader_replies;
-pub(crate) mod member_sync;
 pub(crate) mod request_dispatcher;
 pub(crate) mod request_journal;
 pub(crate) mod requests;

@@ -11,13 +11,15 @@ use raftmq_remoting::signature::ONE_WAY_FIELD;
 use raftmq_world::Mutation;
 use raftmq_world::hash::hash_of;
 
-use crate::dispatch::requests::{Handler, RequestSpec};
 use crate::group::dedup::DuplicateCandidate;
 use crate::group::group_context::GroupContext;
-use crate::handlers::send_batch::{SendAnswer, SendBatch};
-use crate::handlers::sending::{SendRejection, convert_send, convert_send_back, create_missing_target};
 use crate::limits::PRODUCER_GROUP_RECORD_INTERVAL;
 use crate::network::channel::Channel;
+use crate::remoting::handlers::send_batch::{SendAnswer, SendBatch};
+use crate::remoting::handlers::sending::{
+    SendRejection, convert_send, convert_send_back, create_missing_target,
+};
+use crate::remoting::requests::{Handler, RequestSpec};
 use crate::reply::{Refusal, Reply, write_result};
 
 /// Executes the sends of one client.

@@ -18,10 +18,10 @@ use raftmq_remoting::header::{ConsumerGroupHeader, HeartbeatResponse, Unregister
 use raftmq_remoting::{Command, Ext, fastjson};
 
 use crate::group::group_context::GroupContext;
-use crate::handlers::convert::consumer_from;
 use crate::limits::{CLIENT_ID_LEN_MAX, HEARTBEAT_GROUPS_MAX};
 use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
+use crate::remoting::handlers::convert::consumer_from;
 use crate::reply::{HandlerResult, Refusal, Reply};
 
 /// The result of registering a client in the producer and consumer groups that its heartbeat names.

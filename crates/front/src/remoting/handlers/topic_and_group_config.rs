@@ -15,8 +15,8 @@ use raftmq_remoting::header::{CreateTopicHeader, DeleteGroupHeader, GroupConfigH
 use raftmq_remoting::{Command, fastjson};
 
 use crate::group::group_context::GroupContext;
-use crate::handlers::attributes;
-use crate::handlers::convert::{topic_config, topic_table};
+use crate::remoting::handlers::attributes;
+use crate::remoting::handlers::convert::{topic_config, topic_table};
 use crate::reply::{HandlerResult, Refusal, Reply, json};
 
 /// Highest value of a topic's permission, which has bits for priority, read, write and inherit.

@@ -19,8 +19,8 @@ use raftmq_remoting::{Command, Ext};
 use serde::Serialize;
 
 use crate::group::group_context::GroupContext;
-use crate::handlers::call_consumer::request_to_client;
 use crate::network::client_connection::ClientConnection;
+use crate::remoting::handlers::call_consumer::request_to_client;
 use crate::reply::{HandlerResult, Refusal, Reply};
 
 /// Handles request 37: a producer commits or rolls back a half message. The decision is recorded before this function

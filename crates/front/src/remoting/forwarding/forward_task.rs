@@ -5,14 +5,14 @@ use std::sync::Arc;
 use raftmq_world::hash::HashMap;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::dispatch::forwarding::leader_stream::LeaderStream;
-use crate::dispatch::forwarding::queue::ForwardQueue;
-use crate::dispatch::forwarding::request::Request;
-use crate::dispatch::request_dispatcher::{ForwardAlone, RequestDispatcher};
 use crate::group::leader::{CurrentLeader, wait_for_leader};
-use crate::handlers::send_batch::SendBatch;
 use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX};
 use crate::network::mux::MuxSession;
+use crate::remoting::forwarding::leader_stream::LeaderStream;
+use crate::remoting::forwarding::queue::ForwardQueue;
+use crate::remoting::forwarding::request::Request;
+use crate::remoting::handlers::send_batch::SendBatch;
+use crate::remoting::request_dispatcher::{ForwardAlone, RequestDispatcher};
 
 /// One client's streams to the current leader and to former leaders, by node id.
 type LeaderStreams = HashMap<u64, LeaderStream>;

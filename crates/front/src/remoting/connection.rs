@@ -13,25 +13,24 @@ use raftmq_broker::clients::{accepting_broker, remote_connection_id};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::frame::RawFrame;
 use raftmq_remoting::{Command, CommandError, FrameError, OtherProtocol, frame};
-use raftmq_world::{Accepted, PreservedConnection, ReadHalf, Stream};
+use raftmq_world::{PreservedConnection, ReadHalf, Stream};
 use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use crate::dispatch::forwarding::{RequestForwarder, forward_alone};
-use crate::dispatch::request_dispatcher::RequestDispatcher;
-use crate::dispatch::request_journal::RequestJournal;
 use crate::group::group_context::GroupContext;
-use crate::grpc;
-use crate::handlers::send_batch::SendBatch;
 use crate::limits::{
-    CONNECTION_IDLE_TIMEOUT, LATE_REPLY_THRESHOLD, LEADER_WAIT_MAX, PARTIAL_REQUEST_COPY_BYTES_MAX,
-    READ_BYTES_MAX, TURN_BYTES_MAX, UNSHARED_BYTES_MAX,
+    LATE_REPLY_THRESHOLD, LEADER_WAIT_MAX, PARTIAL_REQUEST_COPY_BYTES_MAX, READ_BYTES_MAX, TURN_BYTES_MAX,
+    UNSHARED_BYTES_MAX,
 };
 use crate::network::buffers;
 use crate::network::channel::Channel;
 use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
 use crate::network::shares::{Budget, Claim, Holder, ShareExceeded};
+use crate::remoting::forwarding::{RequestForwarder, forward_alone};
+use crate::remoting::handlers::send_batch::SendBatch;
+use crate::remoting::request_dispatcher::RequestDispatcher;
+use crate::remoting::request_journal::RequestJournal;
 use crate::reply::Refusal;
 
 /// Reason why the broker closes a connection.
@@ -49,58 +48,7 @@ enum ConnectionError {
     SlowSender,
 }
 
-/// Spawns a task that serves a connection until it closes. The connection id is assigned before the task starts, so ids increase
-/// in the order in which connections are accepted.
-pub(crate) fn serve_client(context: &Arc<GroupContext>, accepted: Accepted) {
-    let Accepted { stream, peer, permit } = accepted;
-    let Some(claim) = context.process.admit_connection(peer) else { return };
-    if let Err(error) = stream.reset_unless_shut() {
-        tracing::debug!(%peer, %error, "a new connection has ended before it could be served");
-    }
-    let id = context.process.next_connection_id();
-    let context = context.clone();
-    raftmq_world::spawn(async move {
-        let opened = tokio::select! {
-            biased;
-            opened = timeout(CONNECTION_IDLE_TIMEOUT, detect_protocol(&context, stream, peer)) => opened,
-            _ = context.has_closed_connections.wait() => return,
-        };
-        match opened.unwrap_or_else(|idle| Err(idle.into())) {
-            // A broker that has begun to stop meanwhile may have closed its connections already.
-            Ok(_) if context.replica.is_stopping() => {}
-            Ok((stream, Protocol::Grpc)) => {
-                Box::pin(grpc::connection::serve(context, None, stream, peer)).await
-            }
-            Ok((mut stream, Protocol::Remoting)) => {
-                let inherited = stream.take_preserved();
-                spawn_connection(&context, stream, id, peer, (permit, claim), inherited, None);
-            }
-            Err(error) => tracing::debug!(%peer, %error, "a new connection has ended during its handshake"),
-        }
-    });
-}
-
-enum Protocol {
-    Remoting,
-    Grpc,
-}
-
-/// Performs the TLS handshake if the client begins one, and then waits for the bytes that tell its protocol.
-async fn detect_protocol(
-    context: &GroupContext,
-    stream: Stream,
-    peer: SocketAddr,
-) -> io::Result<(Stream, Protocol)> {
-    let stream = context.process.world.network.secure_accepted(stream, peer).await?;
-    // Only remoting connections outlive a process, and they go on in the middle of their bytes.
-    if stream.is_inherited() {
-        return Ok((stream, Protocol::Remoting));
-    }
-    let (stream, is_grpc) = stream.starts_with(raftmq_grpc::PREFACE_START).await?;
-    Ok((stream, if is_grpc { Protocol::Grpc } else { Protocol::Remoting }))
-}
-
-/// Like [`serve_client`], for a stream over which another member forwards the requests of one of its clients. These requests are
+/// Serves a stream over which another member forwards the requests of one of its clients. These requests are
 /// never forwarded a second time.
 pub(crate) fn serve_remote_client(
     context: &Arc<GroupContext>,
@@ -115,7 +63,7 @@ pub(crate) fn serve_remote_client(
 
 /// Spawns a task that serves a connection. `permit` counts it towards the connection limit until it closes. `inherited` is set if
 /// the connection was preserved from the previous broker process.
-fn spawn_connection(
+pub(crate) fn spawn_connection(
     context: &Arc<GroupContext>,
     stream: Stream,
     id: u64,

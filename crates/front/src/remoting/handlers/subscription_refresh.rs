@@ -20,13 +20,13 @@ use raftmq_remoting::{Command, fastjson};
 
 use crate::group::group_context::GroupContext;
 use crate::group::subscription_refreshes::EnqueueOutcome;
-use crate::handlers::call_consumer::{RUNNING_INFO_VERSION_MIN, request_to_client};
-use crate::handlers::convert::subscription_from;
-use crate::handlers::heartbeat;
-use crate::handlers::pull::{log_subscription_refusal, serve_pull};
 use crate::limits::{HEARTBEAT_BYTES_MAX, SUBSCRIPTION_REFRESH_TIMEOUT};
 use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
+use crate::remoting::handlers::call_consumer::{RUNNING_INFO_VERSION_MIN, request_to_client};
+use crate::remoting::handlers::convert::subscription_from;
+use crate::remoting::handlers::heartbeat;
+use crate::remoting::handlers::pull::{log_subscription_refusal, serve_pull};
 use crate::reply::Refusal;
 
 /// Handles a pull. The answer is appended to the channel's output now or when messages arrive, and the caller has to flush it.

@@ -19,9 +19,9 @@ use raftmq_remoting::header::SendHeader;
 use raftmq_remoting::{Command, fastjson, signature};
 use serde::de::DeserializeOwned;
 
-use crate::dispatch::requests::{Handler, ProtectedResource, RequestSpec};
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
+use crate::remoting::requests::{Handler, ProtectedResource, RequestSpec};
 use crate::reply::{Refusal, RefusalReason};
 
 /// The header fields in which requests name consumer groups. All that a request has are checked.

@@ -19,8 +19,8 @@ use raftmq_remoting::header::{
 };
 
 use crate::group::group_context::GroupContext;
-use crate::handlers::convert::{self, connection_body, subscription_data};
 use crate::limits::{REPORTED_PRODUCERS_MAX, REPORTED_QUEUES_MAX};
+use crate::remoting::handlers::convert::{self, connection_body, subscription_data};
 use crate::reply::{HandlerResult, Refusal, body, json};
 
 /// Handles request 203: returns the members and subscriptions of a consumer group.
