@@ -43,18 +43,13 @@ impl Group {
         self.inner.change_proposer.propose(change, None, Purpose::Ordinary).await
     }
 
-    /// Proposes a change that is valid in one term only: a leader of another term may have changed the state on which the change
-    /// is based.
-    pub async fn propose_in_term(&self, term: u64, change: Change) -> Result<Outcomes, ProposeError> {
-        self.propose_for(Purpose::Ordinary, term, change).await
-    }
-
     /// Proposes a change that frees disk space, so it is accepted even if the disks are full.
     pub async fn propose_freeing_space(&self, term: u64, change: Change) -> Result<Outcomes, ProposeError> {
         self.propose_for(Purpose::FreeingSpace, term, change).await
     }
 
-    /// Proposes a change that is valid in one term only. Its purpose decides whether full disks accept it.
+    /// Proposes a change that is valid in one term only, as a leader of another term may have changed the
+    /// state on which it is based. Its purpose decides whether full disks accept it.
     pub async fn propose_for(
         &self,
         purpose: Purpose,
