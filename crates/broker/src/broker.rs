@@ -22,11 +22,11 @@ use crate::group_clock::GroupClock;
 use crate::limits::{COPY_ROOM_BYTES, Limits, SUBMIT_BATCH_BYTES};
 use crate::locks::QueueLockManager;
 use crate::message_search::MessageSearch;
-use crate::offsets::PendingOffsets;
+use crate::offsets::{CommitOutcome, PendingOffsets};
 use crate::owed::Retries;
 use crate::pop::PopService;
 use crate::pull::PullService;
-use crate::queues::QueueLookup;
+use crate::queues::{QueueLookup, offset_to_commit};
 use crate::replica::Replica;
 use crate::resets::OffsetResetter;
 use crate::retention::Retention;
@@ -258,6 +258,18 @@ impl<C: Connection> Broker<C> {
             None if is_complete => Ok(false),
             None => Err(NotServing::NotReady.into()),
         }
+    }
+
+    /// Commits the offset that a consumer asks for, in either protocol.
+    pub fn commit_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        offset: u64,
+    ) -> Result<CommitOutcome, Error> {
+        let offset = offset_to_commit(self.replica.store(), topic, queue_id, offset);
+        self.offsets.commit_offset(group, topic, queue_id, offset)
     }
 
     /// Tells all parts of the broker about messages that were just dispatched to their ConsumeQueues. The store's

@@ -144,7 +144,8 @@ pub const LEASE_END_BYTES_MAX: usize = 576;
 /// A retry or dead letter may exceed the largest sent record by this much, for its topic and properties.
 pub const COPY_GROWTH_BYTES_MAX: usize = 1408;
 /// A sent record leaves this much of an entry free. So its copy fits with the end of a lease, or in a parcel.
-pub const COPY_ROOM_BYTES: usize = COPY_GROWTH_BYTES_MAX + 640;
+pub const COPY_ROOM_BYTES: usize =
+    COPY_GROWTH_BYTES_MAX + LEASE_END_BYTES_MAX + raftmq_store::FRAME_HEADER_BYTES;
 /// At most this many recalled messages wait for their due time. Each takes about 20 bytes of memory.
 pub const RECALLS_MAX: usize = 4_000_000;
 /// The broker yields to other connections after it has answered this many held pulls.

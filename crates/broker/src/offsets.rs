@@ -148,7 +148,7 @@ impl PendingOffsets {
     }
 
     /// Adds an offset to the next round of proposals, unless it is committed already.
-    pub fn commit_offset(
+    pub(crate) fn commit_offset(
         &self,
         group: &str,
         topic: &str,

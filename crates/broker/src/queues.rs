@@ -132,7 +132,7 @@ impl QueueLookup {
 
 /// Returns the offset to store for a consumer's commit. One beyond the end of a retry queue is from before
 /// the deletion of that queue, and would hide the next retries from the group's other consumers.
-pub fn offset_to_commit(store: &Store, topic: &str, queue_id: u32, offset: u64) -> u64 {
+pub(crate) fn offset_to_commit(store: &Store, topic: &str, queue_id: u32, offset: u64) -> u64 {
     if !is_retry_queue(topic) || !store.has_dispatched_all() {
         return offset;
     }

@@ -199,7 +199,8 @@ fn parse_settings<'a>(path: &Path, text: &'a str) -> Result<BTreeMap<&'a str, &'
     if format != Some(FORMAT_VERSION) {
         return Err(StoreError::Illegal(format!(
             "{} is from a data directory of format {}, but this release reads format {FORMAT_VERSION}: start the \
-             release that created the directory, and move its topics to a new group with `raftmq migrate` (docs/start/migration.md)",
+             release that created the directory, and move its topics to a new group with `raftmq migrate` \
+             (docs/start/migration.md)",
             path.display(),
             found.get("format").unwrap_or(&"nothing")
         )));

@@ -117,6 +117,13 @@ pub struct DiskState {
     pub log_bytes: u64,
 }
 
+impl DiskState {
+    /// Returns the part of the disk that other files do not take.
+    pub fn log_and_free_bytes(&self) -> u64 {
+        self.log_bytes.saturating_add(self.usage.free)
+    }
+}
+
 /// The disk space that the log has allocated, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogSpace {
@@ -204,7 +211,7 @@ impl DiskSpace {
     }
 
     pub(crate) fn keep_space_for(&self, pending_bytes: u64, segment_bytes: u64) {
-        let disk = self.state().map_or(0, |state| state.log_bytes.saturating_add(state.usage.free));
+        let disk = self.state().map_or(0, |state| state.log_and_free_bytes());
         let pending = pending_bytes.min(disk);
         let carrying = (pending.min(segment_bytes) + pending / 16).min(disk / 4);
         *self.kept.write() = KeptSpace { carrying, delivery: pending / 8 };

@@ -363,7 +363,7 @@ impl<'a> SubscriptionPlan<'a> {
         let all_bytes = (self.sources.replica.state().pops.count() * message_bytes) as u64;
         let topic_bytes = all_bytes.min(queue_bytes as u64 * u64::from(topic.read_queues));
         2 * all_bytes.min(store.log().segment_bytes()) < spare
-            && topic_bytes < disk.log_bytes.saturating_add(disk.usage.free) / 100 * IN_FLIGHT_DISK_PERCENT
+            && topic_bytes < disk.log_and_free_bytes() / 100 * IN_FLIGHT_DISK_PERCENT
     }
 
     /// Begins all queues of a topic in which the group has no offset, and returns the offset in `source`. Beginning only that

@@ -73,7 +73,7 @@ impl Census {
     pub(super) fn enforce(self, replica: &Replica, room: &WaitingRoom) {
         let store = replica.store();
         let Some(disk) = store.disk_state() else { return };
-        let own = disk.log_bytes.saturating_add(disk.usage.free);
+        let own = disk.log_and_free_bytes();
         store.keep_space_for(self.total());
         let reports = replica.group().disks().into_iter().skip(1);
         let fullest = reports.map(|report| report.used).filter(|used| *used >= TELLING_PERCENT_MIN).max();

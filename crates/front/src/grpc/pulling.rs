@@ -133,7 +133,7 @@ pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest
     let offset = u64::try_from(request.offset)
         .map_err(|_| Failure::new(Code::IllegalOffset, "the offset is below 0"))?;
     let group = call.consumer_group(name_of(&request.group)).await?;
-    if let CommitOutcome::Pending = offsets.commit_offset(&group.name, topic, queue_id, offset)? {
+    if let CommitOutcome::Pending = call.context.broker.commit_offset(&group.name, topic, queue_id, offset)? {
         offsets
             .request_flush()?
             .await

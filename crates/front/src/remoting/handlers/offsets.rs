@@ -15,7 +15,6 @@ use crate::group::group_context::GroupContext;
 use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::offsets::{CommitOutcome, initial_offset};
-use raftmq_broker::queues::offset_to_commit;
 
 /// Builds a reply that contains an offset. Offsets fit in 63 bits, so the cast is lossless.
 fn offset_reply(offset: u64) -> HandlerResult {
@@ -83,8 +82,7 @@ pub(crate) fn update_consumer_offset(
     let queue_id = context.state.topics.existing_topic(topic)?.possible_queue(header.queue_id, queues_max)?;
     let committed = u64::try_from(header.commit_offset)
         .map_err(|_| Refusal::error(format!("commitOffset[{}] is below 0", header.commit_offset)))?;
-    let committed = offset_to_commit(context.replica.store(), topic, queue_id, committed);
-    let commit_outcome = context.broker.offsets.commit_offset(group, topic, queue_id, committed)?;
+    let commit_outcome = context.broker.commit_offset(group, topic, queue_id, committed)?;
     let outcome = match commit_outcome {
         // The commit is ignored because an operator has reset the offset. As in RocketMQ, the client still gets SUCCESS, with an
         // explanatory remark.
