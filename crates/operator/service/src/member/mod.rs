@@ -90,8 +90,10 @@ impl LocalMember {
     }
 
     async fn act(&self, request: Request) -> Result<Value, Problem> {
-        // Only the leader knows for sure whether something exists.
-        self.leader_term()?;
+        // Only the leader knows for sure whether something exists. Any member knows that it lacks a key.
+        if !matches!(request, Request::PutUser(_) | Request::DeleteUser(_) | Request::ImportUsers(_)) {
+            self.leader_term()?;
+        }
         match request {
             Request::SetMember(change) => json_of(self.set_member(&change).await),
             Request::TransferLeadership(to) => json_of(self.transfer_leadership(to.node).await),
