@@ -11,6 +11,7 @@ use raftmq_raft::FeatureLevel;
 use raftmq_world::Network;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::client::{exchange, problem_of, send_request};
@@ -128,17 +129,6 @@ pub(crate) struct AdminClient<'a> {
 }
 
 impl AdminClient<'_> {
-    /// Sends a request for the selected broker group to the admin API at `addr`. Returns the HTTP status code and the body.
-    async fn send_request(
-        &self,
-        method: &str,
-        addr: &str,
-        path: &str,
-        json: &str,
-    ) -> anyhow::Result<(u16, String)> {
-        send_request(self.network, method, addr, &self.path_of_group(path), json).await
-    }
-
     /// Returns the form of `path` that is about the selected group.
     pub(crate) fn path_of_group(&self, path: &str) -> String {
         self.broker.as_deref().map(|name| format!("/brokers/{}", percent_encoded(name))).unwrap_or_default()
@@ -146,7 +136,7 @@ impl AdminClient<'_> {
     }
 
     pub(crate) async fn fetch<T: DeserializeOwned>(&self, addr: &str, path: &str) -> anyhow::Result<T> {
-        match self.send_request("GET", addr, path, "").await? {
+        match send_request(self.network, "GET", addr, &self.path_of_group(path), "").await? {
             (200, body) => {
                 serde_json::from_str(&body).with_context(|| format!("parse the answer of {addr} to {path}"))
             }
@@ -165,11 +155,7 @@ impl AdminClient<'_> {
 
     /// Returns the items of a list that has a single page.
     pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Vec<T>> {
-        #[derive(Deserialize)]
-        struct List<T> {
-            items: Vec<T>,
-        }
-        Ok(self.fetch::<List<T>>(&self.addr, path).await?.items)
+        Ok(serde_json::from_value(self.fetch::<Value>(&self.addr, path).await?["items"].take())?)
     }
 
     /// Waits until this member knows users in all its groups. A new group stores its first ones a moment after its election.
@@ -183,18 +169,10 @@ impl AdminClient<'_> {
 
     /// Returns the broker name of the selected group, or of each of the node's groups if none is selected, with a client for it.
     pub(crate) async fn groups(&self) -> anyhow::Result<Vec<(String, Self)>> {
-        #[derive(Deserialize)]
-        struct BrokerEntry {
-            broker_name: String,
-        }
+        let name_of = |broker: &Value| Some(broker["broker_name"].as_str()?.to_owned());
         let names = match &self.broker {
             Some(name) => vec![name.clone()],
-            None => self
-                .list::<BrokerEntry>("/brokers")
-                .await?
-                .into_iter()
-                .map(|entry| entry.broker_name)
-                .collect(),
+            None => self.list("/brokers").await?.iter().filter_map(name_of).collect(),
         };
         let client = |name: String| {
             (name.clone(), Self { network: self.network, addr: self.addr.clone(), broker: Some(name) })
@@ -238,12 +216,12 @@ impl AdminClient<'_> {
         &self,
         method: &str,
         path: &str,
-        json: &serde_json::Value,
+        json: &Value,
     ) -> anyhow::Result<String> {
         let (began, json) = (Instant::now(), json.to_string());
         loop {
             let (_, leader) = self.leader().await?;
-            match self.send_request(method, &leader, path, &json).await? {
+            match send_request(self.network, method, &leader, &self.path_of_group(path), &json).await? {
                 (200, body) => return Ok(body),
                 (503, _) if began.elapsed() < ELECTION_TIMEOUT => sleep(POLL_INTERVAL).await,
                 (status, body) => return Err(problem_of(&leader, status, &body).into()),
