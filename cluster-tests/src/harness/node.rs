@@ -225,6 +225,10 @@ impl Node {
         if self.flags.iter().all(|(flag, _)| flag != "--join") {
             command.arg("--found");
         }
+        // The default depends on the machine. With this, every group runs both kinds of runtime.
+        if !self.more_flags.iter().any(|flag| flag == "--threads") {
+            command.args(["--threads", if self.id.is_multiple_of(2) { "1" } else { "3" }]);
+        }
         command.args(&self.more_flags).process_group(process_group);
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
         command.spawn().with_context(|| format!("start {}", self.binary.display()))
