@@ -48,7 +48,8 @@ impl GroupId {
         Self((self.bits() | COPY_BIT).to_be_bytes())
     }
 
-    /// Returns an id that earlier releases take for a successor of this one.
+    /// Returns an id that earlier releases take for a successor of this one. Release 0.1.0 takes none for
+    /// that of an id which ends in ff: such a member is refused, but does not stop.
     pub(crate) fn successor_for_earlier_releases(mut self) -> Self {
         self.0[15] = self.0[15].wrapping_add(1);
         self

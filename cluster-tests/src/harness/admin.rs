@@ -23,6 +23,7 @@ const ANSWER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub struct GroupStatus {
     /// The node that reports this status.
     pub node_id: u64,
+    pub group_id: Option<String>,
     /// One of `leader`, `follower`, `candidate` or `learner`.
     pub role: String,
     /// The leader that this member follows, or `None` if it knows of none.

@@ -62,10 +62,10 @@ fn name_servers_keep_topic_orders_after_all_nodes_are_killed() {
 }
 
 #[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn topic_order_set_during_upgrade_reaches_all_name_servers() {
     let _shared = share_machine();
-    let dir = tempfile::tempdir().unwrap();
-    let Some(released) = released_binary(dir.path()).unwrap() else { return };
+    let released = released_binary().unwrap();
     let options = GroupOptions { binary: Some(released), ..GroupOptions::default() };
     let (mut group, upgraded) = (Group::start(&options).unwrap(), raftmq_binary().unwrap());
     group.wait_all_caught_up(TIMEOUT).unwrap();

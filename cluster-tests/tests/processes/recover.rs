@@ -72,11 +72,17 @@ fn last_member_forces_new_group_and_others_rejoin() {
 }
 
 #[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn member_of_the_last_release_stops_when_it_meets_a_recovered_group() {
     let _shared = share_machine();
-    let dir = tempfile::tempdir().unwrap();
-    let Some(released) = released_binary(dir.path()).unwrap() else { return };
-    let mut group = crate::upgrade::start_released_group(released);
+    let released = released_binary().unwrap();
+    // The release knows no id that is later than one which ends in ff.
+    let mut group = loop {
+        let mut group = crate::upgrade::start_released_group(released.clone());
+        if !group.wait_ready(TIMEOUT).unwrap().group_id.unwrap().ends_with("ff") {
+            break group;
+        }
+    };
     group.kill_all().unwrap();
     let recover = format!("recover --force-new-quorum --dir {}", group.node(1).dir().display());
     Folder::new().expect(&recover, 0, "expiry_paused");

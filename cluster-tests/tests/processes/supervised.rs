@@ -358,9 +358,10 @@ fn supervisor_restarts_broker_from_changed_link() {
 }
 
 #[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn supervisor_of_the_last_release_is_upgraded_by_its_own_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(released) = raftmq_cluster_tests::released::released_binary(dir.path()).unwrap() else { return };
+    let released = raftmq_cluster_tests::released::released_binary().unwrap();
     let link = dir.path().join("current");
     symlink(released, &link).unwrap();
     let mut node = SupervisedNode::start_supervised_by(&link, "1", spawn);

@@ -25,10 +25,10 @@ enum CorruptFile {
 }
 
 #[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn members_upgraded_one_by_one_under_load_lose_nothing() {
     let _shared = share_machine();
-    let dir = tempfile::tempdir().unwrap();
-    let Some(released) = released_binary(dir.path()).unwrap() else { return };
+    let released = released_binary().unwrap();
     let mut group = start_released_group(released);
     let workload = Workload::start(workload_options(&group)).unwrap();
     let corrupt_files = [CorruptFile::Log(2), CorruptFile::ConsumeQueue, CorruptFile::Metadata];
@@ -46,10 +46,10 @@ fn members_upgraded_one_by_one_under_load_lose_nothing() {
 }
 
 #[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn directories_of_last_release_with_corrupt_logs_open_without_loss() {
     let _shared = share_machine();
-    let dir = tempfile::tempdir().unwrap();
-    let Some(released) = released_binary(dir.path()).unwrap() else { return };
+    let released = released_binary().unwrap();
     let mut group = start_released_group(released);
     let workload = Workload::start(workload_options(&group)).unwrap();
     workload.wait_for_acks(SEVERAL_SEGMENTS_ACKS, TIMEOUT).unwrap();
@@ -66,10 +66,10 @@ fn directories_of_last_release_with_corrupt_logs_open_without_loss() {
 }
 
 #[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn rollback_works_until_the_upgrade_is_finished() {
     let _shared = share_machine();
-    let dir = tempfile::tempdir().unwrap();
-    let Some(released) = released_binary(dir.path()).unwrap() else { return };
+    let released = released_binary().unwrap();
     let (mut group, upgraded) = (start_released_group(released.clone()), raftmq_binary().unwrap());
     group.wait_feature_level(TIMEOUT).unwrap();
     let released_level = group.wait_ready(TIMEOUT).unwrap().feature_level;
@@ -105,10 +105,10 @@ fn rollback_works_until_the_upgrade_is_finished() {
 }
 
 #[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn rollback_works_after_messages_have_expired() {
     let _shared = share_machine();
-    let dir = tempfile::tempdir().unwrap();
-    let Some(released) = released_binary(dir.path()).unwrap() else { return };
+    let released = released_binary().unwrap();
     let flags = ["--retention-ms", "3000"].map(str::to_owned).to_vec();
     let (segment_size, binary) = ("256KiB".to_owned(), Some(released.clone()));
     let mut group =
