@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use raftmq_access::AddressPattern;
 use raftmq_broker::delay::{DEFAULT_LEVELS, DelayLevels};
 use raftmq_broker::dynamic_config::{self, GroupSetting};
 use raftmq_broker::setting_format::Format;
@@ -232,6 +233,10 @@ static START_SETTINGS: &[Setting] = &[
     node!("max_connections_per_address", "NUMBER", security.max_connections_per_address, |text| number(text, 0..=10_000_000)? as usize)
         .default("0")
         .means("The largest number of those connections from one IP address; 0 for any"),
+    node!("proxy_protocol_from", "LIST", security.proxy_protocol_from, |text| AddressPattern::parse_list(text)
+            .map_err(|_| "addresses such as 10.0.0.9 or 10.0.0.0/24")?).list(",")
+        .means("The proxies that may name their clients with the PROXY protocol, on all ports but `raft`. \
+                Each has to send the header on every connection, or its clients could send their own"),
     node!("flush", "sync|async", flush, |text| choice(text, [("sync", FlushMode::Sync), ("async", FlushMode::Async)])?)
         .default("sync").rocketmq("flushDiskType")
         .means("The place to which a majority of members must have written a message before it is acknowledged: the disk, or \

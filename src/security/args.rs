@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::bail;
+use raftmq_access::AddressPattern;
 use raftmq_tls::{ClientAuth, TlsFiles, TlsMode};
 
 #[derive(clap::Args, Clone, Debug)]
@@ -44,6 +45,9 @@ pub(crate) struct SecurityArgs {
     /// The largest number of connections from one IP address; 0 for any
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub(crate) max_connections_per_address: usize,
+    /// The addresses of proxies that may name their clients with the PROXY protocol
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = AddressPattern::parse)]
+    pub(crate) proxy_protocol_from: Vec<AddressPattern>,
 }
 
 /// The error says what was expected.
@@ -82,6 +86,7 @@ impl SecurityArgs {
             audit_dir: None,
             max_connections: 0,
             max_connections_per_address: 0,
+            proxy_protocol_from: Vec::new(),
         }
     }
 

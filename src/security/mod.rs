@@ -71,10 +71,14 @@ impl Security {
     /// Returns `world` with a network that encrypts the connections with these peers, and signs requests as a node.
     pub(crate) fn secured(&self, world: &World, peers: PeerKind) -> World {
         let credentials = self.access.as_ref().map(|access| access.key.node_credentials());
-        if self.certificates.is_none() && credentials.is_none() {
+        let proxies = self.args.proxy_protocol_from.clone();
+        if self.certificates.is_none() && credentials.is_none() && proxies.is_empty() {
             return world.clone();
         }
         let mut network = SecureNetwork::new(world.network.clone()).with_credentials(credentials);
+        if peers == PeerKind::Clients && !proxies.is_empty() {
+            network = network.with_proxies(move |peer| proxies.iter().any(|proxy| proxy.contains(peer)));
+        }
         if let Some(certificates) = &self.certificates {
             network = network.with_tls(certificates.clone(), self.args.tls_mode(), peers);
         }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `network` | decides which connections are encrypted, and limits handshakes |
 //! | `pending` | limits the unfinished handshakes |
+//! | `proxies` | takes the address of a client from the PROXY header, which precedes TLS |
 //! | `session` | one encrypted connection |
 //! | `certificates` | reads, checks and reloads the files |
 //! | `explain` | describes failures with their remedies |
@@ -25,6 +26,7 @@ mod explain;
 mod issuing;
 mod network;
 mod pending;
+mod proxies;
 mod session;
 #[cfg(test)]
 mod tests;

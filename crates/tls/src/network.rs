@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use crate::certificates::{Certificates, PeerKind};
 use crate::explain::{TlsError, is_about_certificate, session_error};
 use crate::pending::PendingHandshakes;
+use crate::proxies::TrustedProxies;
 use crate::session::handshake;
 
 /// Every TLS connection begins with this byte, and no message of the other protocols does.
@@ -37,6 +38,7 @@ pub struct SecureNetwork {
     tls: Option<Tls>,
     self_signed: Option<SelfSigned>,
     credentials: Option<Credentials>,
+    proxies: Option<TrustedProxies>,
 }
 
 #[derive(Debug)]
@@ -67,7 +69,13 @@ struct Handshakes {
 impl SecureNetwork {
     /// Returns a network that behaves like `below`.
     pub fn new(below: Arc<dyn Network>) -> Self {
-        Self { below, tls: None, self_signed: None, credentials: None }
+        Self { below, tls: None, self_signed: None, credentials: None, proxies: None }
+    }
+
+    /// Lets the peers for which `is_proxy` holds name their clients with the PROXY protocol.
+    #[must_use]
+    pub fn with_proxies(self, is_proxy: impl Fn(IpAddr) -> bool + Send + Sync + 'static) -> Self {
+        Self { proxies: Some(TrustedProxies(Arc::new(is_proxy))), ..self }
     }
 
     #[must_use]
@@ -180,7 +188,11 @@ impl Handshakes {
 
 impl Network for SecureNetwork {
     fn listen(&self, address: SocketAddr) -> io::Result<Listener> {
-        self.below.listen(address)
+        let listener = self.below.listen(address)?;
+        Ok(match &self.proxies {
+            Some(proxies) => proxies.in_front_of(listener),
+            None => listener,
+        })
     }
 
     fn occupant(&self, address: SocketAddr) -> Option<Occupant> {

@@ -71,6 +71,12 @@ pub trait Listen: Debug + Send + Sync {
     fn local_addr(&self) -> SocketAddr;
 }
 
+/// A layer above a listener, which decides when a connection counts as accepted and who its peer is.
+pub trait ListenerLayer: Debug + Send + Sync {
+    /// Dropping the future must lose no connection.
+    fn accept<'a>(&'a self, below: &'a Listener) -> BoxFuture<'a, io::Result<(Stream, SocketAddr)>>;
+}
+
 /// Accepts connections.
 #[derive(Debug)]
 pub struct Listener(AnyListener);
@@ -80,12 +86,18 @@ enum AnyListener {
     /// The vector holds connections to this address that an earlier process has left open; they are accepted first.
     Tcp(TcpListener, Mutex<Vec<(std::net::TcpStream, PreservedConnection)>>),
     Other(Box<dyn Listen>),
+    Layered(Box<dyn ListenerLayer>, Box<Listener>),
 }
 
 impl Listener {
     /// Wraps a listener of a simulated network.
     pub fn other(listen: Box<dyn Listen>) -> Self {
         Self(AnyListener::Other(listen))
+    }
+
+    #[must_use]
+    pub fn with_layer(self, layer: Box<dyn ListenerLayer>) -> Self {
+        Self(AnyListener::Layered(layer, Box::new(self)))
     }
 
     /// Wraps a TCP listener, and takes over the connections to its address that an earlier process has left open.
@@ -107,6 +119,7 @@ impl Listener {
                 let (stream, peer) = listener.accept().await?;
                 Ok((Stream::tcp(stream)?, as_ipv4(peer)))
             }
+            AnyListener::Layered(layer, below) => layer.accept(below).await,
             AnyListener::Other(listener) => {
                 let (socket, peer) = poll_fn(|cx| listener.poll_accept(cx)).await?;
                 Ok((Stream::other(socket), peer))
@@ -117,6 +130,7 @@ impl Listener {
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match &self.0 {
             AnyListener::Tcp(listener, _) => listener.local_addr(),
+            AnyListener::Layered(_, below) => below.local_addr(),
             AnyListener::Other(listener) => Ok(listener.local_addr()),
         }
     }
