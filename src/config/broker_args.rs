@@ -23,6 +23,7 @@ pub struct BrokerArgs {
     pub(crate) vip: bool,
     pub(crate) advertise: Option<String>,
     pub(crate) raft: SocketAddr,
+    pub(crate) raft_advertise: Option<String>,
     pub(crate) admin: SocketAddr,
     /// Further host names under which the HTTP API and the web UI answer without access control.
     pub(crate) admin_hosts: Vec<String>,
@@ -114,6 +115,7 @@ impl BrokerArgs {
             vip: false,
             advertise: None,
             raft: nowhere,
+            raft_advertise: None,
             admin: nowhere,
             admin_hosts: Vec::new(),
             described: Vec::new(),

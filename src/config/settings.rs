@@ -138,7 +138,8 @@ macro_rules! node {
 }
 
 /// Pairs of settings that exclude each other.
-pub(super) const CONFLICTS: [(&str, &str); 8] = [
+pub(super) const CONFLICTS: [(&str, &str); 9] = [
+    ("raft_advertise", "peers"),
     ("join", "peers"),
     ("join_as_learner", "peers"),
     ("join", "found"),
@@ -177,6 +178,9 @@ static START_SETTINGS: &[Setting] = &[
                 for example behind a load balancer"),
     node!("raft", "IP:PORT", raft, |text| listen_address(text)?).default("127.0.0.1:10912")
         .means("The address to listen on for the other members"),
+    node!("raft_advertise", "HOST:PORT", raft_advertise, |text| Some(values::client_address(text)?))
+        .means("With `join`: the address at which the other members reach this node. Without it, `raft`, or \
+                for a wildcard the IP address from which this host reaches them"),
     node!("admin", "IP:PORT", admin, |text| listen_address(text)?).default("127.0.0.1:8081")
         .means("The address to listen on for HTTP: the admin API, health checks and metrics"),
     node!("namesrv_listen", "IP:PORT", namesrv_listen, |text| Some(listen_address(text)?))

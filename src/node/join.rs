@@ -1,9 +1,10 @@
 //! Joins a group through the admin API of one of its members (`--join`). The node fetches the group's settings once and stores
 //! two copies in its data directory. If one copy is corrupt or lost, the other is used; if both are, the node fetches them again.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use raftmq_raft::Member;
 use raftmq_store::Identity;
 use raftmq_world::{Disk, World};
@@ -63,7 +64,7 @@ impl JoinedGroup {
 /// Returns `args`, completed with the settings of the joined group if `--join` is set.
 ///
 /// # Errors
-/// The member at the `--join` address does not answer, or `--raft` is a wildcard address, to which other nodes cannot connect.
+/// The member at the `--join` address does not answer, or this host has no route to the group.
 pub(crate) async fn joined_settings(args: &BrokerArgs, world: &World) -> anyhow::Result<BrokerArgs> {
     let Some(addr) = &args.join else { return Ok(args.clone()) };
     let joined = match read_settings(&*world.disk, &args.dir)? {
@@ -74,8 +75,8 @@ pub(crate) async fn joined_settings(args: &BrokerArgs, world: &World) -> anyhow:
             joined
         }
     };
+    let own = Member { id: args.id, raft: own_address(args, &joined, world)? };
     let others = joined.nodes.into_iter().filter(|(id, _)| *id != args.id);
-    let own = Member { id: args.id, raft: args.raft.to_string() };
     let nodes = others.map(|(id, raft)| Member { id, raft }).chain([own]).collect();
     Ok(BrokerArgs {
         cluster: joined.cluster,
@@ -85,6 +86,17 @@ pub(crate) async fn joined_settings(args: &BrokerArgs, world: &World) -> anyhow:
         peers: nodes,
         ..args.clone()
     })
+}
+
+/// Returns the address at which the other members reach this node.
+fn own_address(args: &BrokerArgs, joined: &JoinedGroup, world: &World) -> anyhow::Result<String> {
+    if let Some(address) = &args.raft_advertise {
+        return Ok(address.clone());
+    }
+    let routed = || joined.nodes.iter().find_map(|(_, address)| world.network.local_ip(address));
+    let ip = Some(args.raft.ip()).filter(|ip| !ip.is_unspecified()).or_else(routed);
+    let ip = ip.context("this host has no route to the members: check its network, or set raft_advertise")?;
+    Ok(SocketAddr::new(ip, args.raft.port()).to_string())
 }
 
 /// Reads the stored settings, or returns `None` if neither copy is usable. If only one is, both are rewritten from it.
@@ -139,12 +151,6 @@ pub async fn set_role(
 
 /// Asks the group, through the admin API at `addr`, to add this node, and returns the group's settings.
 async fn fetch_settings(args: &BrokerArgs, addr: &str, world: &World) -> anyhow::Result<JoinedGroup> {
-    if args.raft.ip().is_unspecified() {
-        bail!(
-            "the other members cannot connect to {}: set --raft to an address that they can reach",
-            args.raft
-        );
-    }
     let client = AdminClient { network: &*world.network, addr: addr.to_owned(), broker: None };
     let (cluster, _) = client.leader().await.with_context(|| format!("--join {addr}"))?;
     let role = if args.join_as_learner { "learner" } else { "voter" };
