@@ -186,7 +186,8 @@ static START_SETTINGS: &[Setting] = &[
     node!("namesrv_listen", "IP:PORT", namesrv_listen, |text| Some(listen_address(text)?))
         .means("Also run a name server in this process, on this address"),
     node!("namesrv", "LIST", namesrv, |text| Some(values::name_servers(text)?)).list(";").rocketmq("namesrvAddr")
-        .means("All name servers to register with, as `host:port;host:port`. Without it, the one of `namesrv_listen`"),
+        .means("The name servers to register with, as `host:port;host:port`. Members add each other's \
+                `namesrv_listen` by themselves"),
     node!("peers", "LIST", peers, |text| values::peers(text)?).list(",").rocketmq("dLegerPeers")
         .means("The addresses of the group's nodes for each other, as `1=host:port,2=host:port,3=host:port`. This node uses them \
                 to find the group, whose log has the actual list of members. Required unless `join` is set"),

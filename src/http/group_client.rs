@@ -1,6 +1,5 @@
 //! Lets commands query and change a group through the admin API of any member.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -72,13 +71,7 @@ impl MemberEntry {
     /// Returns the address at which the member's admin API can be reached. If it listens on all addresses of its host, that is
     /// the host at which the other members reach it.
     pub(crate) fn admin_address(&self) -> Option<String> {
-        let admin = self.admin.as_ref()?;
-        match (admin.parse::<SocketAddr>(), self.raft.rsplit_once(':')) {
-            (Ok(listen), Some((host, _))) if listen.ip().is_unspecified() => {
-                Some(format!("{host}:{}", listen.port()))
-            }
-            _ => Some(admin.clone()),
-        }
+        Some(raftmq_admin::reachable_address(self.admin.as_ref()?, &self.raft))
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
-use raftmq_admin::Admin;
+use raftmq_admin::{Admin, NodeMember};
 use raftmq_world::{Listener, World};
 use tokio::task::JoinHandle;
 
@@ -70,6 +70,7 @@ impl BoundListener {
         let segment_bytes = args.segment_size;
         let shared = |member: &Arc<Member>| {
             let config = member.config();
+            let registrant = member.clone();
             let (node_id, member) = (config.node_id, member.clone());
             let source = move || match member.running() {
                 Ok(serving) => serving.group.status(),
@@ -78,7 +79,7 @@ impl BoundListener {
             SharedState {
                 cluster: config.cluster.clone(),
                 broker_name: config.broker_name.clone(),
-                name_servers: config.namesrv.clone(),
+                name_servers: Box::new(move || registrant.name_servers()),
                 source: Box::new(source),
             }
         };

@@ -21,7 +21,7 @@ use super::view::{BrokerView, ClusterView, Page};
 pub(super) struct SharedState {
     pub(super) cluster: String,
     pub(super) broker_name: String,
-    pub(super) name_servers: Vec<String>,
+    pub(super) name_servers: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     /// The status of a stopped member includes the reason.
     pub(super) source: Box<dyn Fn() -> GroupStatus + Send + Sync>,
 }
@@ -71,7 +71,7 @@ async fn list_brokers(State(brokers): AllGroupStatesArg) -> Json<Page<BrokerView
 /// Handles `GET /cluster`: describes the broker group as this member sees it.
 async fn cluster(State(shared): GroupStateArg) -> Json<ClusterView> {
     let names = (shared.cluster.as_str(), shared.broker_name.as_str());
-    Json(ClusterView::new(names, shared.name_servers.clone(), shared.status()))
+    Json(ClusterView::new(names, (shared.name_servers)(), shared.status()))
 }
 
 /// Answers the health check of one broker group, which fails if its member on this node has stopped.

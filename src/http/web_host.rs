@@ -30,6 +30,10 @@ impl NodeMember for Member {
         self.name()
     }
 
+    fn name_servers(&self) -> Vec<String> {
+        self.server().map_or_else(|_| self.config().namesrv.clone(), |server| server.name_servers())
+    }
+
     fn server(&self) -> Result<BrokerServer, String> {
         self.running().map(|running| running.server)
     }
@@ -41,7 +45,6 @@ pub(crate) fn new_admin(members: &[Arc<Member>], args: &BrokerArgs, world: World
         world,
         cluster: args.cluster.clone(),
         node_id: args.id,
-        name_servers: first.namesrv.clone(),
         members: members.iter().map(|member| member.clone() as Arc<dyn NodeMember>).collect(),
         settings: Box::new(Catalog(args.described.clone())),
         access: first.access.clone().filter(|access| access.is_enforced),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use raftmq_admin::reachable_address;
 use raftmq_front::BrokerConfig;
 use raftmq_raft::{GroupConfig, NameLookup, Secret};
 use raftmq_store::ViewSet;
@@ -13,6 +14,7 @@ use raftmq_world::{Disk, World};
 use tokio::time::timeout;
 
 use crate::config::{BrokerArgs, ServedGroup};
+use crate::http::group_client::is_loopback;
 
 /// The subdirectory for the data of all groups except the first one.
 const GROUPS_DIR: &str = "groups";
@@ -71,6 +73,7 @@ impl MemberConfig {
             store_host: advertise.parse().unwrap_or(*listen),
             advertise,
             namesrv: args.namesrv.clone().unwrap_or_default(),
+            own_name_server: None,
             delay_levels: args.message_delay_level.clone(),
             dynamic_config: args.dynamic_config.clone(),
             initial_settings: args
@@ -139,6 +142,12 @@ impl MemberConfig {
             finishes_upgrades: args.auto_finish_upgrade,
         }
     }
+}
+
+/// Returns the address at which the other members reach a name server of this node, if they can.
+pub(crate) fn name_server_address(args: &BrokerArgs, listen: SocketAddr) -> Option<String> {
+    let own = &args.peers.iter().find(|peer| peer.id == args.id)?.raft;
+    (!listen.ip().is_loopback() || is_loopback(own)).then(|| reachable_address(&listen.to_string(), own))
 }
 
 /// Reads the secret with which members authenticate each other. It is optional if only this machine can connect to `--raft`.

@@ -23,7 +23,7 @@ use crate::http::{self, AdminServer};
 use crate::node::join;
 use crate::node::kv::GroupKv;
 use crate::node::member::{Member, MemberEnd, NodeResources, StartFailure};
-use crate::node::member_config::{MemberConfig, read_secret};
+use crate::node::member_config::{MemberConfig, name_server_address, read_secret};
 use crate::node::occupied;
 use crate::released;
 use crate::security::{Security, read_initial_users};
@@ -64,8 +64,12 @@ impl Node {
         for config in &mut configs {
             (config.broker.access, config.broker.initial_users) =
                 (security.access.clone(), initial_users.clone());
-            if let (None, Some(own)) = (&args.namesrv, &namesrv) {
-                config.broker.namesrv = vec![own.local_addr().to_string()];
+            if let Some(listen) = namesrv.as_ref().map(Namesrv::local_addr) {
+                let address = name_server_address(args, listen);
+                if args.namesrv.is_none() {
+                    config.broker.namesrv = vec![address.clone().unwrap_or_else(|| listen.to_string())];
+                }
+                config.broker.own_name_server = address;
             }
             config.resolve(&world).await;
         }

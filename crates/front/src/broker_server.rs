@@ -39,7 +39,7 @@ use crate::remoting::handlers::topic_and_group_config::{delete_named_group, dele
 use crate::remoting::handlers::transactions::TransactionReport;
 use crate::reply::Refusal;
 use crate::{
-    client_port, group::stats, grpc, leadership_transfer, limits, member_sync, name_servers::registration,
+    client_port, group::stats, grpc, leadership_transfer, limits, member_sync, name_servers::roster,
     remoting::handlers::kv_config, remoting::handlers::transactions,
 };
 
@@ -55,8 +55,8 @@ pub struct BrokerServer {
 #[derive(Default)]
 struct BackgroundTasks {
     acceptors: Vec<JoinHandle<()>>,
-    /// One task per name server. Each ends once it has unregistered this member from its name server.
-    registrations: Vec<JoinHandle<()>>,
+    /// This task ends once it has unregistered this member from all name servers.
+    registrations: Option<JoinHandle<()>>,
     /// Task that keeps the connections to the other members. It ends last, as requests that wait for a leader need
     /// those connections.
     member_sync: Option<JoinHandle<()>>,
@@ -88,7 +88,6 @@ pub fn start(
         acceptors.push(acceptor(listener));
     }
     acceptors.push(acceptor(listener));
-    let name_servers = config.namesrv.len();
     let context = Arc::new(GroupContext::new(config, group, state, views, process));
     context.replica.store().set_arrival_listener(Box::new({
         // The store outlives the broker, so its callback holds only a weak reference to the broker.
@@ -110,11 +109,7 @@ pub fn start(
         member_sync: Some(spawn(&context, member_sync::maintain_connections)),
         ..BackgroundTasks::default()
     };
-    for index in 0..name_servers {
-        tasks.registrations.push(spawn(&context, move |context| async move {
-            registration::maintain_registration(&context, index).await
-        }));
-    }
+    tasks.registrations = Some(spawn(&context, roster::maintain_registrations));
     tasks.background.push(spawn(&context, grpc::connection::turn_away_while_cut_off));
     tasks.background.extend(context.broker.tasks().into_iter().map(raftmq_world::spawn));
     tasks.background.push(spawn(&context, |context| async move {
@@ -241,6 +236,21 @@ impl BrokerServer {
             }
         };
         Ok(self.context.at_leader(deadline, |refusal: &Refusal| refusal.needs_leader, attempt).await?.body)
+    }
+
+    /// Sends an operator's query to another member. Its client address may be that of all members.
+    ///
+    /// # Errors
+    /// The member cannot be reached, or does not answer.
+    pub async fn query_member(&self, node: u64, query: Command) -> Result<Command, Refusal> {
+        let silent = || Refusal::unavailable(format!("node {node} does not answer"));
+        let mux = self.context.mux_sessions.get(node).ok_or_else(silent)?;
+        self.context.call_member(&mux, query).await.ok_or_else(silent)
+    }
+
+    /// Returns the name servers of the settings, followed by the other ones of members.
+    pub fn name_servers(&self) -> Vec<String> {
+        self.context.registration_status.addresses()
     }
 
     /// Returns the refused sends a second over the last 10 s, 1 min and 10 min, and their totals by reason.
@@ -410,7 +420,7 @@ impl BrokerServer {
     async fn unregister(&self) {
         self.context.registration_status.is_leaving.send_replace(true);
         let registrations = std::mem::take(&mut self.tasks.lock().registrations);
-        for task in registrations {
+        if let Some(task) = registrations {
             // An error means that the task panicked, which has already been reported.
             let _ = task.await;
         }

@@ -32,6 +32,9 @@ use crate::remoting::handlers::convert::consumer_data;
 use crate::reply::Refusal;
 use crate::{name_servers::name_server, remoting::connection, remoting::handlers::heartbeat};
 
+/// Request code between members: the body has the address of the sender's name server, or is empty.
+const NAME_SERVER_ANNOUNCED: i32 = 100_040;
+
 /// Keeps a connection to every other member. Runs until the task is aborted.
 pub(crate) async fn maintain_connections(context: Arc<GroupContext>) {
     let mut role = context.replica.watch_role();
@@ -43,6 +46,7 @@ pub(crate) async fn maintain_connections(context: Arc<GroupContext>) {
             let is_member = others.contains(member);
             if !is_member {
                 task.abort();
+                context.registration_status.of_members.send_if_modified(|all| all.remove(member).is_some());
             }
             is_member
         });
@@ -75,9 +79,11 @@ async fn run_mux(context: &Arc<GroupContext>, member: u64) -> io::Result<()> {
     let stream = context.replica.group().open_stream(member).await?;
     let (mux, reader) = context.process.open_mux(stream);
     let _close_on_drop = CloseOnDrop(mux.clone());
-    // Earlier releases ignore this command, without a warning only if it names a client.
+    // Earlier releases ignore these commands, without a warning only if they name a client.
     let nobody = [(CLIENT_CONNECTION_FIELD, "0"), (CLIENT_ADDRESS_FIELD, "0.0.0.0:0")];
     mux.send_oneway(&Command::request(POSITIONS_ACCEPTED, nobody.into_iter().collect()).oneway());
+    let announcement = Command::request(NAME_SERVER_ANNOUNCED, nobody.into_iter().collect()).oneway();
+    mux.send_oneway(&announcement.with_body(context.config.own_name_server.clone().unwrap_or_default()));
     // Publish the session before sending the existing client registrations. In the opposite order, a heartbeat that arrives
     // between the two steps would never reach the other member.
     context.mux_sessions.set_session(member, Some(mux.clone()));
@@ -207,6 +213,12 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
         }
         MuxEvent::Command(command) if command.code == POSITIONS_ACCEPTED => {
             mux.output.set_accepts_positions()
+        }
+        MuxEvent::Command(command) if command.code == NAME_SERVER_ANNOUNCED => {
+            context.registration_status.of_members.send_modify(|all| {
+                all.insert(member, String::from_utf8_lossy(&command.body).into_owned());
+                all.retain(|_, address| !address.is_empty());
+            });
         }
         MuxEvent::Command(command) if command.code == READ_RECORD => {
             raftmq_world::spawn(send_record(context.clone(), mux.clone(), command.with_own_memory()));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftmq_broker::state::FEATURE_LEVEL;
+use raftmq_client::{Client, ClientConfig};
 use raftmq_world::{Occupant, World};
 use tokio::time::timeout;
 
@@ -39,6 +40,8 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     };
     let members = first.members.iter().map(|member| (member.id, member.raft.clone())).collect();
     let mut findings = reachability(args, members, first.name_servers.clone(), world).await;
+    let routes = first.name_servers.iter().map(|address| missing_routes(address, &states, &as_node));
+    findings.extend(join_all(routes).await.into_iter().flatten());
     findings.extend(states.iter().flat_map(judge_member));
     let differences = group_differences(config, world).await.unwrap_or_default();
     findings.extend(differences.into_iter().map(|difference| Finding::warning("settings", difference)));
@@ -92,6 +95,15 @@ async fn reachability(
         ),
     };
     join_all(targets.map(connect)).await
+}
+
+/// Warns if a name server answers, but does not list a group that serves.
+async fn missing_routes(address: &str, states: &[ClusterResponse], world: &World) -> Option<Finding> {
+    let client = Client::new(ClientConfig { world: world.clone(), ..ClientConfig::new(address) });
+    let listed = timeout(CONNECT_TIMEOUT, client.cluster_info()).await.ok()?.ok()?.broker_addr_table;
+    let name =
+        &states.iter().find(|state| state.ready && !listed.contains_key(&state.broker_name))?.broker_name;
+    Some(Finding::warning("name server", format_args!("{address} has no routes to {name}: the log says why")))
 }
 
 fn judge_member(state: &ClusterResponse) -> Vec<Finding> {

@@ -92,7 +92,7 @@ impl TestServer {
             SharedState {
                 cluster: "C".into(),
                 broker_name: name.into(),
-                name_servers: vec!["127.0.0.1:9876".into()],
+                name_servers: Box::new(|| vec!["127.0.0.1:9876".into()]),
                 source: Box::new(source),
             }
         };

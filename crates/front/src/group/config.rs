@@ -26,6 +26,8 @@ pub struct BrokerConfig {
     pub store_host: SocketAddr,
     /// Addresses of the name servers, as `host:port`.
     pub namesrv: Vec<String>,
+    /// The `host:port` at which the other members reach the name server of this node, if it has one.
+    pub own_name_server: Option<String>,
     /// Duration of each of RocketMQ's delay levels.
     pub delay_levels: DelayLevels,
     /// Initial values of the settings that operators can change at run time.

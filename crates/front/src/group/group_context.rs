@@ -107,7 +107,7 @@ impl GroupContext {
             rebalance_notifier: RebalanceNotifier::new(process.limits.group.groups),
             subscription_refreshes: SubscriptionRefreshes::default(),
             refusal_log: RefusalLog::default(),
-            registration_status: RegistrationStatus::new(config.namesrv.len()),
+            registration_status: RegistrationStatus::new(&config.namesrv),
             other_groups: OtherGroups::default(),
             stats: Stats::default(),
             open_sends: Arc::default(),

@@ -56,6 +56,15 @@ pub(crate) struct RemoteLeader {
 }
 
 impl GroupContext {
+    /// Sends a request of this node. It is signed, as the other member checks it like that of a client.
+    pub(crate) async fn call_member(&self, mux: &Arc<MuxSession>, mut request: Command) -> Option<Command> {
+        if let Some(own) = self.process.world.network.credentials() {
+            signature::sign(&mut request, &own.access_key, own.secret_key.as_bytes());
+        }
+        let stream = mux.open_stream(self.process.next_connection_id(), self.config.store_host);
+        timeout(OWN_REQUEST_TIMEOUT, exchange(stream, &request)).await.ok()?
+    }
+
     /// Runs `attempt` with the leader, which is `None` if this member leads. Until `deadline`, it waits while
     /// there is none, and repeats an attempt whose error `needs_leader`.
     pub(crate) async fn at_leader<T, E: From<Refusal>, F: Future<Output = Result<T, E>>>(
@@ -91,18 +100,13 @@ impl RemoteLeader {
         }
     }
 
-    /// Sends a request of this node. It is signed, as the leader checks it like that of a client.
-    pub(crate) async fn call(&self, context: &GroupContext, mut request: Command) -> HandlerResult {
+    pub(crate) async fn call(&self, context: &GroupContext, request: Command) -> HandlerResult {
         // A request that is sent to a silent leader would have an unknown outcome.
         if !context.replica.group().hears_leader() {
             return Err(NotServing::NoLeader.into());
         }
-        if let Some(own) = context.process.world.network.credentials() {
-            signature::sign(&mut request, &own.access_key, own.secret_key.as_bytes());
-        }
-        let stream = self.mux.open_stream(context.process.next_connection_id(), context.config.store_host);
-        let answer = timeout(OWN_REQUEST_TIMEOUT, self.wait_for(context, exchange(stream, &request))).await;
-        let answer = answer.ok().flatten().flatten().ok_or_else(Refusal::leader_gone)?;
+        let answer = self.wait_for(context, context.call_member(&self.mux, request)).await;
+        let answer = answer.flatten().ok_or_else(Refusal::leader_gone)?;
         match answer.code {
             response::NOT_LEADER_FOR_QUEUE => Err(NotServing::NoLeader.into()),
             _ => Refusal::check(answer).map(|Command { ext, body, .. }| Reply { ext, body }),

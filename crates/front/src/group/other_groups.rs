@@ -37,21 +37,25 @@ impl OtherGroups {
     pub(crate) async fn accept_topic(
         &self,
         config: &BrokerConfig,
+        name_servers: &[String],
         network: &dyn Network,
         topic: &str,
     ) -> bool {
         let accepts = |queues: &QueueData| queues.perm & perm::WRITE != 0 && queues.write_queue_nums > 0;
-        self.queues(config, network, topic).await.is_none_or(|others| others.iter().any(accepts))
+        self.queues(config, name_servers, network, topic)
+            .await
+            .is_none_or(|others| others.iter().any(accepts))
     }
 
     /// Returns the other groups' queues of a topic; `None` if no name server knows the topic.
     pub(crate) async fn queues(
         &self,
         config: &BrokerConfig,
+        name_servers: &[String],
         network: &dyn Network,
         topic: &str,
     ) -> Option<Vec<QueueData>> {
-        let route = self.route(config, network, topic).await?;
+        let route = self.route(name_servers, network, topic).await?;
         Some(
             route
                 .queue_datas
@@ -65,7 +69,7 @@ impl OtherGroups {
     /// Returns the route of a topic, with this group too; `None` if no name server knows the topic.
     pub(crate) async fn route(
         &self,
-        config: &BrokerConfig,
+        name_servers: &[String],
         network: &dyn Network,
         topic: &str,
     ) -> Option<Arc<TopicRouteData>> {
@@ -75,7 +79,7 @@ impl OtherGroups {
         {
             return route.clone();
         }
-        let route = query_name_servers(config, network, topic).await;
+        let route = query_name_servers(name_servers, network, topic).await;
         if answers.len() >= TOPICS_MAX {
             answers.clear();
         }
@@ -89,14 +93,14 @@ impl OtherGroups {
 
 /// Asks all name servers in parallel for the route of `topic`, and returns the first successful answer.
 async fn query_name_servers(
-    config: &BrokerConfig,
+    name_servers: &[String],
     network: &dyn Network,
     topic: &str,
 ) -> Option<Arc<TopicRouteData>> {
-    if config.namesrv.is_empty() {
+    if name_servers.is_empty() {
         return Some(Arc::default());
     }
-    let queries = config.namesrv.iter().map(|server| Box::pin(query_route(network, server, topic)));
+    let queries = name_servers.iter().map(|server| Box::pin(query_route(network, server, topic)));
     select_ok(queries).await.ok().map(|(route, _)| route)
 }
 

@@ -1,5 +1,8 @@
 //! Tracks this broker's registration with the name servers: which version of the topic table each of them has received.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use raftmq_raft::{Role, RoleState};
 use raftmq_remoting::body::DataVersion;
@@ -19,9 +22,22 @@ pub(crate) struct NameServerStatus {
     pub(crate) is_warned: bool,
 }
 
+pub(crate) struct KnownNameServer {
+    pub(crate) address: String,
+    pub(crate) status: watch::Sender<NameServerStatus>,
+}
+
+impl KnownNameServer {
+    pub(crate) fn new(address: &str) -> Arc<Self> {
+        Arc::new(Self { address: address.to_owned(), status: watch::Sender::default() })
+    }
+}
+
 pub(crate) struct RegistrationStatus {
-    /// State of the registration at each name server, in the order of the configuration.
-    pub(crate) name_servers: Vec<watch::Sender<NameServerStatus>>,
+    /// The name servers of the settings, followed by the other ones of members.
+    pub(crate) name_servers: Mutex<Vec<Arc<KnownNameServer>>>,
+    /// The address of each member's name server, by node id.
+    pub(crate) of_members: watch::Sender<BTreeMap<u64, String>>,
     /// Set to true to tell the registration tasks to unregister this member.
     pub(crate) is_leaving: watch::Sender<bool>,
     data_version: Mutex<DataVersionCache>,
@@ -35,23 +51,28 @@ struct DataVersionCache {
 }
 
 impl RegistrationStatus {
-    pub(crate) fn new(name_servers: usize) -> Self {
+    pub(crate) fn new(name_servers: &[String]) -> Self {
         Self {
-            name_servers: (0..name_servers).map(|_| watch::Sender::default()).collect(),
+            name_servers: Mutex::new(name_servers.iter().map(|own| KnownNameServer::new(own)).collect()),
+            of_members: watch::Sender::default(),
             is_leaving: watch::Sender::default(),
             data_version: Mutex::default(),
         }
     }
 
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.name_servers.lock().iter().map(|known| known.address.clone()).collect()
+    }
+
     /// Waits until this version of the topic table is registered with every name server that is not failing. An unresponsive name
     /// server delays callers only until the first attempt to register fails.
     pub(crate) async fn wait_for_topics_version(&self, version: u64) {
-        let all_registered =
-            futures_util::future::join_all(self.name_servers.iter().map(|name_server| async {
-                let mut status = name_server.subscribe();
-                // The sender of the status lives as long as `self`, so the wait cannot fail.
-                let _ = status.wait_for(|status| status.topics_version >= version || status.is_failing).await;
-            }));
+        let name_servers = self.name_servers.lock().clone();
+        let all_registered = futures_util::future::join_all(name_servers.iter().map(|name_server| async {
+            let mut status = name_server.status.subscribe();
+            // The sender of the status lives as long as `self`, so the wait cannot fail.
+            let _ = status.wait_for(|status| status.topics_version >= version || status.is_failing).await;
+        }));
         if timeout(NAME_SERVER_TIMEOUT + REGISTRATION_RETRY_DELAY, all_registered).await.is_err() {
             tracing::warn!(version, "not every name server knows the changed topics in time");
         }

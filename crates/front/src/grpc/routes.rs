@@ -94,7 +94,7 @@ async fn brokers_of(
     }
     let route = context
         .other_groups
-        .route(&context.config, &*context.process.world.network, name)
+        .route(&context.registration_status.addresses(), &*context.process.world.network, name)
         .await
         .unwrap_or_default();
     let mut counts: BTreeMap<_, _> =

@@ -474,7 +474,7 @@ pub(crate) fn forward_registration(
         (context.clone(), mux.clone(), register.opaque, register.with_own_memory());
     tokio::spawn(async move {
         let request_head = register.without_content();
-        let answer = if context.config.namesrv.contains(&address) {
+        let answer = if context.registration_status.addresses().contains(&address) {
             let answer = context.process.peers.call(&address, register, NAME_SERVER_TIMEOUT).await;
             answer.map_err(|error| error.to_string())
         } else {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::group::group_context::GroupContext;
 use crate::group::leader::LeaderReachability;
-use crate::group::registration_status::NameServerStatus;
+use crate::group::registration_status::{KnownNameServer, NameServerStatus};
 use crate::limits::{REGISTRATION_INTERVAL, REGISTRATION_RETRY_DELAY};
 use crate::name_servers::name_guard::NameGuard;
 use crate::name_servers::name_server::{NameServer, RegistrationSession};
@@ -25,9 +25,9 @@ use crate::name_servers::peer::PeerError;
 /// which may not have started yet.
 const START_GRACE_MS: u64 = 10_000;
 
-/// Keeps this member registered at the name server `config.namesrv[index]`, and unregisters it once `is_leaving` is set.
-pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) {
-    let name_server = NameServer { context, address: &context.config.namesrv[index] };
+/// Keeps this member registered at a name server, and unregisters it once `is_leaving` is set.
+pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownNameServer) {
+    let name_server = NameServer { context, address: &known.address };
     let mut role = context.replica.watch_role();
     let mut topics = context.state.topics.subscribe();
     let mut settings = context.state.config_overrides.subscribe();
@@ -61,7 +61,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) 
                 let was_asked = session.is_some() || is_cut_off;
                 record_outcome(
                     context,
-                    index,
+                    known,
                     NameServerStatus { topics_version: version, ..NameServerStatus::default() },
                     was_asked,
                 );
@@ -78,7 +78,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) 
                 );
                 record_outcome(
                     context,
-                    index,
+                    known,
                     NameServerStatus { is_failing: true, ..NameServerStatus::default() },
                     !matches!(error, PeerError::NameTaken(_)),
                 );
@@ -105,7 +105,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, index: usize) 
     // Mark the name server as failing, so that topic changes stop waiting for their registration there.
     record_outcome(
         context,
-        index,
+        known,
         NameServerStatus { is_failing: true, ..NameServerStatus::default() },
         false,
     );
@@ -153,12 +153,17 @@ async fn register(
 
 /// Records the result of an attempt to register, and logs when the name server stops or resumes answering. One that has never
 /// answered gets `START_GRACE_MS` to start. If no request was sent (`was_asked` is false), the warning state stays the same.
-fn record_outcome(context: &GroupContext, index: usize, mut status: NameServerStatus, was_asked: bool) {
-    let before = *context.registration_status.name_servers[index].borrow();
+fn record_outcome(
+    context: &GroupContext,
+    known: &KnownNameServer,
+    mut status: NameServerStatus,
+    was_asked: bool,
+) {
+    let before = *known.status.borrow();
     let is_patient = before.topics_version == 0 && context.process.uptime_ms() < START_GRACE_MS;
     status.is_warned = is_silent(before, status, was_asked, is_patient);
-    context.registration_status.name_servers[index].send_replace(status);
-    let name_server = &context.config.namesrv[index];
+    known.status.send_replace(status);
+    let name_server = &known.address;
     match (before.is_warned, status.is_warned) {
         (false, true) => {
             tracing::warn!(

@@ -242,6 +242,7 @@ fn broker_config(group: &Group) -> BrokerConfig {
         advertise: client.clone(),
         store_host: address,
         namesrv: Vec::new(),
+        own_name_server: None,
         delay_levels: DelayLevels::default(),
         dynamic_config: DynamicConfig::default(),
         initial_settings: Vec::new(),

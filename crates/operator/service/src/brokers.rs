@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::{BoxFuture, join_all, select_ok};
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_front::BrokerServer;
@@ -42,6 +42,16 @@ pub(crate) struct Directory {
     pub(crate) addresses: BTreeMap<String, Vec<String>>,
     /// False if no name server has answered.
     pub(crate) is_complete: bool,
+    /// Each pair has a name server, and a broker that it does not list.
+    pub(crate) gaps: Vec<(String, String)>,
+}
+
+/// A member on another node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RemoteMember {
+    pub(crate) address: String,
+    /// Its broker and its node, if it shares its address and this node has a member of that broker.
+    pub(crate) behind_address: Option<(String, u64)>,
 }
 
 impl Directory {
@@ -88,18 +98,25 @@ impl Brokers {
             let address = address.clone();
             async move { self.name_servers.poll(&address, patience, request).await }
         };
-        let ask_all =
-            |patience| join_all(node.name_servers.iter().map(move |address| ask(address, patience)));
+        let name_servers = node.name_servers();
+        let ask_all = |patience| join_all(name_servers.iter().map(move |address| ask(address, patience)));
         let mut polled = ask_all(NAME_SERVER_PATIENCE).await;
         if is_worth_waiting(&polled, is_for_action) {
             polled = ask_all(FIRST_ANSWER_PATIENCE).await;
         }
-        let answers: Vec<_> = polled.into_iter().filter_map(Polled::answer).collect();
+        let answered =
+            name_servers.iter().zip(polled).filter_map(|(at, polled)| Some((at, polled.answer()?)));
+        let answers: BTreeMap<_, _> = answered.collect();
         let mut registered: BTreeMap<_, BTreeSet<_>> =
             node.members.iter().map(|member| (member.broker_name(), BTreeSet::new())).collect();
-        let brokers = answers.iter().flat_map(|answer| answer.broker_addr_table.values());
+        let brokers = answers.values().flat_map(|answer| answer.broker_addr_table.values());
         for broker in brokers.filter(|broker| broker.cluster == node.cluster) {
             registered.entry(&broker.broker_name).or_default().extend(&broker.broker_addrs);
+        }
+        let mut gaps = Vec::new();
+        for (address, answer) in &answers {
+            let missing = registered.keys().filter(|name| !answer.broker_addr_table.contains_key(**name));
+            gaps.extend(missing.map(|name| ((*address).clone(), (*name).to_owned())));
         }
         let distinct = |members: BTreeSet<(_, &String)>| {
             let mut seen = BTreeSet::new();
@@ -114,7 +131,8 @@ impl Brokers {
                 .into_iter()
                 .map(|(name, members)| (name.to_owned(), distinct(members)))
                 .collect(),
-            is_complete: !answers.is_empty() || node.name_servers.is_empty(),
+            is_complete: !answers.is_empty() || name_servers.is_empty(),
+            gaps,
         }
     }
 
@@ -147,12 +165,26 @@ impl Brokers {
         select_ok(queries).await?.0.result
     }
 
-    /// Executes a query on the member at an address.
-    pub(crate) fn query_at(
+    pub(crate) fn query_member(
         &self,
-        address: &str,
+        member: &RemoteMember,
         query: &Call,
-    ) -> impl Future<Output = Result<Answer, Problem>> + use<> {
+    ) -> BoxFuture<'static, Result<Answer, Problem>> {
+        let own = member
+            .behind_address
+            .as_ref()
+            .and_then(|(broker, node)| Some((self.members.running(broker)?, *node)));
+        let Some((own, node)) = own else { return Box::pin(self.query_at(&member.address, query)) };
+        let command = query.to_command();
+        Box::pin(async move {
+            let answer = own.server.query_member(node, command).await;
+            let answer = answer.map_err(|refusal| ProblemKind::Unavailable.with(refusal))?;
+            Answer::from_command(&format!("node {node}"), answer)
+        })
+    }
+
+    /// Executes a query on the member at an address.
+    fn query_at(&self, address: &str, query: &Call) -> impl Future<Output = Result<Answer, Problem>> + use<> {
         let (pool, address, command) = (self.pool.clone(), address.to_owned(), query.to_command());
         async move {
             let answer =

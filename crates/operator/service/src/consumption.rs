@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::call::Call;
 use crate::fan_out::FanOut;
 use crate::merge::{Merge, combined};
-use crate::overview::other_addresses;
+use crate::overview::other_members;
 
 /// An answer waits this long for the serving member, and otherwise calls its figures unknown.
 const PATIENCE: Duration = Duration::from_millis(150);
@@ -30,8 +30,8 @@ pub(crate) async fn group(fan_out: &FanOut<'_>, get: &GetGroup, now_ms: i64) -> 
 
 async fn add_pulls(fan_out: &FanOut<'_>, call: &Call, broker: &str, part: &mut Group) {
     let mut queries = Vec::new();
-    for address in other_addresses(fan_out, broker) {
-        let answer = fan_out.brokers.query_at(&address, call);
+    for member in other_members(fan_out, broker) {
+        let answer = fan_out.brokers.query_member(&member, call);
         queries.push(Box::pin(async move {
             let result = answer.await.and_then(|answer| answer.result).ok();
             let group = result.and_then(|group| serde_json::from_value::<Group>(group).ok());

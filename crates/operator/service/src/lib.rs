@@ -38,5 +38,5 @@ mod turns;
 mod vanished;
 
 pub use cluster::Admin;
-pub use node::{NodeMember, NodeParts, SettingCatalog};
+pub use node::{NodeMember, NodeParts, SettingCatalog, reachable_address};
 pub use permissions::Caller;

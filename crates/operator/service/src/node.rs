@@ -1,5 +1,6 @@
 //! The parts of this process that operations use.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use raftmq_access::AccessControl;
@@ -12,7 +13,6 @@ pub struct NodeParts {
     pub world: World,
     pub cluster: String,
     pub node_id: u64,
-    pub name_servers: Vec<String>,
     pub members: Vec<Arc<dyn NodeMember>>,
     pub settings: Box<dyn SettingCatalog>,
     /// `None` unless access control is enforced.
@@ -21,9 +21,25 @@ pub struct NodeParts {
     pub exposure: Option<String>,
 }
 
+impl NodeParts {
+    pub(crate) fn name_servers(&self) -> Vec<String> {
+        self.members.first().map(|member| member.name_servers()).unwrap_or_default()
+    }
+}
+
+/// Returns the address of a node's port. A wildcard is replaced by the host at which members reach the node.
+pub fn reachable_address(listen: &str, raft: &str) -> String {
+    match (listen.parse::<SocketAddr>(), raft.rsplit_once(':')) {
+        (Ok(listen), Some((host, _))) if listen.ip().is_unspecified() => format!("{host}:{}", listen.port()),
+        _ => listen.to_owned(),
+    }
+}
+
 /// This node's member of one broker, which may stop and start again.
 pub trait NodeMember: Send + Sync {
     fn broker_name(&self) -> &str;
+
+    fn name_servers(&self) -> Vec<String>;
 
     /// # Errors
     /// The member does not run, for this reason.

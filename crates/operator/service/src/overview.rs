@@ -9,6 +9,7 @@ use futures_util::future::{join, join_all};
 use raftmq_api::*;
 use tokio::time::timeout;
 
+use crate::brokers::RemoteMember;
 use crate::call::{Call, MemberReport};
 use crate::fan_out::FanOut;
 use crate::findings;
@@ -36,14 +37,14 @@ impl Reports {
     }
 
     async fn of_broker(&self, fan_out: &FanOut<'_>, name: &str) -> BrokerReports {
-        let ask = async |address: String| {
-            let answer = fan_out.brokers.query_at(&address, &Call::Report);
+        let ask = async |member: RemoteMember| {
+            let answer = fan_out.brokers.query_member(&member, &Call::Report);
             let request = async move { serde_json::from_value(answer.await.ok()?.result.ok()?).ok() };
-            (self.0.poll(&address, PATIENCE, request).await, address)
+            (self.0.poll(&format!("{member:?}"), PATIENCE, request).await, member.address)
         };
         let own = fan_out.brokers.members.running(name).map(|member| Arc::new(member.report()));
         let mut all = BrokerReports { name: name.to_owned(), reports: Vec::from_iter(own), late: Vec::new() };
-        for (polled, address) in join_all(other_addresses(fan_out, name).into_iter().map(ask)).await {
+        for (polled, address) in join_all(other_members(fan_out, name).into_iter().map(ask)).await {
             match polled {
                 // Members may share an address, and another broker may have taken one over.
                 Polled::Answered(report)
@@ -93,6 +94,7 @@ impl Reports {
         let mut findings = findings::of_node(node);
         findings.extend(findings::of_brokers(brokers.iter().zip(reports.iter().map(|all| &all.reports[..]))));
         findings.extend(findings::of_groups(groups, now_ms));
+        findings.extend(findings::of_name_servers(&fan_out.directory.gaps, &brokers));
         findings.sort_by_key(|finding| finding.severity);
         let history = reports.iter().flat_map(BrokerReports::history);
         Overview {
@@ -123,10 +125,13 @@ impl Reports {
         let own =
             node.members.iter().find_map(|member| fan_out.brokers.members.running(member.broker_name()));
         let own = join_all(own.map(|member| member.execute(call.clone())));
-        let ask = async |address: String| {
-            let answer =
-                timeout(PATIENCE, fan_out.brokers.query_at(&address, &call)).await.ok().and_then(Result::ok);
+        let ask = async |member: RemoteMember| {
+            let answer = timeout(PATIENCE, fan_out.brokers.query_member(&member, &call))
+                .await
+                .ok()
+                .and_then(Result::ok);
             if answer.is_none() {
+                let address = member.address;
                 fan_out.warn(format!(
                     "The member at {address} has not answered, so the entries of its node may be missing."
                 ));
@@ -134,7 +139,7 @@ impl Reports {
             answer
         };
         let addresses: BTreeSet<_> =
-            fan_out.directory.addresses.keys().flat_map(|name| other_addresses(fan_out, name)).collect();
+            fan_out.directory.addresses.keys().flat_map(|name| other_members(fan_out, name)).collect();
         let (own, others) = join(own, join_all(addresses.into_iter().map(ask))).await;
         let answers = own.into_iter().chain(others.into_iter().flatten());
         let logs =
@@ -147,17 +152,19 @@ impl Reports {
     }
 }
 
-/// Returns the client addresses of a broker's members on other nodes.
-pub(crate) fn other_addresses(fan_out: &FanOut<'_>, broker: &str) -> BTreeSet<String> {
-    match fan_out.brokers.members.running(broker).map(|member| member.status()) {
-        Some(own) => own
-            .members
-            .into_iter()
-            .filter(|member| member.id != own.node_id)
-            .filter_map(|member| member.client)
-            .collect(),
-        None => fan_out.directory.addresses.get(broker).into_iter().flatten().cloned().collect(),
-    }
+/// Returns a broker's members on other nodes.
+pub(crate) fn other_members(fan_out: &FanOut<'_>, broker: &str) -> BTreeSet<RemoteMember> {
+    let Some(own) = fan_out.brokers.members.running(broker).map(|member| member.status()) else {
+        let addresses = fan_out.directory.addresses.get(broker).into_iter().flatten().cloned();
+        return addresses.map(|address| RemoteMember { address, behind_address: None }).collect();
+    };
+    let others = own.members.iter().filter(|member| member.id != own.node_id).filter_map(|member| {
+        let is_shared =
+            own.members.iter().any(|other| other.id != member.id && other.client == member.client);
+        let behind_address = is_shared.then(|| (broker.to_owned(), member.id));
+        Some(RemoteMember { address: member.client.clone()?, behind_address })
+    });
+    others.collect()
 }
 
 fn total<'a>(rates: impl IntoIterator<Item = &'a Throughput>, time_ms: i64) -> Throughput {

@@ -1,9 +1,8 @@
 //! Sends operators' messages with the ordinary producer, so that they take the same path as all others.
 
-use std::sync::OnceLock;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use raftmq_api::text::quoted;
 use raftmq_api::time::parse_duration;
 use raftmq_api::{GetTopic, Problem, ProblemKind, SendMessage, Sent, Topic, TopicPermission};
@@ -12,14 +11,23 @@ use raftmq_remoting::codes::response;
 
 use crate::call::Call;
 use crate::fan_out::FanOut;
+use crate::node::NodeParts;
 
 const PRODUCER_GROUP: &str = "raftmq-admin";
 
-/// The client is created by the first message.
+/// The client is created by the first message, and again when its name servers have changed.
 #[derive(Default)]
-pub(crate) struct Sender(OnceLock<Client>);
+pub(crate) struct Sender(Mutex<Option<(Vec<String>, Client)>>);
 
 impl Sender {
+    fn client(&self, node: &NodeParts) -> Client {
+        let name_servers = node.name_servers();
+        let config = ClientConfig { world: node.world.clone(), ..ClientConfig::new(&name_servers.join(";")) };
+        let mut last = self.0.lock();
+        last.take_if(|(used, _)| *used != name_servers);
+        last.get_or_insert_with(|| (name_servers, Client::new(config))).1.clone()
+    }
+
     pub(crate) async fn send(&self, fan_out: &FanOut<'_>, send: &SendMessage) -> Result<Sent, Problem> {
         let message = message_of(send)?;
         // A misspelt name must not create a topic.
@@ -31,10 +39,7 @@ impl Sender {
                 ProblemKind::Refused.with("the topic's permission does not allow writing: change it first")
             );
         }
-        let node = &fan_out.brokers.members.node;
-        let config =
-            || ClientConfig { world: node.world.clone(), ..ClientConfig::new(&node.name_servers.join(";")) };
-        let producer = Producer::new(self.0.get_or_init(|| Client::new(config())).clone(), PRODUCER_GROUP);
+        let producer = Producer::new(self.client(&fan_out.brokers.members.node), PRODUCER_GROUP);
         let sent = producer
             .map_err(|error| ProblemKind::Failed.with(error))?
             .send(&message)

@@ -147,7 +147,8 @@ impl ForwardQueue {
         let queries = async {
             for (number, topic) in &due {
                 let network = &*context.process.world.network;
-                if !context.other_groups.accept_topic(&context.config, network, topic).await {
+                let name_servers = context.registration_status.addresses();
+                if !context.other_groups.accept_topic(&context.config, &name_servers, network, topic).await {
                     extended.insert(*number);
                 }
             }

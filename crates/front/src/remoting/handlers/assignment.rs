@@ -40,7 +40,15 @@ pub(crate) async fn query_assignment(context: Arc<GroupContext>, command: Comman
 
 /// Returns the sorted queues of a topic on all brokers; `None` if there are none, or no name server answers.
 async fn readable_queues(context: &GroupContext, topic: &str) -> Option<Vec<MessageQueue>> {
-    let others = context.other_groups.queues(&context.config, &*context.process.world.network, topic).await?;
+    let others = context
+        .other_groups
+        .queues(
+            &context.config,
+            &context.registration_status.addresses(),
+            &*context.process.world.network,
+            topic,
+        )
+        .await?;
     let readable = others.iter().filter(|queues| queues.perm & perm::READ != 0);
     let mut counts: BTreeMap<_, _> =
         readable.map(|queues| (&queues.broker_name, queues.read_queue_nums)).collect();

@@ -66,7 +66,7 @@ fn all_settings(context: &GroupContext) -> BTreeMap<&'static str, String> {
         ("listenPort", config.listen.port().to_string()),
         ("mappedFileSizeCommitLog", group.segment_bytes.to_string()),
         ("messageDelayLevel", config.delay_levels.to_string()),
-        ("namesrvAddr", config.namesrv.join(";")),
+        ("namesrvAddr", context.registration_status.addresses().join(";")),
         ("raftElectionTimeoutMs", format!("{election_min}-{election_max}")),
         ("raftHeartbeatMs", group.heartbeat_ms.to_string()),
         ("raftNodeId", config.node_id.to_string()),

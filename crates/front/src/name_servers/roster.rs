@@ -1,0 +1,74 @@
+//! Decides at which name servers this member registers: those of its settings, and those of all members. So
+//! the name server of a new host gets routes although no other host's settings name it.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use raftmq_world::in_current_scope;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
+
+use crate::group::group_context::GroupContext;
+use crate::group::registration_status::KnownNameServer;
+use crate::limits::NAME_SERVER_TIMEOUT;
+use crate::name_servers::registration::maintain_registration;
+
+/// Runs a task for each name server. Returns once this member is leaving and has unregistered everywhere.
+pub(crate) async fn maintain_registrations(context: Arc<GroupContext>) {
+    let status = &context.registration_status;
+    let mut tasks = JoinSet::new();
+    let mut register = |known: Arc<KnownNameServer>| {
+        let context = context.clone();
+        tasks.spawn(in_current_scope(async move { maintain_registration(&context, &known).await }))
+    };
+    let configured = status.name_servers.lock().clone();
+    for known in &configured {
+        register(known.clone());
+    }
+    let follow_members = async {
+        let mut of_members = status.of_members.subscribe();
+        let mut learned: Vec<(Arc<KnownNameServer>, AbortHandle)> = Vec::new();
+        loop {
+            let mut announced: BTreeSet<_> = of_members.borrow_and_update().values().cloned().collect();
+            announced.extend(context.config.own_name_server.clone());
+            let mut wanted = without_configured(&context, announced).await;
+            learned
+                .extract_if(.., |(known, _)| !wanted.remove(&known.address))
+                .for_each(|(_, task)| task.abort());
+            for known in wanted.iter().map(|address| KnownNameServer::new(address)) {
+                tracing::info!(name_server = known.address, "registering at the name server of a member too");
+                learned.push((known.clone(), register(known)));
+            }
+            let all = configured.iter().chain(learned.iter().map(|(known, _)| known));
+            *status.name_servers.lock() = all.cloned().collect();
+            // The sender lives as long as the context.
+            let _ = of_members.changed().await;
+        }
+    };
+    let mut is_leaving = status.is_leaving.subscribe();
+    tokio::select! {
+        biased;
+        _ = is_leaving.wait_for(|leaves| *leaves) => {}
+        () = follow_members => {}
+    }
+    while tasks.join_next().await.is_some() {}
+}
+
+/// Leaves out the name servers that the settings list, also under another name.
+async fn without_configured(context: &GroupContext, mut announced: BTreeSet<String>) -> BTreeSet<String> {
+    announced.retain(|address| !context.config.namesrv.contains(address));
+    if announced.is_empty() {
+        return announced;
+    }
+    let configured = join_all(context.config.namesrv.iter().map(|address| resolve(context, address))).await;
+    let resolved = join_all(announced.iter().map(|address| resolve(context, address))).await;
+    let others =
+        announced.into_iter().zip(resolved).filter(|(_, at)| at.is_none() || !configured.contains(at));
+    others.map(|(address, _)| address).collect()
+}
+
+async fn resolve(context: &GroupContext, address: &str) -> Option<SocketAddr> {
+    timeout(NAME_SERVER_TIMEOUT, context.process.world.network.resolve(address)).await.ok()?.ok()
+}
