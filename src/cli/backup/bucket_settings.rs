@@ -12,6 +12,15 @@ const LOGINS: [&[&str]; 5] = [
     &["AWS_METADATA_ENDPOINT"],
 ];
 
+fn endpoint_of(variable: impl Fn(&str) -> Option<String>) -> String {
+    variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT")).unwrap_or_default()
+}
+
+/// Other logins than keys ask further servers, which may use TLS.
+pub(super) fn uses_only_plain_text(variable: impl Fn(&str) -> Option<String>) -> bool {
+    endpoint_of(&variable).starts_with("http://") && variable("AWS_ACCESS_KEY_ID").is_some()
+}
+
 /// Fails unless the first login that has any variable is complete, and plain text is used only on request.
 pub(super) fn check_bucket_settings(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<()> {
     let login = LOGINS.iter().find(|names| names.iter().any(|name| variable(name).is_some())).context(
@@ -23,7 +32,7 @@ pub(super) fn check_bucket_settings(variable: impl Fn(&str) -> Option<String>) -
         let all = login.join(" and ");
         bail!("the login for the bucket lacks {missing}: set it, or unset {all} to use another login");
     }
-    let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT")).unwrap_or_default();
+    let endpoint = endpoint_of(&variable);
     ensure!(
         !endpoint.starts_with("http://") || variable("AWS_ALLOW_HTTP").is_some_and(|value| value != "false"),
         "{endpoint} does not encrypt the messages: use https, or set AWS_ALLOW_HTTP=true"

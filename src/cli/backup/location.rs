@@ -15,7 +15,7 @@ use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
 use raftmq_api::text::quoted;
 
-use super::bucket_settings::check_bucket_settings;
+use super::bucket_settings::{check_bucket_settings, uses_only_plain_text};
 use crate::config::values::is_plain_name;
 use crate::node::private_data::restrict;
 
@@ -128,13 +128,20 @@ impl Location {
 fn open_bucket(bucket: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
     ensure!(is_plain_name(bucket), "{} is no name of a bucket: expected s3://BUCKET/PREFIX", quoted(bucket));
     let builder = AmazonS3Builder::from_env();
-    check_bucket_settings(|name| builder.get_config_value(&name.to_ascii_lowercase().parse().ok()?))?;
+    let variable = |name: &str| builder.get_config_value(&name.to_ascii_lowercase().parse().ok()?);
+    check_bucket_settings(variable)?;
     raftmq_tls::install_default_provider();
+    let builder = if uses_only_plain_text(variable) {
+        // The client would refuse to start on a system without certificates of authorities.
+        builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true")
+    } else {
+        builder
+    };
     let builder = builder
         .with_bucket_name(bucket)
         .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT)
         // Some services lack the request that deletes several files.
         .with_disable_bulk_delete(true)
         .with_retry(RetryConfig { retry_timeout: RETRY_TIME, ..RetryConfig::default() });
-    Ok(Arc::new(builder.build().context("use the variables AWS_...")?))
+    Ok(Arc::new(builder.build().context("use the variables AWS_... and the package ca-certificates")?))
 }
