@@ -6,6 +6,7 @@
 //! | `service` | one call, from its headers to its response |
 //! | `input` | limits on the requests that are arriving |
 //! | `output` | the body of a response |
+//! | `health` | gRPC's health checks |
 //! | `methods` | table of all methods, with their rights and handlers |
 //! | `authorization` | checks who makes a call, and whether it may |
 //! | `forwarding` | calls that only the leader can serve |
@@ -23,6 +24,7 @@ pub(crate) mod clients;
 pub(crate) mod connection;
 mod failure;
 pub(crate) mod forwarding;
+mod health;
 mod input;
 mod methods;
 mod output;

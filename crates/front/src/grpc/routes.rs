@@ -5,6 +5,7 @@
 //! and a client that loses a member connects to the next one without asking.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 
 use raftmq_broker::state::{MessageType, Topic};
 use raftmq_grpc::pb::{self, Code, Endpoints, Permission};
@@ -138,6 +139,16 @@ async fn brokers_of(
 /// listed, as they may be at another site.
 fn own_endpoints(call: &Call, configured: Option<&Endpoints>) -> Endpoints {
     let (group, config) = (call.context.replica.group(), &call.context.config);
+    let is_mapped = |configured: &&Endpoints| {
+        let nodes = group.other_nodes().into_iter().chain([config.node_id]);
+        let members = nodes.filter_map(|node| group.member_info(node));
+        let known: Vec<_> = members.flat_map(|member| [member.client, member.admin, member.raft]).collect();
+        configured.is_portable()
+            && is_behind_mapping(configured, &Endpoints::of(known.iter().map(String::as_str)))
+    };
+    if let Some(mapped) = configured.filter(is_mapped) {
+        return mapped.clone();
+    }
     let address_of = |node| {
         if node == config.node_id {
             Some(config.advertise.clone())
@@ -155,6 +166,20 @@ fn own_endpoints(call: &Call, configured: Option<&Endpoints>) -> Endpoints {
         configured.is_portable() && (members.len() == 1 || hosts(configured) != hosts(&own))
     };
     list_of(call, &members).or_else(|| configured.filter(is_usable).cloned()).unwrap_or(own)
+}
+
+/// Returns true if a client has come through a mapped port or a balancer, so that the members' own addresses
+/// may be out of its reach. A host name is not resolved, as it is the client's text; its port decides.
+fn is_behind_mapping(configured: &Endpoints, of_members: &Endpoints) -> bool {
+    let ip_of = |address: &pb::Address| match &*address.host {
+        "localhost" => Some(IpAddr::from(Ipv4Addr::LOCALHOST)),
+        host => host.parse().ok(),
+    };
+    let known = &of_members.addresses;
+    !configured.addresses.iter().any(|used| {
+        known.iter().any(|own| own.port == used.port)
+            && ip_of(used).is_none_or(|ip| known.iter().any(|own| ip_of(own) == Some(ip)))
+    })
 }
 
 /// Returns the endpoints for several addresses, if the client can fail over between them.
@@ -180,4 +205,20 @@ fn accepted_types(topic: Option<&Topic>) -> Vec<i32> {
         .into_iter()
         .filter(|kind| topic.is_none_or(|topic| topic.check_message_type(*kind).is_ok()));
     accepted.filter_map(|kind| Some(pb::MessageType::from_str_name(kind.name())?.into())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn foreign_port_or_ip_address_is_a_mapping() {
+        let members = Endpoints::of(["10.0.0.1:10911", "0.0.0.0:8081", "10.0.0.2:10911"]);
+        let is_mapped = |address| is_behind_mapping(&Endpoints::of([address]), &members);
+        assert_eq!(["10.0.0.1:8081", "10.0.0.2:10911", "mq.example:8081"].map(is_mapped), [false; 3]);
+        assert_eq!(
+            ["10.0.0.1:38081", "10.0.0.9:8081", "localhost:8081", "mq.example:443"].map(is_mapped),
+            [true; 4]
+        );
+    }
 }

@@ -18,6 +18,7 @@ use super::authorization::Caller;
 use super::call::{Call, CallResult, Origin, holder_of};
 use super::clients::OpenReceive;
 use super::failure::Failure;
+use super::health::{HEALTH_REQUEST_BYTES_MAX, HealthMethod};
 use super::input::InputMeter;
 use super::methods::{self, ServedBy, Traffic, spec_of};
 use super::output::response_with;
@@ -63,17 +64,25 @@ impl Service {
         request: http::Request<Incoming>,
     ) -> impl Future<Output = Response> + use<> {
         let method = Method::from_path(request.uri().path());
-        let (metadata, body) = (Metadata::from_headers(request.headers()), request.into_body());
-        let unknown = || {
-            RpcStatus::unimplemented("this port serves only apache.rocketmq.v2.MessagingService over HTTP/2")
-        };
-        let admitted = method.ok_or_else(unknown).and_then(|method| Ok((method, self.open_call()?)));
+        let health_method = HealthMethod::from_path(request.uri().path());
+        let refusal = framing::refuse_format(request.headers()).map(Box::new);
+        let metadata = Metadata::from_headers(request.headers());
+        let body = request.into_body();
+        let admitted = self.open_call();
         async move {
-            let (method, mut open) = match admitted {
-                Ok(admitted) => admitted,
-                Err(status) => return framing::error_response(status),
+            let mut open = match (refusal, admitted) {
+                (Some(refusal), _) => return *refusal,
+                (None, Ok(open)) => open,
+                (None, Err(status)) => return framing::error_response(status),
             };
-            let response = match self.respond(method, metadata, body, &mut open).await {
+            let response = match (method, health_method) {
+                (Some(method), _) => self.respond(method, metadata, body, &mut open).await,
+                (_, Some(method)) => Box::pin(self.report_health(method, body, &mut open)).await,
+                _ => Err(RpcStatus::unimplemented(
+                    "this port serves only apache.rocketmq.v2.MessagingService over HTTP/2",
+                )),
+            };
+            let response = match response {
                 Ok(response) => response,
                 Err(status) => return framing::error_response(status),
             };
@@ -87,7 +96,7 @@ impl Service {
                 // The closure has to own the whole guard.
                 let open = &open;
                 // `response_with` has counted the responses of the other methods.
-                if method == Method::Telemetry {
+                if method == Some(Method::Telemetry) {
                     frame.map_data(|bytes| open.connection.count_as_output(bytes))
                 } else {
                     frame
@@ -112,6 +121,28 @@ impl Service {
         Ok(open)
     }
 
+    fn holder_before_login(&self) -> Holder {
+        let needs_login = self.home.enforced_access().is_some();
+        if needs_login { Holder::Strangers } else { Holder::Address(self.connection.peer.ip()) }
+    }
+
+    async fn report_health(
+        self: &Arc<Self>,
+        method: HealthMethod,
+        body: Incoming,
+        open: &mut OpenCall,
+    ) -> Result<Response, RpcStatus> {
+        let account = self.connection.outlet(self.holder_before_login()).account.clone();
+        let admitted = account.try_claim(Budget::GrpcCalls, 1);
+        open.claim = Some(admitted.map_err(|exceeded| RpcStatus::resource_exhausted(exceeded.to_string()))?);
+        let meter = InputMeter::new(&self.home.process, &account);
+        let request = meter.read_message(body, HEALTH_REQUEST_BYTES_MAX).await?;
+        let service = self.clone();
+        let brokers = move || service.groups().into_iter().chain([service.home.clone()]).collect();
+        let connection = self.connection.clone();
+        method.respond(request, brokers, async move { connection.wait_for(ConnectionState::Ending).await })
+    }
+
     async fn respond(
         &self,
         method: Method,
@@ -119,15 +150,13 @@ impl Service {
         body: Incoming,
         open: &mut OpenCall,
     ) -> Result<Response, RpcStatus> {
-        let needs_login = self.home.enforced_access().is_some();
-        let holder = if needs_login { Holder::Strangers } else { Holder::Address(self.connection.peer.ip()) };
         let mut call = Call {
             context: self.home.clone(),
             metadata,
             peer: self.connection.peer,
             connection_id: self.connection.id,
             origin: Origin::Client(self.connection.clone()),
-            outlet: self.connection.outlet(holder),
+            outlet: self.connection.outlet(self.holder_before_login()),
             began: Instant::now(),
             answers: AnswerReport::default(),
             charged_bytes: 0,

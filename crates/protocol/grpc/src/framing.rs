@@ -68,6 +68,20 @@ pub fn error_response(status: RpcStatus) -> Response {
     status.into_http()
 }
 
+/// Returns the answer to a request that is no gRPC call, or a compressed one, as gRPC's specification has it.
+pub fn refuse_format(headers: &http::HeaderMap) -> Option<Response> {
+    if !headers.get(CONTENT_TYPE).is_some_and(|own| own.as_bytes().starts_with(b"application/grpc")) {
+        let text = "this port serves only gRPC over HTTP/2: use HTTP/1.1\n".to_owned();
+        let mut response = Response::new(ResponseBody::new(text));
+        *response.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        return Some(response);
+    }
+    headers.get("grpc-encoding").filter(|own| *own != "identity")?;
+    let mut response = error_response(RpcStatus::unimplemented("turn off the compression of calls"));
+    response.headers_mut().insert("grpc-accept-encoding", http::HeaderValue::from_static("identity"));
+    Some(response)
+}
+
 /// Starts hyper's tasks in the log scope of their connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Executor;

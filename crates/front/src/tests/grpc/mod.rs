@@ -15,6 +15,7 @@ use super::*;
 mod bad_input;
 mod consuming;
 mod failover;
+mod health;
 mod producing;
 mod shares;
 

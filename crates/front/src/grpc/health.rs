@@ -1,0 +1,75 @@
+//! Serves `grpc.health.v1`, which needs no login. A port serves while all its brokers reach their leaders.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use raftmq_grpc::ProtoMessage;
+use raftmq_grpc::framing::{self, Response, RpcStatus};
+
+use crate::group::group_context::GroupContext;
+use crate::limits::MEMBER_CHECK_INTERVAL;
+
+/// The empty name stands for the whole server.
+const SERVICES: [&str; 2] = ["", "apache.rocketmq.v2.MessagingService"];
+pub(super) const HEALTH_REQUEST_BYTES_MAX: usize = 1024;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HealthMethod {
+    Check,
+    Watch,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ServingStatus {
+    Serving = 1,
+    NotServing = 2,
+    ServiceUnknown = 3,
+}
+
+impl HealthMethod {
+    pub(super) fn from_path(path: &str) -> Option<Self> {
+        match path.strip_prefix("/grpc.health.v1.Health/")? {
+            "Check" => Some(Self::Check),
+            "Watch" => Some(Self::Watch),
+            _ => None,
+        }
+    }
+
+    /// Request and response have only field 1, so protobuf's wrappers of a string and a number encode them.
+    /// A watch lasts until `end`.
+    pub(super) fn respond(
+        self,
+        request: Bytes,
+        brokers: impl Fn() -> Vec<Arc<GroupContext>> + Send + 'static,
+        end: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<Response, RpcStatus> {
+        let service =
+            String::decode(request).map_err(|error| RpcStatus::invalid_argument(error.to_string()))?;
+        let is_known = SERVICES.contains(&service.as_str());
+        let status = move || match is_known {
+            false => ServingStatus::ServiceUnknown,
+            true if brokers().iter().all(|broker| is_serving(broker)) => ServingStatus::Serving,
+            true => ServingStatus::NotServing,
+        };
+        let changes = stream::unfold((status, None), |(status, last)| async move {
+            let mut present = status();
+            while Some(present) == last {
+                tokio::time::sleep(MEMBER_CHECK_INTERVAL).await;
+                present = status();
+            }
+            Some((Ok((present as u32).encode_to_vec().into()), (status, Some(present))))
+        });
+        match self {
+            Self::Check if !is_known => {
+                Err(RpcStatus::not_found("there is no such service: leave the name empty"))
+            }
+            Self::Check => Ok(framing::response(changes.take(1))),
+            Self::Watch => Ok(framing::response(changes.take_until(end))),
+        }
+    }
+}
+
+fn is_serving(broker: &GroupContext) -> bool {
+    !broker.replica.is_stopping() && broker.replica.group().status().ready
+}
