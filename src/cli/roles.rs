@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use futures_util::future::OptionFuture;
 use raftmq_api::Problem;
 use raftmq_api::text::many_lines;
 use raftmq_bench::{BenchArgs, ServerFlag};
@@ -266,11 +267,13 @@ async fn run_broker(args: &BrokerArgs, mut welcome: Option<trial::Welcome>) -> a
             name = signals.next() => bail!("{name} while starting"),
         };
         supervisor.notify_ready();
-        if let Some(welcome) = welcome.take() {
-            let args = args.clone();
-            tokio::spawn(async move { welcome.print(&args, World::system()).await });
-        }
+        let welcomed =
+            OptionFuture::from(welcome.take().map(|own| Box::pin(own.print(args, World::system()))));
         let mut stop_reason = tokio::select! {
+            Some(Err(error)) = welcomed => {
+                Box::pin(node.stop()).await;
+                return Err(error);
+            }
             ended = node.wait_for_end() => Some(ended),
             name = signals.next() => {
                 tracing::info!(signal = name, "stopping");

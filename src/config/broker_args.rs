@@ -2,12 +2,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use raftmq_broker::delay::DelayLevels;
 use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::state::DedupWindow;
 use raftmq_raft::{FlushMode, Member};
 
+use crate::node::dev_addresses::DevAddresses;
 use crate::security::SecurityArgs;
 use crate::telemetry::logging::LogFormat;
 
@@ -61,6 +63,8 @@ pub struct BrokerArgs {
     pub(crate) dynamic_config: DynamicConfig,
     /// The group's settings that the file, variables and flags give.
     pub(crate) group_values: Vec<GroupValue>,
+    /// Set for `raftmq dev`.
+    pub(crate) dev: Option<Arc<DevAddresses>>,
 }
 
 /// A group that this node serves.
@@ -146,6 +150,7 @@ impl BrokerArgs {
             client_metrics_collector: None,
             dynamic_config: DynamicConfig::default(),
             group_values: Vec::new(),
+            dev: None,
         }
     }
 

@@ -203,7 +203,10 @@ fn share_port(a: SocketAddr, b: SocketAddr) -> bool {
 pub(crate) fn unknown_variables() -> Vec<String> {
     let describe = |name: String| {
         let key = name.strip_prefix("RAFTMQ_").filter(|_| {
-            name != FILE_VARIABLE && !name.starts_with(CLIENT_VARIABLE_PREFIX) && !name.contains("_PORT")
+            name != FILE_VARIABLE
+                && !name.starts_with(CLIENT_VARIABLE_PREFIX)
+                && !name.starts_with("RAFTMQ_DEV_")
+                && !name.contains("_PORT")
         })?;
         let near = Setting::nearest(key)?.variable();
         (near != name)

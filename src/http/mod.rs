@@ -15,6 +15,7 @@
 //! | `paths` | gives each group its paths; tells probes from other requests |
 //! | `client` | the HTTP client of commands |
 //! | `group_client` | finds a group's leader for commands |
+//! | `dev` | the path that only `raftmq dev` has |
 //!
 //! `docs/reference/http-api.md` lists the paths. Those that `/api/v1` has replaced
 //! are in the module `released`.
@@ -22,6 +23,7 @@
 
 pub(crate) mod client;
 pub(crate) mod commit_log;
+mod dev;
 pub(crate) mod group_client;
 mod index;
 mod listener;

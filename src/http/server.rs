@@ -15,7 +15,7 @@ use super::listener::{GrpcHandler, LimitedListener, Peer};
 use super::login::Gate;
 use super::state::{self, SharedState};
 use super::web_host::WebHost;
-use super::{commit_log, listener, operations, view, web_host};
+use super::{commit_log, dev, listener, operations, view, web_host};
 use crate::config::BrokerArgs;
 use crate::node::member::Member;
 
@@ -104,7 +104,8 @@ impl BoundListener {
             connections_per_address: args.security.max_connections_per_address,
             grpc: Some(grpc_handler(members.into())),
         };
-        self.serve_sources(shared, operations.merge(log).merge(released), protection)
+        let dev = args.dev.clone().map(dev::routes).unwrap_or_default();
+        self.serve_sources(shared, operations.merge(log).merge(dev).merge(released), protection)
     }
 
     /// Serves the admin API of `brokers` in a new task. The first broker group is also served without the prefix

@@ -74,6 +74,8 @@ impl MemberConfig {
             advertise,
             namesrv: args.namesrv.clone().unwrap_or_default(),
             own_name_server: None,
+            // The right to query a route is not the right to create a topic.
+            creates_topics_for_grpc: args.dev.is_some() && !args.security.acl,
             delay_levels: args.message_delay_level.clone(),
             dynamic_config: args.dynamic_config.clone(),
             initial_settings: args

@@ -8,7 +8,9 @@
 //! | `join` | fetches the settings of a group that this node joins |
 //! | `occupied` | waits until an earlier process has released addresses and directories |
 //! | `private_data` | closes data on disk to the other users of the host |
+//! | `dev_addresses` | the addresses of `raftmq dev` in a container |
 
+pub(crate) mod dev_addresses;
 pub(crate) mod join;
 pub(crate) mod kv;
 pub(crate) mod member;

@@ -59,8 +59,10 @@ impl Node {
         let mut configs = MemberConfig::of_all_groups(args)?;
         let secret = read_secret(args, &*world.disk)?;
         let kv = Arc::new(GroupKv::default());
-        let mut namesrv =
-            args.namesrv_listen.map(|listen| start_namesrv(listen, &security, &kv, &world)).transpose()?;
+        let mut namesrv = args
+            .namesrv_listen
+            .map(|listen| start_namesrv(listen, args, &security, &kv, &world))
+            .transpose()?;
         for config in &mut configs {
             (config.broker.access, config.broker.initial_users) =
                 (security.access.clone(), initial_users.clone());
@@ -183,11 +185,13 @@ impl Drop for Node {
 /// Starts the name server of a node, which has the KV configuration and the users of the node's first group.
 fn start_namesrv(
     listen: SocketAddr,
+    args: &BrokerArgs,
     security: &Security,
     kv: &Arc<GroupKv>,
     world: &World,
 ) -> anyhow::Result<Namesrv> {
     let mut config = security.namesrv_config(listen);
+    config.translation = args.dev.clone().map(|addresses| addresses as _);
     if let Some(access) = &mut config.access {
         let kv = kv.clone();
         access.users = Some(Arc::new(move || kv.users()));

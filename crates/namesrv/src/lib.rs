@@ -7,6 +7,7 @@
 //! | `settings` | settings that can be changed at run time |
 //! | `handler` | request codes and their responses |
 //! | `permissions` | the permission of each request code |
+//! | `translation` | addresses of a broker that depend on the client |
 //! | `user_copy` | a copy of a group's users, for a name server that runs alone |
 //! | `server` | connections |
 //! | `address_shares` | each address's part of the connections and of their memory |
@@ -28,6 +29,7 @@ mod permissions;
 mod server;
 mod settings;
 mod table;
+mod translation;
 mod user_copy;
 
 use std::net::SocketAddr;
@@ -40,6 +42,7 @@ use tokio::task::JoinHandle;
 
 pub use kv::{KvChangeFuture, KvFile, KvStore};
 pub use permissions::{ClusterUsers, NamesrvAccess};
+pub use translation::AddressTranslation;
 
 use handler::RequestHandler;
 use settings::NamesrvSettings;
@@ -63,6 +66,7 @@ pub struct NamesrvConfig {
     pub connections_per_address_max: usize,
     /// `None` if requests are not checked.
     pub access: Option<NamesrvAccess>,
+    pub translation: Option<Arc<dyn AddressTranslation>>,
 }
 
 impl NamesrvConfig {
@@ -74,6 +78,7 @@ impl NamesrvConfig {
             clients_max: server::CLIENTS_MAX,
             connections_per_address_max: 0,
             access: None,
+            translation: None,
         }
     }
 }
@@ -113,6 +118,7 @@ pub fn start(config: &NamesrvConfig, kv: Arc<dyn KvStore>, world: &World) -> any
         config.clients_max,
         handler,
         config.access.clone(),
+        config.translation.clone(),
         world.clone(),
     ));
     tracing::info!(%addr, "name server started");

@@ -47,6 +47,7 @@ const EXPIRY_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 struct Server {
     handler: RequestHandler,
     access: Option<NamesrvAccess>,
+    translation: Option<Arc<dyn AddressTranslation>>,
     user_copy: UserCopy,
     clock: Arc<dyn Clock>,
     /// When the server started, on the monotonic clock.
@@ -65,12 +66,14 @@ pub(super) async fn run(
     clients_max: usize,
     handler: RequestHandler,
     access: Option<NamesrvAccess>,
+    translation: Option<Arc<dyn AddressTranslation>>,
     world: World,
 ) {
     let needs_user_copy = access.as_ref().is_some_and(|access| access.users.is_none());
     let server = Arc::new(Server {
         handler,
         access,
+        translation,
         user_copy: UserCopy::default(),
         started: world.clock.monotonic(),
         clock: world.clock,
@@ -207,7 +210,10 @@ impl Server {
         }
         let (answer, then) = match verdict {
             Verdict::Allowed(audited) => {
-                let answer = self.handler.answer(self.now_ms(), connection, request).await;
+                let mut answer = self.handler.answer(self.now_ms(), connection, request).await;
+                if let Some(translation) = &self.translation {
+                    translate(&**translation, peer.ip(), request.code, &mut answer);
+                }
                 if let Some((access, caller)) = self.access.as_ref().zip(audited) {
                     let failure = answer.remark.as_deref().filter(|_| answer.code != response::SUCCESS);
                     access.control.audit.record_change(

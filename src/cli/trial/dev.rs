@@ -1,17 +1,24 @@
 //! `raftmq dev`: one node that needs no settings.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_admin::reachable_address;
+use raftmq_api::{ProblemKind, Request, Service};
 use raftmq_client::{Client, ClientConfig};
 use raftmq_message::topic::AUTO_CREATE_TOPIC;
 use raftmq_world::World;
 use tokio::time::{sleep, timeout};
 
 use super::directory::{PORT_OFFSET_MAX, Ports};
+use super::seed;
+use crate::cli::operations::remote::RemoteService;
 use crate::cli::target::DEFAULT_NAME_SERVER;
 use crate::config::{BrokerArgs, Config, ConfigError, SettingFlags, Sources};
 use crate::http::group_client::AdminClient;
+use crate::node::dev_addresses::{DevAddresses, container_routes};
 use crate::output::print_line;
 use crate::security::setup::{NODE_FILES, NODE_SETTINGS, SecurityFolder};
 use crate::security::world_of_node;
@@ -19,8 +26,12 @@ use crate::security::world_of_node;
 /// The addresses are printed after this time even if no route has appeared, as happens if topics are not created automatically.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const SEED_HELP: &str = "These variables create topics and consumer groups at the start:
+  RAFTMQ_DEV_TOPICS=Orders,Payments:4:fifo   NAME[:QUEUES][:normal|fifo|delay|transaction]
+  RAFTMQ_DEV_GROUPS=billing,ledger:fifo      NAME[:fifo]";
 
 #[derive(clap::Args, Clone, Debug)]
+#[command(after_help = SEED_HELP)]
 pub(crate) struct DevArgs {
     /// Add this number to all ports. The data is then in ~/.raftmq/dev-N instead of ~/.raftmq/dev
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(..=PORT_OFFSET_MAX))]
@@ -32,9 +43,10 @@ pub(crate) struct DevArgs {
     settings: SettingFlags,
 }
 
-/// The parts of the first output that depend on security.
+/// The steps after the start: topics and groups to create, and the first output.
 #[derive(Default)]
 pub(crate) struct Welcome {
+    seed: Vec<(String, Request)>,
     /// The settings for clients, if their secrets are new.
     client_settings: String,
     /// The command that logs in, if that is needed.
@@ -42,8 +54,27 @@ pub(crate) struct Welcome {
 }
 
 impl DevArgs {
-    /// Returns the node's settings, after creating the files that `--secure` needs.
     pub(crate) fn prepare(&self, world: &World) -> anyhow::Result<(Config, Welcome)> {
+        let seed = seed::operations()?;
+        let (mut config, welcome) = self.prepare_security(world)?;
+        let args = &mut config.args;
+        let serves_neighbours =
+            args.advertise.is_none() && args.listen.ip().is_unspecified() && container_routes().is_some();
+        if serves_neighbours {
+            args.advertise = Some(on_loopback(args.listen));
+        }
+        args.dev = Some(Arc::new(DevAddresses {
+            advertised: args.advertise.clone().unwrap_or_else(|| args.listen.to_string()),
+            client_port: args.listen.port(),
+            serves_neighbours,
+            mapped: Default::default(),
+            network: world.network.clone(),
+        }));
+        Ok((config, Welcome { seed, ..welcome }))
+    }
+
+    /// Returns the node's settings, after creating the files that `--secure` needs.
+    fn prepare_security(&self, world: &World) -> anyhow::Result<(Config, Welcome)> {
         let plain = self.sources()?.resolve()?;
         let folder = SecurityFolder::within(&plain.args.dir)?;
         if !self.secure && !folder.has_node() {
@@ -57,7 +88,10 @@ impl DevArgs {
         NODE_FILES.into_iter().for_each(|(key, file)| sources.set_default(key, folder.path.join(file)));
         NODE_SETTINGS.into_iter().for_each(|(key, value)| sources.set_default(key, value));
         let client_settings = secrets.map(|secrets| folder.client_settings(&secrets)).unwrap_or_default();
-        Ok((sources.resolve()?, Welcome { client_settings, login: Some(folder.login_command("client")) }))
+        Ok((
+            sources.resolve()?,
+            Welcome { client_settings, login: Some(folder.login_command("client")), seed: Vec::new() },
+        ))
     }
 
     /// Returns the settings of a node that founds a group alone. Flags, variables and a named file can change them.
@@ -69,7 +103,12 @@ impl DevArgs {
             "dir",
             PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".raftmq").join(name),
         );
-        for (key, value) in ports.addresses(1) {
+        let is_in_container = container_routes().is_some();
+        for (key, mut value) in ports.addresses(1) {
+            // A mapped port does not lead to the container's loopback.
+            if is_in_container && key != "raft" {
+                value.set_ip(Ipv4Addr::UNSPECIFIED.into());
+            }
             sources.set_default(key, value.to_string());
         }
         for (key, value) in [("id", "1"), ("found", "true"), ("log", "warn,openraft=error")] {
@@ -83,11 +122,15 @@ impl DevArgs {
     }
 }
 
+fn on_loopback(listen: SocketAddr) -> String {
+    reachable_address(&listen.to_string(), "127.0.0.1:0")
+}
+
 impl Welcome {
-    /// Waits until clients can send, and then prints how.
-    pub(crate) async fn print(self, args: &BrokerArgs, world: World) {
+    /// Waits until clients can send, creates the topics and groups, and then prints how to go on.
+    pub(crate) async fn print(self, args: &BrokerArgs, world: World) -> anyhow::Result<()> {
         let world = world_of_node(&args.security, &world);
-        let own = args.namesrv_listen.map(|address| address.to_string());
+        let own = args.namesrv_listen.map(on_loopback);
         let name_servers = args.namesrv.as_ref().map(|all| all.join(";")).or(own).unwrap_or_default();
         let client = Client::new(ClientConfig { world: world.clone(), ..ClientConfig::new(&name_servers) });
         let _ = timeout(ROUTE_TIMEOUT, async {
@@ -105,6 +148,14 @@ impl Welcome {
             }
         })
         .await;
+        let node = RemoteService::new(world.network.clone(), vec![args.local_admin_address().to_string()]);
+        for (origin, operation) in self.seed {
+            if let Err(problem) = node.execute(operation).await
+                && problem.kind != ProblemKind::Exists
+            {
+                return Err(ConfigError::from(format!("{origin}: {problem}")).into());
+            }
+        }
         let flag = if name_servers == DEFAULT_NAME_SERVER {
             String::new()
         } else {
@@ -126,7 +177,8 @@ impl Welcome {
          {login}raftmq send{flag} Orders \"two coffees\"\n  \
          raftmq receive{flag} Orders",
             args.dir.display(),
-            admin = args.admin,
+            admin = args.local_admin_address(),
         ));
+        Ok(())
     }
 }

@@ -7,6 +7,7 @@
 //! | `directory` | the directory of such a trial group, with its ports and options |
 //! | `processes` | starts, finds and stops the processes of its nodes |
 //! | `status` | asks these nodes for their state |
+//! | `seed` | the topics and groups that `raftmq dev` creates |
 
 #![expect(
     clippy::disallowed_methods,
@@ -18,6 +19,7 @@ mod cluster;
 mod dev;
 pub(crate) mod directory;
 mod processes;
+mod seed;
 mod status;
 
 pub(crate) use cluster::{ClusterArgs, run as run_cluster_command};

@@ -28,6 +28,8 @@ pub struct BrokerConfig {
     pub namesrv: Vec<String>,
     /// The `host:port` at which the other members reach the name server of this node, if it has one.
     pub own_name_server: Option<String>,
+    /// True if a gRPC client's query for a route creates a missing topic. RocketMQ creates none.
+    pub creates_topics_for_grpc: bool,
     /// Duration of each of RocketMQ's delay levels.
     pub delay_levels: DelayLevels,
     /// Initial values of the settings that operators can change at run time.

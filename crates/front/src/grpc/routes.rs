@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use raftmq_broker::config_manager::TopicToCreate;
 use raftmq_broker::state::{MessageType, Topic};
 use raftmq_grpc::pb::{self, Code, Endpoints, Permission};
 use raftmq_grpc::{ProtoMessage, name_of};
-use raftmq_message::topic::validate_topic;
+use raftmq_message::topic::{AUTO_CREATE_TOPIC, is_system_topic, validate_topic};
 use raftmq_remoting::body::{QueueData, perm};
 
 use super::call::{Call, CallResult, answer};
@@ -21,6 +22,8 @@ use super::failure::Failure;
 const QUEUES_PER_BROKER_MAX: i32 = 4096;
 /// A route repeats at most this many bytes of its request's topic, and of its endpoints.
 const REPEATED_BYTES_MAX: usize = 512;
+/// A topic that is created automatically gets as many queues as remoting producers ask for.
+const CREATED_QUEUES: i32 = 4;
 
 /// The queues of a topic on one broker.
 struct BrokerQueues {
@@ -50,6 +53,9 @@ impl BrokerQueues {
 }
 
 pub(super) async fn query_route(call: &Call, request: &pb::QueryRouteRequest) -> CallResult {
+    if call.context.config.creates_topics_for_grpc {
+        create_missing_topic(call, name_of(&request.topic)).await;
+    }
     let brokers = brokers_of(call, &request.topic, &request.endpoints).await?;
     let queues = |broker: BrokerQueues| {
         (0..broker.count(perm::READ).max(broker.count(perm::WRITE)).max(1)).map(move |id| broker.queue(id))
@@ -58,6 +64,24 @@ pub(super) async fn query_route(call: &Call, request: &pb::QueryRouteRequest) ->
         status: Some(pb::Status::ok()),
         message_queues: brokers.into_iter().flat_map(queues).collect(),
     })
+}
+
+async fn create_missing_topic(call: &Call, name: &str) {
+    let context = &call.context;
+    if validate_topic(name).is_ok()
+        && !name.starts_with('%')
+        && !is_system_topic(name)
+        && !context.state.topics.has(name)
+    {
+        let topic = TopicToCreate {
+            name,
+            default_topic: AUTO_CREATE_TOPIC,
+            queues: CREATED_QUEUES,
+            producer_group: "",
+        };
+        // After a failure, the answer says that the topic is missing.
+        let _ = context.change_topics(context.broker.config_manager.create_topic_for_send(topic)).await;
+    }
 }
 
 /// Every consumer of a group gets the same assignments: each broker, or each queue if the group consumes in order.

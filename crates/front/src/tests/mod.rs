@@ -243,6 +243,7 @@ fn broker_config(group: &Group) -> BrokerConfig {
         store_host: address,
         namesrv: Vec::new(),
         own_name_server: None,
+        creates_topics_for_grpc: false,
         delay_levels: DelayLevels::default(),
         dynamic_config: DynamicConfig::default(),
         initial_settings: Vec::new(),
