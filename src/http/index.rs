@@ -9,7 +9,7 @@ use super::response::error_response;
 use super::view::Page;
 
 /// All paths of the admin API with their descriptions, which a request for `/` returns.
-const PATHS: [(&str, &str); 24] = [
+const PATHS: [(&str, &str); 25] = [
     ("/ui", "the web UI"),
     ("/api/v1/openapi.json", "the description of the API for the whole cluster"),
     ("/cluster", "this node's role, the leader, the term, positions in the log, disk usage, all members"),
@@ -50,6 +50,7 @@ const PATHS: [(&str, &str); 24] = [
     ("/metrics", "the metrics of all the node's groups, for Prometheus"),
     ("/logs", "the latest lines of this process's log"),
     ("/health", "200 while the node runs, otherwise 503 with the reason"),
+    ("/health/serving", "200 while a balancer should send clients to this node, otherwise 503"),
     ("/health/ready", "200 while every group can count on its member, otherwise 503 with the reason"),
     ("/brokers", "the node's groups by broker name"),
     (

@@ -51,7 +51,7 @@ pub(super) struct Gate {
 /// Returns the role that a request needs, or `None` if every caller may make it.
 fn required_role(method: &Method, path: &str) -> Option<Role> {
     Some(match (*method == Method::GET || *method == Method::HEAD, without_broker(path)) {
-        (true, "/health" | "/health/ready") | (false, "/logout") => return None,
+        (true, "/health" | "/health/ready" | "/health/serving") | (false, "/logout") => return None,
         (
             true,
             "/" | "/brokers" | "/cluster" | "/members" | "/topics" | "/groups" | "/groups/{name}" | "/delay",

@@ -23,5 +23,6 @@ pub(super) fn without_broker(path: &str) -> &str {
 
 /// Returns true for a health check of the node or of one of its groups.
 pub(super) fn is_probe(request: &Request) -> bool {
-    request.method().is_safe() && matches!(without_broker(request.uri().path()), "/health" | "/health/ready")
+    request.method().is_safe()
+        && matches!(without_broker(request.uri().path()), "/health" | "/health/ready" | "/health/serving")
 }

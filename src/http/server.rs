@@ -71,6 +71,7 @@ impl BoundListener {
         let shared = |member: &Arc<Member>| {
             let config = member.config();
             let registrant = member.clone();
+            let probed = member.clone();
             let (node_id, member) = (config.node_id, member.clone());
             let source = move || match member.running() {
                 Ok(serving) => serving.group.status(),
@@ -80,6 +81,7 @@ impl BoundListener {
                 cluster: config.cluster.clone(),
                 broker_name: config.broker_name.clone(),
                 name_servers: Box::new(move || registrant.name_servers()),
+                is_serving: Box::new(move || probed.server().is_ok_and(|server| server.is_serving())),
                 source: Box::new(source),
             }
         };

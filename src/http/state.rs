@@ -22,6 +22,7 @@ pub(super) struct SharedState {
     pub(super) cluster: String,
     pub(super) broker_name: String,
     pub(super) name_servers: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    pub(super) is_serving: Box<dyn Fn() -> bool + Send + Sync>,
     /// The status of a stopped member includes the reason.
     pub(super) source: Box<dyn Fn() -> GroupStatus + Send + Sync>,
 }
@@ -47,11 +48,15 @@ pub(super) fn routes(brokers: Vec<SharedState>, exposure: Option<String>) -> Rou
         .route("/brokers", get(list_brokers))
         .route("/health", get(all_health))
         .route("/health/ready", get(all_ready))
+        .route("/health/serving", get(any_serving))
         .layer(Extension(Exposure(exposure)))
         .with_state(brokers.clone());
     let mut router = node_routes.merge(group_routes().with_state(brokers[0].clone()));
     for shared in brokers.iter() {
-        let health = Router::new().route("/health", get(health)).route("/health/ready", get(ready));
+        let health = Router::new()
+            .route("/health", get(health))
+            .route("/health/ready", get(ready))
+            .route("/health/serving", get(serving));
         let group_router = group_routes().merge(health).with_state(shared.clone());
         router = router.nest(&format!("/brokers/{}", percent_encoded(&shared.broker_name)), group_router);
     }
@@ -136,4 +141,13 @@ fn health_response(reason: Option<String>, status: &str) -> Response {
         None => ok_response(),
         Some(reason) => error_response(StatusCode::SERVICE_UNAVAILABLE, status, reason),
     }
+}
+
+async fn serving(State(shared): GroupStateArg) -> Response {
+    any_serving(State([shared].into())).await
+}
+
+async fn any_serving(State(brokers): AllGroupStatesArg) -> Response {
+    let is_serving = brokers.iter().any(|shared| (shared.is_serving)());
+    health_response((!is_serving).then(|| "this node reaches no leader".to_owned()), "not serving")
 }

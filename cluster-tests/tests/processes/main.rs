@@ -12,6 +12,7 @@
 //! | `full_disks` | members with full disks |
 //! | `golden` | data directories that an earlier build has written |
 //! | `grpc` | gRPC clients on each port, with access control and with several groups |
+//! | `hosts` | a new host's name server, proxies, and `raftmq dev` behind a mapped port |
 //! | `kv_config` | the KV configuration of the name servers |
 //! | `membership` | nodes that join and leave |
 //! | `migration` | topics that move from one group to another, and back |
@@ -51,6 +52,7 @@ mod folder;
 mod full_disks;
 mod golden;
 mod grpc;
+mod hosts;
 mod kv_config;
 mod membership;
 mod migration;

@@ -574,7 +574,8 @@ fn recorded_answers(recording: &str, code: i32, server: Server) -> String {
     format!("`{}`", cells.collect::<Vec<_>>().join(" "))
 }
 
-fn render_row(sample: &'static Sample, recordings: &[String]) -> String {
+/// Returns the label of a request, and the cells with its answers.
+fn render_row(sample: &'static Sample, recordings: &[String]) -> (String, String) {
     let needs = sample.resources().into_iter().map(|(resource, actions)| {
         let resource = match resource.split_once(':').unwrap() {
             (kind, "*") => format!("all {kind}s"),
@@ -596,16 +597,19 @@ fn render_row(sample: &'static Sample, recordings: &[String]) -> String {
         sample.servers.iter().copied().map(cell).collect::<Vec<_>>().join(", ")
     };
     let mut cells = vec![
-        code.to_string(),
-        sample.name.clone(),
         join_servers(&|server| if server == Server::Broker { "B" } else { "N" }.to_owned()),
-        needs.join(", "),
         format!("`{}`", ours.collect::<Vec<_>>().join(" ")),
     ];
     cells.extend(
         recordings.iter().map(|recording| join_servers(&|server| recorded_answers(recording, code, server))),
     );
-    format!("| {} |\n", cells.join(" | "))
+    // The page on requests has the names and permissions of the broker's codes only.
+    let label = if sample.servers.contains(&Server::Namesrv) {
+        format!("{code} {} ({})", sample.name, needs.join(", "))
+    } else {
+        code.to_string()
+    };
+    (label, cells.join(" | "))
 }
 
 const LEGEND: &str = "\
@@ -624,10 +628,17 @@ fn documented_matrix_is_current() {
         .map(|version| read(&format!("cluster-tests/compat/security/rocketmq-{version}.tsv")));
     let mut samples: Vec<_> = FILE.samples.iter().collect();
     samples.sort_by_key(|sample| sample.request.code);
-    let rows: String = samples.into_iter().map(|sample| render_row(sample, &recordings)).collect();
+    let mut alike = BTreeMap::<String, Vec<String>>::new();
+    for (label, answers) in samples.into_iter().map(|sample| render_row(sample, &recordings)) {
+        alike.entry(answers).or_default().push(label);
+    }
+    let rows = alike
+        .iter()
+        .map(|(answers, labels)| format!("| {} | {} | {answers} |\n", labels.len(), labels.join(", ")));
+    let rows = rows.collect::<Vec<_>>().concat();
     let [old, new] = ROCKETMQ_VERSIONS;
     let table = format!(
-        "\n{LEGEND}\n| code | name | server | needs | RaftMQ | RocketMQ {old} | RocketMQ {new} |\n|---|---|---|---|---|---|---|\n{rows}\n"
+        "\n{LEGEND}\n| count | requests | server | RaftMQ | RocketMQ {old} | RocketMQ {new} |\n|---|---|---|---|---|---|\n{rows}\n"
     );
     let document = read("docs/reports/permissions.md");
     let (head, rest) =

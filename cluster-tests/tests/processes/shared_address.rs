@@ -11,6 +11,7 @@ use raftmq_remoting::body::TopicRouteData;
 use raftmq_remoting::fastjson;
 use serde_json::json;
 
+use crate::folder::{Folder, wait_until};
 use crate::supervised::wait_for;
 use crate::{SERVING_ACKS_MIN, TIMEOUT, check_no_messages_lost, share_machine};
 
@@ -38,7 +39,7 @@ fn start_load_balancer(listener: TcpListener, members: Vec<SocketAddr>) {
 }
 
 /// Returns the group's addresses that a name server reports, by broker id.
-fn fetch_broker_addresses(name_server: SocketAddr) -> Option<Vec<(i64, String)>> {
+pub(crate) fn fetch_broker_addresses(name_server: SocketAddr) -> Option<Vec<(i64, String)>> {
     let answer = call(name_server, &encode_request(ROUTE_CODE, &json!({"topic": "TBW102"}), b"")).ok()?;
     let route: TopicRouteData = fastjson::parse(&answer.body).ok()?;
     Some(route.broker_datas.into_iter().next()?.broker_addrs.into_iter().collect())
@@ -58,6 +59,10 @@ fn members_behind_one_address_serve_after_leader_is_killed() {
     let workload = Workload::start(WorkloadOptions::new(group.name_servers(), 1)).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap();
+    // Only a member's own report has its version.
+    let brokers = format!("cluster brokers --json --addr {}", group.node(1).addr(PortKind::Admin));
+    let version = format!("\"{}\"", env!("CARGO_PKG_VERSION"));
+    wait_until("all reports", || Folder::new().run(&brokers).1.matches(&version).count() == 3);
     group.kill_node(leader.node_id).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     for node in group.nodes().filter(|node| node.id() != leader.node_id) {

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use crate::group::config::BrokerConfig;
 use crate::group::group_context::GroupContext;
-use crate::group::leader::RemoteLeader;
+use crate::group::leader::{RemoteLeader, track_contact};
 use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
 use crate::group::users::{self, UserChangeError};
@@ -110,6 +110,7 @@ pub fn start(
         ..BackgroundTasks::default()
     };
     tasks.registrations = Some(spawn(&context, roster::maintain_registrations));
+    tasks.background.push(spawn(&context, track_contact));
     tasks.background.push(spawn(&context, grpc::connection::turn_away_while_cut_off));
     tasks.background.extend(context.broker.tasks().into_iter().map(raftmq_world::spawn));
     tasks.background.push(spawn(&context, |context| async move {
@@ -246,6 +247,11 @@ impl BrokerServer {
         let silent = || Refusal::unavailable(format!("node {node} does not answer"));
         let mux = self.context.mux_sessions.get(node).ok_or_else(silent)?;
         self.context.call_member(&mux, query).await.ok_or_else(silent)
+    }
+
+    /// Returns true if this member has reached a leader within the last seconds.
+    pub fn is_serving(&self) -> bool {
+        self.context.is_serving()
     }
 
     /// Returns the name servers of the settings, followed by the other ones of members.

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::address_shares::{AddressShares, Claim};
 use super::handler::RequestHandler;
 use super::permissions::{self, NamesrvAccess, Verdict};
+use super::translation::{AddressTranslation, translate};
 use super::user_copy::UserCopy;
 
 /// The default limit of client connections, which is a broker's. An idle connection takes about 10 KiB.

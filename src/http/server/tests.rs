@@ -93,6 +93,7 @@ impl TestServer {
                 cluster: "C".into(),
                 broker_name: name.into(),
                 name_servers: Box::new(|| vec!["127.0.0.1:9876".into()]),
+                is_serving: Box::new(move || !is_last),
                 source: Box::new(source),
             }
         };

@@ -12,7 +12,6 @@ use crate::log::segment::LogSlice;
 use crate::log::topic_changes;
 use crate::views::arrivals::ArrivalListener;
 use crate::views::consume_queue::{ConsumeQueue, RecordRun};
-use raftmq_world::Disk;
 
 /// This many bytes are loaded into the page cache before a record is parsed. They cover its header, and all of a small record.
 const FIRST_READ_BYTES: u64 = 4096;

@@ -10,7 +10,6 @@ use crate::log::integrity::{CorruptFrame, ReplacementFrames};
 use crate::log::lost_watermarks::UNBOUNDED_LOSS;
 use crate::log::watermarks::EntryId;
 use crate::worker::Callback;
-use raftmq_world::Disk;
 
 impl Store {
     /// Returns the last entry that this member may have acknowledged and then lost. After a power loss or disk error, an intact

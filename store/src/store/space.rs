@@ -2,7 +2,6 @@
 
 use super::Store;
 use crate::log::disk_space::{DiskFull, DiskSpace, DiskState};
-use raftmq_world::Disk;
 
 impl Store {
     /// Returns the disk usage, measured at most a second ago; `None` if it is not known yet.

@@ -1,6 +1,7 @@
 //! The state that all request handlers of one Raft group share: the broker, its connections and its counters.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -47,6 +48,8 @@ pub(crate) struct GroupContext {
     pub(crate) refusal_log: RefusalLog,
     pub(crate) registration_status: RegistrationStatus,
     pub(crate) other_groups: OtherGroups,
+    /// True from the first contact with a leader, except while this member is cut off.
+    pub(crate) is_in_contact: AtomicBool,
     pub(crate) stats: Stats,
     /// Sends, and acknowledgements of gRPC clients, that are not answered yet.
     pub(crate) open_sends: Arc<InFlightOperations>,
@@ -109,6 +112,7 @@ impl GroupContext {
             refusal_log: RefusalLog::default(),
             registration_status: RegistrationStatus::new(&config.namesrv),
             other_groups: OtherGroups::default(),
+            is_in_contact: AtomicBool::new(false),
             stats: Stats::default(),
             open_sends: Arc::default(),
             last_overload: Mutex::default(),

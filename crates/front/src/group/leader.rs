@@ -1,6 +1,7 @@
 //! Finds the leader and takes calls to it, and notices when there is none.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -56,6 +57,12 @@ pub(crate) struct RemoteLeader {
 }
 
 impl GroupContext {
+    /// Returns true if a balancer should send clients here. Elections and full disks do not end that.
+    pub(crate) fn is_serving(&self) -> bool {
+        !self.replica.is_stopping()
+            && (self.is_in_contact.load(Ordering::Relaxed) || LeaderReachability::new(self).reaches_leader())
+    }
+
     /// Sends a request of this node. It is signed, as the other member checks it like that of a client.
     pub(crate) async fn call_member(&self, mux: &Arc<MuxSession>, mut request: Command) -> Option<Command> {
         if let Some(own) = self.process.world.network.credentials() {
@@ -156,6 +163,18 @@ pub(crate) async fn wait_for_successor(context: &GroupContext, member: u64) {
 
 /// A member counts as cut off after it has been unable to reach a leader for this long. A normal election takes less time.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
+
+/// Keeps [`GroupContext::is_in_contact`] current.
+pub(crate) async fn track_contact(context: Arc<GroupContext>) {
+    let mut reachability = LeaderReachability::new(&context);
+    loop {
+        let is_cut_off = reachability.is_cut_off();
+        if is_cut_off || reachability.unreachable_since.is_none() {
+            context.is_in_contact.store(!is_cut_off, Ordering::Relaxed);
+        }
+        reachability.wait_for_change(is_cut_off).await;
+    }
+}
 
 /// Tracks whether this member can serve clients, which requires that it is the leader or is connected to the leader.
 pub(crate) struct LeaderReachability<'a> {

@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn data_version_changes_only_with_its_key() {
-        let registration = RegistrationStatus::new(0);
+        let registration = RegistrationStatus::new(&[]);
         let first = registration.data_version_for(3, 7, Some(1), 1_000);
         assert_eq!((first.counter, first.state_version), (7, 3));
         assert_eq!(registration.data_version_for(3, 7, Some(1), 1_000), first);
@@ -144,16 +144,19 @@ mod tests {
 
     #[tokio::test]
     async fn failing_name_server_is_not_waited_for() {
-        let registration = RegistrationStatus::new(2);
-        registration.name_servers[0]
+        let registration = RegistrationStatus::new(&["a:1".into(), "b:1".into()]);
+        registration.name_servers.lock()[0]
+            .status
             .send_replace(NameServerStatus { topics_version: 5, ..NameServerStatus::default() });
-        registration.name_servers[1]
+        registration.name_servers.lock()[1]
+            .status
             .send_replace(NameServerStatus { is_failing: true, ..NameServerStatus::default() });
         timeout(Duration::from_millis(50), registration.wait_for_topics_version(5)).await.unwrap();
         let waiting = registration.wait_for_topics_version(6);
         tokio::pin!(waiting);
         assert!(timeout(Duration::from_millis(20), &mut waiting).await.is_err());
-        registration.name_servers[0]
+        registration.name_servers.lock()[0]
+            .status
             .send_replace(NameServerStatus { topics_version: 6, ..NameServerStatus::default() });
         timeout(Duration::from_millis(50), waiting).await.unwrap();
     }

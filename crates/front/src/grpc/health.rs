@@ -1,4 +1,4 @@
-//! Serves `grpc.health.v1`, which needs no login. A port serves while all its brokers reach their leaders.
+//! Serves `grpc.health.v1`, which needs no login. A port serves while any of its brokers does.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl HealthMethod {
         let is_known = SERVICES.contains(&service.as_str());
         let status = move || match is_known {
             false => ServingStatus::ServiceUnknown,
-            true if brokers().iter().all(|broker| is_serving(broker)) => ServingStatus::Serving,
+            true if brokers().iter().any(|broker| broker.is_serving()) => ServingStatus::Serving,
             true => ServingStatus::NotServing,
         };
         let changes = stream::unfold((status, None), |(status, last)| async move {
@@ -58,18 +58,20 @@ impl HealthMethod {
                 tokio::time::sleep(MEMBER_CHECK_INTERVAL).await;
                 present = status();
             }
-            Some((Ok((present as u32).encode_to_vec().into()), (status, Some(present))))
+            Some((present, (status, Some(present))))
         });
         match self {
             Self::Check if !is_known => {
                 Err(RpcStatus::not_found("there is no such service: leave the name empty"))
             }
-            Self::Check => Ok(framing::response(changes.take(1))),
-            Self::Watch => Ok(framing::response(changes.take_until(end))),
+            Self::Check => Ok(framing::response(changes.take(1).map(encode))),
+            Self::Watch => Ok(framing::response(
+                changes.take_until(end).chain(stream::iter([ServingStatus::NotServing])).map(encode),
+            )),
         }
     }
 }
 
-fn is_serving(broker: &GroupContext) -> bool {
-    !broker.replica.is_stopping() && broker.replica.group().status().ready
+fn encode(status: ServingStatus) -> Result<Bytes, RpcStatus> {
+    Ok((status as u32).encode_to_vec().into())
 }

@@ -178,7 +178,7 @@ impl Brokers {
         let command = query.to_command();
         Box::pin(async move {
             let answer = own.server.query_member(node, command).await;
-            let answer = answer.map_err(|refusal| ProblemKind::Unavailable.with(refusal))?;
+            let answer = answer.map_err(|refusal| ProblemKind::Unavailable.with(refusal.remark))?;
             Answer::from_command(&format!("node {node}"), answer)
         })
     }

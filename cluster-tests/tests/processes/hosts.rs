@@ -1,0 +1,103 @@
+//! The name server of a new host, proxies, and `raftmq dev` behind a mapped port.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use raftmq_client::World;
+use raftmq_cluster_tests::attack::{call, encode_request};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, PortBlock, PortKind, ProcessGroupGuard};
+use raftmq_grpc::{Connection, Method, pb};
+use raftmq_remoting::codes::request;
+use serde_json::json;
+
+use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::security::SecureNode;
+use crate::shared_address::fetch_broker_addresses;
+use crate::{TIMEOUT, share_machine};
+
+const PROXY_HEADER: &[u8] = b"PROXY TCP4 203.0.113.7 203.0.113.1 4000 9876\r\n";
+
+fn dev_command(ports: &PortBlock) -> String {
+    format!("dev {}", addresses(ports).map(|(key, address)| format!("--{key} {address}")).join(" "))
+}
+
+#[test]
+fn name_server_of_a_new_node_has_routes_until_the_node_leaves() {
+    let _shared = share_machine();
+    let mut group = Group::start(&GroupOptions::default()).unwrap();
+    group.wait_feature_level(TIMEOUT).unwrap();
+    group.join_node(4, 1).unwrap();
+    let added = group.node(4).addr(PortKind::NameServer);
+    wait_until("all members", || fetch_broker_addresses(added).is_some_and(|members| members.len() == 4));
+    let state = format!("admin --addr {} cluster", group.node(1).addr(PortKind::Admin));
+    let is_listed = || Folder::new().expect(&state, 0, "name_servers").contains(&added.to_string());
+    assert!(is_listed());
+    group.wait_voters(&[1, 2, 3, 4], TIMEOUT).unwrap();
+    group.run_member_command(1, "remove 4").unwrap();
+    wait_until("the name server's removal", || !is_listed());
+}
+
+#[test]
+fn audit_log_names_the_client_behind_a_proxy() {
+    let _shared = share_machine();
+    let node = SecureNode::start("--proxy-protocol-from 127.0.0.1 --tls permissive");
+    let unsigned = encode_request(request::GET_ALL_TOPIC_CONFIG, &json!({}), b"");
+    let answer = call(node.address(PortKind::Client).parse().unwrap(), &[PROXY_HEADER, &unsigned].concat());
+    assert_ne!(answer.unwrap().code, 0);
+    wait_until("the denial", || node.manage("user audit").contains("203.0.113.7"));
+}
+
+#[test]
+fn dev_node_gives_the_mapped_address_only_to_outside_clients() {
+    let _shared = share_machine();
+    let folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let guard = ProcessGroupGuard::new().unwrap();
+    let node = folder.start(&(dev_command(&ports) + " --proxy-protocol-from 127.0.0.1"), &guard);
+    wait_until("the commands", || folder.read("output").contains("raftmq receive"));
+    for (address, status) in [("localhost:32768", "200"), ("\"quoted\":1", "400"), ("", "400")] {
+        let mut stream = TcpStream::connect(ports.addr(PortKind::Admin)).unwrap();
+        let head = "PUT /dev/advertise HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length:";
+        write!(stream, "{head} {}\r\n\r\n{address}", address.len()).unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        assert_eq!(answer.split(' ').nth(1), Some(status), "{answer}");
+    }
+    let inside = ports.addr(PortKind::Client).to_string();
+    for code in [request::GET_ROUTEINFO_BY_TOPIC, request::GET_BROKER_CLUSTER_INFO] {
+        let query = encode_request(code, &json!({"topic": "TBW102"}), b"");
+        for (header, expected) in [(PROXY_HEADER, "localhost:32768"), (b"", &inside)] {
+            let body = call(ports.addr(PortKind::NameServer), &[header, &query].concat()).unwrap().body;
+            assert!(String::from_utf8_lossy(&body).contains(expected), "{body:?}");
+        }
+    }
+    stop(node);
+}
+
+#[test]
+fn dev_node_creates_the_topics_of_variables_and_of_grpc_clients() {
+    let _shared = share_machine();
+    let mut folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let guard = ProcessGroupGuard::new().unwrap();
+    let admin = ports.addr(PortKind::Admin).to_string();
+    for invalid in ["Orders:fast", "Orders:1:2", "Orders,no/slash"] {
+        folder.set_variable("RAFTMQ_DEV_TOPICS", invalid);
+        folder.expect(&dev_command(&ports), 2, "in RAFTMQ_DEV_TOPICS");
+    }
+    folder.set_variable("RAFTMQ_DEV_TOPICS", "Orders, Payments:3:fifo,");
+    folder.set_variable("RAFTMQ_DEV_GROUPS", "ledger:FIFO");
+    let node = folder.start(&dev_command(&ports), &guard);
+    wait_until("the commands", || folder.read("output").contains("raftmq receive"));
+    folder.expect(&format!("topic show Payments --addr {admin}"), 0, "FIFO");
+    folder.expect(&format!("group show ledger --json --addr {admin}"), 0, "\"orderly\": true");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let connection = Connection::connect(&*World::system().network, &admin, "c").await.unwrap();
+        for (topic, queues) in [("Payments", 3), ("Fresh", 4), ("%RETRY%nobody", 0)] {
+            let query = pb::QueryRouteRequest { topic: Some(pb::Resource::named(topic)), endpoints: None };
+            let route: pb::QueryRouteResponse = connection.call(Method::QueryRoute, &query).await.unwrap();
+            assert_eq!(route.message_queues.len(), queues, "{topic}");
+        }
+    });
+    stop(node);
+}
