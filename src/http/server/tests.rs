@@ -180,6 +180,15 @@ async fn member_with_full_disk_is_healthy_but_not_ready() {
 }
 
 #[tokio::test]
+async fn node_serves_while_any_member_does() {
+    assert_eq!(TestServer::start().await.get("/health/serving").await.0, 503);
+    let admin = TestServer::start_with(&["a", "b"]).await;
+    for (prefix, status) in [("", 200), ("/brokers/a", 200), ("/brokers/b", 503)] {
+        assert_eq!(admin.get(&format!("{prefix}/health/serving")).await.0, status);
+    }
+}
+
+#[tokio::test]
 async fn brokers_response_lists_every_group() {
     let admin = TestServer::start_with(&["broker-a", "b {c}"]).await;
     let leads =

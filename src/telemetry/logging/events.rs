@@ -17,7 +17,8 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
     event("member-unreachable", "start that node, or repair the network to it"),
     event(
         "member-refused",
-        "give all nodes the same secret, names and segment size, and a release that the group accepts",
+        "give all nodes the same secret, names and segment size, and a release that the group accepts; \
+         a new node needs `raftmq member add`",
     ),
     event("member-stopped", "remove the cause that this line names; the member is started again"),
     event("membership-stalled", "start the nodes that `raftmq member list` shows as away"),

@@ -1,7 +1,6 @@
 //! The state that all request handlers of one Raft group share: the broker, its connections and its counters.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
