@@ -13,8 +13,8 @@ use crate::output::print_line;
 use crate::security::secret_file::{new_secret, write_private};
 use crate::security::setup::{NODE_FILES, SecurityFolder, node_settings};
 
-const SERVICE_UNIT: &str = include_str!("../../packaging/systemd/raftmq.service");
-const SOCKET_UNIT: &str = include_str!("../../packaging/systemd/raftmq.socket");
+const SERVICE_UNIT: &str = include_str!("../../../packaging/systemd/raftmq.service");
+const SOCKET_UNIT: &str = include_str!("../../../packaging/systemd/raftmq.socket");
 
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Example: raftmq init 10.0.0.1 10.0.0.2 10.0.0.3")]
@@ -242,6 +242,6 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert!(limits(SERVICE_UNIT).contains(&"User=raftmq"));
-        assert_eq!(limits(SERVICE_UNIT), limits(include_str!("../../scripts/systemd/raftmq@.service")));
+        assert_eq!(limits(SERVICE_UNIT), limits(include_str!("../../../scripts/systemd/raftmq@.service")));
     }
 }
