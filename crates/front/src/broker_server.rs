@@ -386,7 +386,10 @@ impl BrokerServer {
     /// it.
     pub async fn transfer_leadership(&self) {
         self.context.replica.group().clear_preferred_leader();
-        transfer_leadership(&self.context, None).await;
+        let has_drained = *self.context.registration_status.is_leaving.borrow();
+        if has_drained || !self.leads_moved_consumers() {
+            transfer_leadership(&self.context, None).await;
+        }
     }
 
     /// Transfers leadership to the member `target`, if this member leads.
@@ -394,9 +397,27 @@ impl BrokerServer {
         transfer_leadership(&self.context, Some(target)).await;
     }
 
+    /// Returns true while this leader knows consumers that have lost their member and not registered again.
+    /// A successor that has just restarted would refuse their pulls, so `drain` transfers leadership later.
+    fn leads_moved_consumers(&self) -> bool {
+        let context = &self.context;
+        context.is_leader()
+            && context.replica.group().shares_client_address()
+            && context.broker.clients.has_orphaned_consumers()
+    }
+
     /// Unregisters from the name servers, but keeps serving clients that still have old routes: their requests are
     /// forwarded to the leader. Returns once no client is active any more, or after `max_wait`.
     pub async fn drain(&self, max_wait: Duration) {
+        let begin = tokio::time::Instant::now();
+        let is_shared = self.context.replica.group().shares_client_address();
+        if is_shared {
+            while begin.elapsed() < max_wait && self.leads_moved_consumers() {
+                self.context.process.wait_for_tick(limits::MEMBER_CHECK_INTERVAL).await;
+            }
+            transfer_leadership(&self.context, None).await;
+        }
+        let max_wait = max_wait.saturating_sub(begin.elapsed());
         self.unregister().await;
         if self.context.replica.group().other_nodes().is_empty() {
             return;
@@ -409,6 +430,10 @@ impl BrokerServer {
             // if draining has lasted that long and all clients have been idle for `DRAINED_IDLE_TIME`.
             let active =
                 self.context.connections.count_active_since(now_ms.saturating_sub(ms(limits::ROUTE_EXPIRY)));
+            if is_shared {
+                // No route leads these clients away.
+                return active == 0 || now_ms >= started_ms + ms(limits::SHARED_ADDRESS_DRAIN_TIME);
+            }
             let has_new_routes = now_ms >= started_ms + ms(limits::ROUTE_EXPIRY);
             let is_quiet =
                 || self.context.connections.count_active_since(now_ms - ms(limits::DRAINED_IDLE_TIME)) == 0;
@@ -447,6 +472,8 @@ impl BrokerServer {
         }
         flush_offsets(&self.context).await;
         self.context.replica.stop();
+        // This wakes the streams to the leader, which then give up their pulls.
+        self.context.registration_status.is_leaving.send_modify(|_| {});
         for task in background {
             abort_and_wait(task).await;
         }

@@ -196,6 +196,11 @@ pub(crate) const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// When the connection to another member ends, that member's clients stay registered here for this long, which gives it time to
 /// restart.
 pub(crate) const REMOTE_CLIENTS_KEPT_TIME: Duration = Duration::from_secs(3);
+/// They stay for this long if members share an address. The clients then go on at another member, but most
+/// register there only with their next heartbeat, which they send every 30 s.
+pub(crate) const MOVED_CLIENTS_KEPT_TIME: Duration = Duration::from_secs(35);
+/// A member with a shared address drains for this long, so that a balancer can leave it out.
+pub(crate) const SHARED_ADDRESS_DRAIN_TIME: Duration = Duration::from_secs(5);
 /// Limits the buffered output to another member. Above this limit, the connection is closed.
 pub(crate) const MUX_OUTPUT_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Limits the unanswered requests to another member. Forwarded gRPC calls reach their own limit first.

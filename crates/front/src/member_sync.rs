@@ -20,7 +20,8 @@ use crate::group::group_context::GroupContext;
 use crate::group::record_sources::send_record;
 use crate::grpc::forwarding::{ForwardedCalls, GRPC_CALL, GRPC_CALL_CANCELLED};
 use crate::limits::{
-    CLIENT_CALL_TIMEOUT, MEMBER_CHECK_INTERVAL, MUX_RECONNECT_DELAY, REMOTE_CLIENTS_KEPT_TIME,
+    CLIENT_CALL_TIMEOUT, MEMBER_CHECK_INTERVAL, MOVED_CLIENTS_KEPT_TIME, MUX_RECONNECT_DELAY,
+    REMOTE_CLIENTS_KEPT_TIME,
 };
 use crate::network::client_connection::{
     CLIENT_ADDRESS_FIELD, CLIENT_CONNECTION_FIELD, ClientConnection, RemoteClient,
@@ -233,7 +234,8 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
     drop((close_on_drop, grpc_calls));
     // The other member's clients stay registered for a while, so that their consumer groups do not rebalance if it reconnects
     // soon.
-    sleep(REMOTE_CLIENTS_KEPT_TIME).await;
+    let can_move = context.replica.group().shares_client_address();
+    sleep(if can_move { MOVED_CLIENTS_KEPT_TIME } else { REMOTE_CLIENTS_KEPT_TIME }).await;
     context.rebalance_notifier.add_groups(context.broker.clients.broker_link_closed(number));
 }
 

@@ -41,6 +41,11 @@ impl<C: Connection> Member<C> {
     pub(super) fn new(client: Client<C>, last_heartbeat_ms: u64) -> Self {
         Self { client, last_heartbeat_ms, fingerprint: None, is_present: false }
     }
+
+    /// Returns true if the link to the broker that accepted this connection has ended.
+    pub(super) fn is_orphaned(&self) -> bool {
+        accepting_broker(self.client.connection.id()) != 0 && self.client.connection.is_closed()
+    }
 }
 
 /// The clients of a group, indexed by connection id and by client id.
@@ -122,6 +127,14 @@ impl<C: Connection> Members<C> {
             |other: &&u64| accepting_broker(**other) == accepting_broker(connection) && **other > connection;
         let mut connections = self.by_id.get(id).into_iter().flatten().filter(newer);
         connections.any(|other| !self.by_connection[other].client.connection.is_closed())
+    }
+
+    /// Returns the orphaned connections that a client leaves behind by registering over another one.
+    pub(super) fn orphans_of(&self, client: &Client<C>) -> Vec<u64> {
+        let connections = self.by_id.get(&client.id).into_iter().flatten().copied();
+        connections
+            .filter(|id| *id != client.connection.id() && self.by_connection[id].is_orphaned())
+            .collect()
     }
 
     /// Adds a member, and returns the previous member with the same connection.

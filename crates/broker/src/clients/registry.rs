@@ -54,6 +54,9 @@ impl<C: Connection> ClientRegistry<C> {
         self.check_membership_limits(&tables, &membership, client)?;
         let members = tables.producers.entry(group.to_owned()).or_default();
         let before = add_or_renew_member(members, client, now_ms, self.clients_per_group_max)?;
+        for orphan in members.orphans_of(client) {
+            tables.remove_membership(orphan, &membership);
+        }
         tables.all_producers.insert(Member::new(client.clone(), now_ms));
         tables.add_membership(membership, client, before.is_none());
         Ok(())
@@ -109,7 +112,10 @@ impl<C: Connection> ClientRegistry<C> {
             is_filter_changed = change.is_filter_changed;
             are_topics_changed = group.apply_subscription_change(&data.subscriptions, change);
         }
-        let must_notify_members = (is_membership_changed || are_topics_changed) && group.shares_queues();
+        let mut must_notify_members = (is_membership_changed || are_topics_changed) && group.shares_queues();
+        for orphan in group.members.orphans_of(client) {
+            must_notify_members |= tables.remove_membership(orphan, &membership);
+        }
         tables.add_membership(membership, client, before.is_none());
         Ok(HeartbeatEffect { must_notify_members, is_filter_changed })
     }
@@ -191,6 +197,13 @@ impl<C: Connection> ClientRegistry<C> {
         });
         let memberships: Vec<_> = memberships.collect();
         tables.remove_memberships(memberships)
+    }
+
+    /// Returns true if a consumer is still registered over a link that has ended.
+    pub fn has_orphaned_consumers(&self) -> bool {
+        let tables = self.tables.lock();
+        let mut members = tables.consumers.values().flat_map(|group| group.members.all_connections());
+        members.any(|(_, member)| member.is_orphaned())
     }
 
     /// Removes members without a heartbeat for [`CLIENT_EXPIRY`]. Returns the consumer groups whose members have to be

@@ -67,3 +67,38 @@ async fn leader_stays_registered_while_followers_share_its_address() {
     assert!(is_led(0), "the leader stays registered when a follower leaves");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_of_a_stopped_member_gets_its_answer_and_goes_on_without_a_heartbeat() {
+    let address = free_address().to_string();
+    let cluster = TestCluster::start_with_shared_address(Some(&address), &[], |_| World::system()).await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    let clients = &cluster.members[leader].0.context.broker.clients;
+    let beat = || heartbeat("a", consumer("G", &[("T", "*", 0)]));
+    let mut before = cluster.client(follower).await;
+    before.call_ok(send("T", "zero")).await;
+    assert_eq!(before.call_for_code(beat()).await, response::SUCCESS);
+    wait_until(|| clients.consumer_ids("G") == ["a"]).await;
+    // The send follows the pull, so its answer shows that the leader has both.
+    before.write([pull("T", 1, 60_000, "*"), send("U", "other")]).await;
+    assert_eq!(before.read_answer().await.code, response::SUCCESS);
+
+    cluster.members[follower].0.shutdown().await;
+    assert_eq!(before.read_answer().await.code, response::SERVICE_NOT_AVAILABLE);
+    wait_until(|| clients.has_orphaned_consumers()).await;
+    tokio::time::sleep(crate::limits::REMOTE_CLIENTS_KEPT_TIME + Duration::from_millis(200)).await;
+    cluster.members[leader].0.transfer_leadership().await;
+    assert_eq!(cluster.leader().await, leader, "a stopping leader waits for the consumer");
+
+    let mut after = cluster.client((leader + 2) % 3).await;
+    let mut without_subscription = pull("T", 0, 0, "*");
+    without_subscription.ext.set("sysFlag", "0");
+    after.call_ok(without_subscription).await;
+    assert_eq!(after.call_for_code(beat()).await, response::SUCCESS);
+    wait_until(|| !clients.has_orphaned_consumers()).await;
+    assert_eq!(clients.consumer_ids("G"), ["a"]);
+    drop(after);
+    wait_until(|| clients.consumer_ids("G").is_empty()).await;
+    cluster.stop().await;
+}

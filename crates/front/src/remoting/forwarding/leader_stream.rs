@@ -1,6 +1,7 @@
 //! The stream that carries one client's requests to the leader, when that is another member, and carries the answers back.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,10 +95,16 @@ impl LeaderStream {
                 if in_flight.is_closed {
                     queue.requeue(request);
                 } else {
-                    out.extend_from_slice(&request.frame);
+                    // A pop that is refused below must not lease messages.
+                    if !(request.is_pull && queue.context.replica.is_stopping()) {
+                        out.extend_from_slice(&request.frame);
+                    }
                     in_flight.add(Request { forwarded_at: now, ..request });
                 }
             }
+        }
+        if queue.context.replica.is_stopping() {
+            refuse_pulls(queue, &self.in_flight);
         }
         if self.writer.write_all(&out).await.is_err() {
             // The stream has ended. Later requests wait until its reader has queued the unanswered ones.
@@ -185,6 +192,7 @@ async fn receive_replies(
     let ended = tokio::select! {
         ended = relay_replies_until_eof(&queue, &mut reader, &mut replies, &in_flight) => ended,
         () = wait_for_successor(&queue.context, member) => Ok(()),
+        never = refuse_pulls_at_stop(&queue, &in_flight) => match never {},
     };
     if let Err(error) = ended {
         tracing::debug!(
@@ -196,6 +204,23 @@ async fn receive_replies(
     // Wakes any task that is blocked writing to this stream.
     reader.shut();
     refuse_lost(&queue, lost);
+}
+
+async fn refuse_pulls_at_stop(queue: &ForwardQueue, in_flight: &Mutex<InFlightRequests>) -> Infallible {
+    let mut leaving = queue.context.registration_status.is_leaving.subscribe();
+    if leaving.wait_for(|_| queue.context.replica.is_stopping()).await.is_ok() {
+        refuse_pulls(queue, in_flight);
+    }
+    std::future::pending().await
+}
+
+/// Answers the pulls and pops that the leader holds. They would delay this member's stop, and some clients
+/// wait 30 s for an answer on a closed connection. An error makes clients pause instead of asking here again.
+fn refuse_pulls(queue: &ForwardQueue, in_flight: &Mutex<InFlightRequests>) {
+    let pulls: Vec<_> = in_flight.lock().unanswered.extract_if(|_, request| request.is_pull).collect();
+    let refusal = Refusal::unavailable("this broker is stopping");
+    pulls.iter().for_each(|(_, pull)| queue.refuse(&pull.reply_to, &refusal));
+    queue.channel.flush();
 }
 
 /// Answers the requests that a lost leader may have executed already.
