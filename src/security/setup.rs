@@ -89,13 +89,12 @@ impl SecurityFolder {
         Ok(NewSecrets { admin: account("admin")?, client: account("client")?, acl_key: new_secret()? })
     }
 
-    /// Writes the files of one node into `dir`. Its certificate is also valid on loopback, for commands on its own host.
-    pub(crate) fn write_node(
+    /// Writes a node's certificate into `dir`. It is also valid on loopback, for commands on its own host.
+    pub(crate) fn write_certificate(
         &self,
         dir: &Path,
         name: &str,
         hosts: &[String],
-        secrets: &NewSecrets,
         now_ms: i64,
     ) -> anyhow::Result<()> {
         let mut hosts: Vec<_> = hosts
@@ -112,6 +111,19 @@ impl SecurityFolder {
             fs::copy(self.path.join("ca.pem"), dir.join("ca.pem"))
                 .context("copy the authority's certificate")?;
         }
+        Ok(())
+    }
+
+    /// Writes the files of one node into `dir`.
+    pub(crate) fn write_node(
+        &self,
+        dir: &Path,
+        name: &str,
+        hosts: &[String],
+        secrets: &NewSecrets,
+        now_ms: i64,
+    ) -> anyhow::Result<()> {
+        self.write_certificate(dir, name, hosts, now_ms)?;
         let NewSecrets { admin, client, acl_key } = secrets;
         let accounts = format!(
             "# A group imports these accounts when it is created. Afterwards this file and its setting can be removed.\n\

@@ -1,27 +1,40 @@
-//! `raftmq init`: writes the settings, the secret and the systemd units for each host of a new group.
+//! `raftmq init`: writes the files for each host of a new group, or for a further host of that group.
 
 #![expect(clippy::disallowed_methods, reason = "writes ordinary files for an operator")]
 
+mod files;
+mod plan;
+mod steps;
+#[cfg(test)]
+mod tests;
+
 use std::fs;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
+use self::plan::{Plan, SharedAddress, host_of, ip_of};
 use crate::config::values::{client_address, is_plain_name};
 use crate::output::print_line;
 use crate::security::secret_file::{new_secret, write_private};
-use crate::security::setup::{NODE_FILES, SecurityFolder, node_settings};
+use crate::security::setup::SecurityFolder;
 
-const SERVICE_UNIT: &str = include_str!("../../../packaging/systemd/raftmq.service");
-const SOCKET_UNIT: &str = include_str!("../../../packaging/systemd/raftmq.socket");
+const NEW_GROUP_FLAGS: [&str; 8] =
+    ["hosts", "cluster", "broker_name", "secure", "balancer", "balancer_source", "floating", "interface"];
 
 #[derive(clap::Args, Clone, Debug)]
-#[command(after_help = "Example: raftmq init 10.0.0.1 10.0.0.2 10.0.0.3")]
+#[command(after_help = "One address for the group is recommended: without it, a lost host can stop sends \
+    for 30 s or more.\n\nExamples:\n  \
+    raftmq init 10.0.0.1 10.0.0.2 10.0.0.3 --balancer 10.0.0.100\n  \
+    raftmq init 10.0.0.1 10.0.0.2 10.0.0.3 --floating 10.0.0.100 --interface eth0\n  \
+    raftmq init --add 10.0.0.4 --replace 10.0.0.2")]
 pub(crate) struct InitArgs {
     /// The name or IP address of each host, by which clients and the other hosts reach it. Three hosts survive the loss of one,
     /// and five the loss of two
-    #[arg(required = true, value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
+    #[arg(required_unless_present = "add")]
+    #[arg(value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
     hosts: Vec<String>,
     /// The directory to create, with a folder for each host
     #[arg(long, value_name = "DIR", default_value = "raftmq-nodes")]
@@ -35,12 +48,37 @@ pub(crate) struct InitArgs {
     /// Turn on TLS and access control: create certificates, an administrator and a client account
     #[arg(long)]
     secure: bool,
+    /// Clients reach the group through a load balancer at this name or IP address. Writes HAProxy's file
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
+    #[arg(conflicts_with_all = ["floating", "interface"])]
+    balancer: Option<String>,
+    /// The addresses from which balancers connect to the nodes, and may name the real client with the PROXY
+    /// protocol. Default: that of --balancer, if it is an IP address
+    #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = parse_ip)]
+    #[arg(requires = "balancer", conflicts_with = "floating")]
+    balancer_source: Vec<IpAddr>,
+    /// Clients reach the group at this free address of the hosts' subnet, which moves between them. Writes
+    /// keepalived's files
+    #[arg(long, value_name = "IP", value_parser = parse_ip, requires = "interface")]
+    floating: Option<IpAddr>,
+    /// The hosts' network interface in that subnet
+    #[arg(long, value_name = "NAME", value_parser = parse_name, requires = "floating")]
+    interface: Option<String>,
+    /// Add this host to the group that is in --out already
+    #[arg(long, value_name = "HOST", value_parser = parse_host, conflicts_with_all = NEW_GROUP_FLAGS)]
+    add: Option<String>,
+    /// The added host takes the place of this one
+    #[arg(long, value_name = "HOST", value_parser = parse_host, requires = "add", conflicts_with = "hosts")]
+    replace: Option<String>,
+    /// The number of the added node. Default: the next one that `init` has not used
+    #[arg(long, value_name = "NUMBER", requires = "add", conflicts_with = "hosts")]
+    id: Option<NonZeroU16>,
 }
 
 /// Returns a host as it is written before a port.
 fn parse_host(text: &str) -> Result<String, String> {
-    let host = text.parse::<Ipv6Addr>().map_or_else(|_| text.to_owned(), |ip| format!("[{ip}]"));
-    let is_wildcard = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    let host = ip_of(text).map_or_else(|| text.to_owned(), host_of);
+    let is_wildcard = ip_of(&host).is_some_and(|ip| ip.is_unspecified());
     if is_wildcard || client_address(&format!("{host}:1")).is_err() {
         return Err("expected a host name or an IP address without a port, such as 10.0.0.1".to_owned());
     }
@@ -55,193 +93,180 @@ fn parse_name(text: &str) -> Result<String, String> {
     }
 }
 
+fn parse_ip(text: &str) -> Result<IpAddr, &'static str> {
+    let ip = ip_of(text).filter(|ip| !ip.is_unspecified() && !ip.is_multicast());
+    ip.ok_or("expected an IP address without a port or a prefix length, such as 10.0.0.100")
+}
+
 impl InitArgs {
-    /// Returns the IP address that stands for all addresses of `host`.
-    fn wildcard(host: &str) -> &'static str {
-        if host.starts_with('[') { "[::]" } else { "0.0.0.0" }
-    }
-
-    fn name_servers(&self) -> Vec<String> {
-        self.hosts.iter().map(|host| format!("{host}:9876")).collect()
-    }
-
-    /// Returns the `raftmq.toml` of a node.
-    fn settings(&self, id: usize, host: &str) -> String {
-        let (Self { cluster, broker_name, .. }, any) = (self, Self::wildcard(host));
-        let peers: Vec<_> =
-            (1..).zip(&self.hosts).map(|(id, host): (usize, _)| format!("{id}={host}:10912")).collect();
-        let name_servers = self.name_servers();
-        let (admin_advice, security) = match self.secure {
-            true => ("", format!("max_connections_per_address = 2000\n{}", node_settings())),
-            false => (
-                "# This port changes the group without a password: admit only operators, monitoring and the other nodes.\n",
-                String::new(),
-            ),
+    fn shared_address(&self) -> Option<SharedAddress> {
+        let Some(host) = self.balancer.clone() else {
+            return Some(SharedAddress::Floating { ip: self.floating?, interface: self.interface.clone()? });
         };
-        format!(
-            "# The settings of node {id}. `raftmq config explain` lists all settings, and `raftmq config check` checks this file.\n\
-             id = {id}\n\
-             dir = \"/var/lib/raftmq\"\n\
-             advertise = \"{host}:10911\"\n\n\
-             # raftmq.socket has the first two addresses as well.\n\
-             listen = \"{any}:10911\"\n\
-             namesrv_listen = \"{any}:9876\"\n\
-             raft = \"{any}:10912\"\n\
-             {admin_advice}admin = \"{any}:8081\"\n\n\
-             # The rest is the same on all nodes.\n\
-             cluster = \"{cluster}\"\n\
-             broker_name = \"{broker_name}\"\n\
-             peers = {peers:?}\n\
-             namesrv = {name_servers:?}\n\
-             secret_file = \"secret\"\n\
-             found = true\n{security}\n\
-             # Settings of the group, such as this one, apply when it is created.\n\
-             # Afterwards `raftmq settings set` changes them.\n\
-             # retention_hours = 72\n"
-        )
-    }
-
-    fn write_node(&self, dir: &Path, (id, host): (usize, &str), secret: &[u8]) -> anyhow::Result<()> {
-        fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-        let socket_unit = SOCKET_UNIT.replace("0.0.0.0", Self::wildcard(host));
-        for (name, text) in [
-            ("raftmq.toml", &*self.settings(id, host)),
-            ("raftmq.service", SERVICE_UNIT),
-            ("raftmq.socket", &socket_unit),
-        ] {
-            fs::write(dir.join(name), text).with_context(|| format!("write {}", dir.join(name).display()))?;
+        let mut sources = self.balancer_source.clone();
+        if sources.is_empty() {
+            sources.extend(ip_of(&host));
         }
-        write_private(&dir.join("secret"), secret)
+        Some(SharedAddress::Balancer { host, sources })
     }
 }
 
 pub(crate) fn run(args: &InitArgs, now_ms: i64) -> anyhow::Result<()> {
-    let (hosts, out) = (&args.hosts, args.out.display());
-    let repeated = hosts.iter().enumerate().find(|(at, host)| hosts[..*at].contains(host));
-    if let Some((_, host)) = repeated {
-        anyhow::bail!(
-            "{host} is given twice: name each host once, or run `raftmq cluster up` for three nodes on one machine"
-        );
-    }
-    let is_used = fs::read_dir(&args.out).is_ok_and(|mut entries| entries.next().is_some());
-    ensure!(
-        !is_used,
-        "{out} is not empty, and may hold the secret of a running group: choose another directory with --out"
-    );
-    let secret = new_secret()?;
-    let folder = SecurityFolder::within(&args.out)?;
-    let secrets = args.secure.then(|| folder.create_accounts(now_ms)).transpose()?;
-    for (id, host) in (1..).zip(hosts) {
-        let dir = args.out.join(format!("node-{id}"));
-        args.write_node(&dir, (id, host), &secret)?;
-        if let Some(secrets) = &secrets {
-            folder.write_node(&dir, &format!("node-{id}"), std::slice::from_ref(host), secrets, now_ms)?;
-        }
-        print_line(format_args!("{} is for {host}", dir.display()))?;
-    }
-    if hosts.len() < 3 {
-        print_line("\nA group of fewer than three hosts stops when it loses any of them.")?;
-    }
-    if let Some(secrets) = &secrets {
-        print_line(format_args!(
-            "{} is for you: it has the key that renews certificates",
-            folder.path.display()
-        ))?;
-        print_line(folder.client_settings(secrets).trim_end())?;
-    }
-    let more_files =
-        NODE_FILES.iter().filter(|_| args.secure).map(|(_, file)| format!(" {file}")).collect::<String>();
-    Ok(print_line(format_args!(
-        "\nCopy each folder to its host, and run this in it as root. The Debian package has done the first two steps.\n\n  \
-         useradd --system --no-create-home --shell /usr/sbin/nologin raftmq\n  \
-         install -m 644 raftmq.service raftmq.socket /etc/systemd/system/\n  \
-         install -D -m 640 -g raftmq -t /etc/raftmq raftmq.toml secret{more_files}\n  \
-         raftmq doctor\n  \
-         systemctl daemon-reload\n  \
-         systemctl enable --now raftmq.socket raftmq.service\n\n\
-         The group is created once all hosts run. Give clients these name servers: {}",
-        args.name_servers().join(";")
-    ))?)
+    Ok(print_line(write_files(args, now_ms)?)?)
 }
 
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
-    use raftmq_world::World;
-
-    use super::*;
-    use crate::cli::config::check_start;
-    use crate::config::{SettingFlags, Sources};
-
-    fn args(hosts: &[&str], out: &Path) -> InitArgs {
-        let hosts = hosts.iter().map(|host| parse_host(host).unwrap()).collect();
-        InitArgs { hosts, out: out.to_owned(), cluster: "C".into(), broker_name: "b".into(), secure: false }
+/// Returns the text for the operator.
+fn write_files(args: &InitArgs, now_ms: i64) -> anyhow::Result<String> {
+    match &args.add {
+        Some(host) => add_host(args, host, now_ms),
+        None => create_group(args, now_ms),
     }
+}
 
-    #[test]
-    fn every_node_gets_valid_settings_and_the_same_private_secret() {
-        let out = tempfile::tempdir().unwrap();
-        let init = args(&["10.0.0.1", "mq2.example.com", "fd00::3"], out.path());
-        run(&init, 0).unwrap();
-        let secrets = [(1, "10.0.0.1:10911"), (2, "mq2.example.com:10911"), (3, "[fd00::3]:10911")].map(
-            |(id, advertise)| {
-                let flags = SettingFlags::of_file(out.path().join(format!("node-{id}/raftmq.toml")));
-                let args = Sources::read(flags, false).unwrap().resolve().unwrap().args;
-                check_start(&args, &World::system()).unwrap();
-                assert_eq!((args.id, args.advertise.as_deref(), args.peers.len()), (id, Some(advertise), 3));
-                assert!(args.exposure().unwrap().contains("gives every caller the rights of an operator"));
-                let secret = args.secret_file.unwrap();
-                assert_eq!(secret.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-                fs::read(secret).unwrap()
-            },
-        );
-        assert!(secrets[0] == secrets[1] && secrets[1] == secrets[2]);
-        assert!(run(&init, 0).unwrap_err().to_string().contains("is not empty"));
+fn create_group(args: &InitArgs, now_ms: i64) -> anyhow::Result<String> {
+    let out = &args.out;
+    let plan = Plan {
+        cluster: args.cluster.clone(),
+        broker_name: args.broker_name.clone(),
+        secure: args.secure,
+        address: args.shared_address(),
+        hosts: (1..).zip(args.hosts.clone()).collect(),
+    };
+    plan.check()?;
+    let is_used = fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_some());
+    ensure!(
+        !is_used,
+        "{} is not empty, and may hold the secret of a running group: choose another directory with --out, \
+         or add a host with --add",
+        out.display()
+    );
+    let secret = new_secret()?;
+    let folder = SecurityFolder::within(out)?;
+    let secrets = args.secure.then(|| folder.create_accounts(now_ms)).transpose()?;
+    let mut text = String::new();
+    for (&id, host) in &plan.hosts {
+        let dir = node_dir(out, id);
+        write_node(&dir, host, &files::settings(&plan, id, None), &secret)?;
+        if let Some(secrets) = &secrets {
+            folder.write_node(&dir, &format!("node-{id}"), &plan.certified_hosts(host), secrets, now_ms)?;
+        }
+        text += &format!("{} is for {host}\n", dir.display());
     }
+    write_group(&plan, out)?;
+    if plan.hosts.len() < 3 {
+        text += "\nA group of fewer than three hosts stops when it loses any of them.\n";
+    }
+    if let Some(secrets) = &secrets {
+        text += &format!("{} is for you: it has the key that renews certificates\n", folder.path.display());
+        text += &folder.client_settings(secrets);
+    }
+    Ok(format!(
+        "{text}\nCopy each folder to its host, {}{}\nThe group is created once all hosts run. {}",
+        steps::start_node(&node_dir(out, 1)),
+        steps::start_address(&plan, out, false),
+        steps::configure_clients(&plan)
+    ))
+}
 
-    #[test]
-    fn secured_node_has_valid_files_but_not_the_key_of_the_authority() {
-        let (out, world) = (tempfile::tempdir().unwrap(), World::system());
-        run(
-            &InitArgs { secure: true, ..args(&["mq1.example.com", "fd00::2"], out.path()) },
-            world.clock.now_ms(),
-        )
-        .unwrap();
-        for node in ["node-1", "node-2"].map(|name| out.path().join(name)) {
-            let flags = SettingFlags::of_file(node.join("raftmq.toml"));
-            let args = Sources::read(flags, false).unwrap().resolve().unwrap().args;
-            check_start(&args, &world).unwrap();
-            assert!(args.exposure().is_none() && !node.join("ca.key").exists());
-            for private in ["node.key", "acl.key", "plain_acl.yml"] {
-                assert_eq!(node.join(private).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> {
+    let out = &args.out;
+    let mut plan = Plan::read(out)?;
+    let last_id = plan.hosts.keys().copied().max().unwrap_or(0);
+    let id = args.id.map_or(last_id.saturating_add(1), |id| id.get().into());
+    ensure!(last_id < id && id <= u16::MAX.into(), "--id needs a number above {last_id}, and up to 65535");
+    let mut change = format!("add {id}");
+    let mut cleanup = String::new();
+    if let Some(lost) = &args.replace {
+        let lost_id = plan.node_at(lost).with_context(|| {
+            format!("{lost} is not in the group: give --replace one of {:?}", plan.hosts.values())
+        })?;
+        plan.hosts.remove(&lost_id);
+        change = format!("replace {lost_id} {id}");
+        if lost != host {
+            cleanup = format!(
+                "\nThe other nodes warn of {lost}:9876 until they restart without it in `namesrv`.\n"
+            );
+        }
+    }
+    ensure!(plan.node_at(host).is_none(), "{host} is in the group already: use its folder again");
+    let member_id =
+        *plan.hosts.keys().next().context("no host would be left to join: leave out --replace")?;
+    plan.hosts.insert(id, host.to_owned());
+    plan.check()?;
+
+    let member = &plan.hosts[&member_id];
+    let dir = node_dir(out, id);
+    ensure!(!dir.exists(), "{} exists: remove it, or choose another number with --id", dir.display());
+    let secret = read_secret(&node_dir(out, member_id).join("secret"))?;
+    if plan.secure {
+        let folder = SecurityFolder::within(out)?;
+        // Without this key a new authority would be created, which the group does not trust.
+        read_secret(&folder.path.join("ca.key"))?;
+        let acl_key = read_secret(&node_dir(out, member_id).join("acl.key"))?;
+        create_dir(&dir)?;
+        folder.write_certificate(&dir, &format!("node-{id}"), &plan.certified_hosts(host), now_ms)?;
+        write_private(&dir.join("acl.key"), &acl_key)?;
+    }
+    write_node(&dir, host, &files::settings(&plan, id, Some(member)), &secret)?;
+    write_group(&plan, out)?;
+    Ok(format!(
+        "Copy {} to {host}, {}\nThe node joins at {member}, which must run. This returns once it votes:\n\n  \
+         raftmq member {change} --addr {member}:8081\n{cleanup}{}\n{}",
+        dir.display(),
+        steps::start_node(&dir),
+        steps::start_address(&plan, out, true),
+        steps::configure_clients(&plan)
+    ))
+}
+
+fn node_dir(out: &Path, id: u64) -> PathBuf {
+    out.join(format!("node-{id}"))
+}
+
+fn write_node(dir: &Path, host: &str, settings: &str, secret: &[u8]) -> anyhow::Result<()> {
+    write_file(dir, "raftmq.toml", settings)?;
+    write_file(dir, "raftmq.service", files::SERVICE_UNIT)?;
+    write_file(dir, "raftmq.socket", &files::socket_unit(host))?;
+    write_private(&dir.join("secret"), secret)
+}
+
+/// Writes the files that change with the list of hosts.
+fn write_group(plan: &Plan, out: &Path) -> anyhow::Result<()> {
+    match &plan.address {
+        None => {}
+        Some(SharedAddress::Floating { ip, interface }) => {
+            for &id in plan.hosts.keys() {
+                write_file(
+                    &node_dir(out, id),
+                    "keepalived.conf",
+                    &files::keepalived(plan, id, *ip, interface),
+                )?;
+            }
+        }
+        Some(SharedAddress::Balancer { host, sources }) => {
+            let dir = out.join("balancer");
+            write_file(&dir, "haproxy.cfg", &files::haproxy(plan, host, !sources.is_empty()))?;
+            write_file(&dir, "raftmq-reset.nft", include_str!("raftmq-reset.nft"))?;
+            write_file(&dir, "raftmq-reset.conf", include_str!("raftmq-reset.conf"))?;
+            if plan.secure {
+                fs::copy(SecurityFolder::within(out)?.path.join("ca.pem"), dir.join("raftmq-ca.pem"))
+                    .context("copy the authority's certificate")?;
             }
         }
     }
+    plan.write(out)
+}
 
-    #[test]
-    fn wrong_hosts_are_refused() {
-        for host in ["", "0.0.0.0", "::", "a:10911", "a b", "a\"b", "10.0.0.300"] {
-            assert!(parse_host(host).is_err(), "{host}");
-        }
-        assert!(
-            run(&args(&["a", "b", "a"], Path::new("nowhere")), 0)
-                .unwrap_err()
-                .to_string()
-                .contains("a is given twice")
-        );
-    }
+fn read_secret(path: &Path) -> anyhow::Result<Vec<u8>> {
+    fs::read(path).with_context(|| format!("the new host needs {}: put that file back", path.display()))
+}
 
-    /// The tests with a system call filter read the template, so the plain unit must have the same limits.
-    #[test]
-    fn unit_and_template_have_the_same_limits() {
-        let limits = |unit: &'static str| {
-            let lines = unit.lines().skip_while(|line| !line.starts_with("Restart="));
-            lines
-                .filter(|line| !line.starts_with('#') && !line.starts_with("StateDirectory="))
-                .collect::<Vec<_>>()
-        };
-        assert!(limits(SERVICE_UNIT).contains(&"User=raftmq"));
-        assert_eq!(limits(SERVICE_UNIT), limits(include_str!("../../../scripts/systemd/raftmq@.service")));
-    }
+fn create_dir(dir: &Path) -> anyhow::Result<()> {
+    fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))
+}
+
+fn write_file(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
+    create_dir(dir)?;
+    let path = dir.join(name);
+    fs::write(&path, text).with_context(|| format!("write {}", path.display()))
 }
