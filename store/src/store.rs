@@ -40,10 +40,10 @@ use crate::log::disk_space::DiskSpace;
 use crate::log::flush::{FlushMode, Flusher};
 use crate::log::queue_offsets::MessagePosition;
 use crate::log::recovery::CorruptionPolicy;
+use crate::log::topic_changes;
 use crate::log::watermarks::{EntryId, Tail};
 use crate::scrub::ScrubThrottle;
 use crate::views::consume_queues::ConsumeQueues;
-use crate::views::view::View;
 use crate::worker::{Callback, StepHandle, StopMode};
 pub use failures::Failure;
 use failures::Failures;
@@ -197,6 +197,22 @@ impl Store {
             }
         }
         self.commit(physical_offset);
+    }
+
+    /// Hides the queues of all topics that the command at `physical_offset` drops. Call this before the command is applied: reput
+    /// removes the queues only later, and until then a new topic of the same name would show the dropped topic's messages.
+    pub fn hide_dropped_topics(&self, command: &[u8], physical_offset: u64) {
+        for topic in topic_changes::dropped_topics(self.log.topic_changes, command) {
+            self.hide_topic(&topic, physical_offset);
+        }
+    }
+
+    /// Hides a topic's queues from readers, because the command at `physical_offset` drops the topic.
+    fn hide_topic(&self, topic: &str, physical_offset: u64) {
+        // After a restart, a command can be applied again although it is already dispatched. Its queues are gone by then.
+        if physical_offset >= self.dispatched_physical_offset() {
+            self.queues.hide_topic(topic, physical_offset);
+        }
     }
 
     /// Records the last committed entry, so that it is known after a restart. It is persisted with the next watermark write.

@@ -6,7 +6,6 @@ use crate::dispatch::snapshot::SegmentSnapshot;
 use crate::dispatch::snapshots::StateEncoder;
 use crate::error::StoreError;
 use crate::views::view::View;
-use raftmq_world::Disk;
 
 impl Store {
     /// Finds the first segment past the physical offset `after` that has a snapshot, and so can become the log's first segment.

@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 
 use crate::error::StoreError;
 use crate::worker::FailureReporter;
-use raftmq_world::Disk;
 
 /// The reason why a store has stopped.
 #[derive(Clone, Debug)]

@@ -9,7 +9,6 @@ use super::failures::schedule_view_rebuild;
 use crate::error::StoreError;
 use crate::log::queue_offsets::NO_QUEUE_OFFSET;
 use crate::log::segment::LogSlice;
-use crate::log::topic_changes;
 use crate::views::arrivals::ArrivalListener;
 use crate::views::consume_queue::{ConsumeQueue, RecordRun};
 
@@ -17,22 +16,6 @@ use crate::views::consume_queue::{ConsumeQueue, RecordRun};
 const FIRST_READ_BYTES: u64 = 4096;
 
 impl Store {
-    /// Hides the queues of all topics that the command at `physical_offset` drops. Call this before the command is applied: reput
-    /// removes the queues only later, and until then a new topic of the same name would show the dropped topic's messages.
-    pub fn hide_dropped_topics(&self, command: &[u8], physical_offset: u64) {
-        for topic in topic_changes::dropped_topics(self.log.topic_changes, command) {
-            self.hide_topic(&topic, physical_offset);
-        }
-    }
-
-    /// Hides a topic's queues from readers, because the command at `physical_offset` drops the topic.
-    pub(super) fn hide_topic(&self, topic: &str, physical_offset: u64) {
-        // After a restart, a command can be applied again although it is already dispatched. Its queues are gone by then.
-        if physical_offset >= self.dispatched_physical_offset() {
-            self.queues.hide_topic(topic, physical_offset);
-        }
-    }
-
     /// Returns a queue; `None` if no message was ever dispatched to it.
     pub fn queue(&self, topic: &str, queue_id: u32) -> Option<Arc<ConsumeQueue>> {
         self.queues.get(topic, queue_id)

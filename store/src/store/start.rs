@@ -31,7 +31,7 @@ use crate::views::consume_queues::ConsumeQueues;
 use crate::views::unit_rebuilder::UnitRebuilder;
 use crate::views::view::View;
 use crate::views::view_set::ViewSet;
-use raftmq_world::{Disk, Mutation, World};
+use raftmq_world::{Mutation, World};
 
 impl Store {
     /// Opens or creates the data directory, recovers its files and starts the background work. `view_set` must have been created

@@ -8,7 +8,6 @@ use openraft::RPCTypes;
 use openraft::errors::{RPCError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use raftmq_store::SegmentSnapshot;
-use raftmq_world::Network;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Connection, Transport};
