@@ -16,6 +16,8 @@ use crate::security::CLIENT_VARIABLE_PREFIX;
 
 /// The environment variable that stands for `--config`.
 const FILE_VARIABLE: &str = "RAFTMQ_CONFIG";
+/// The topics and the groups that `raftmq dev` creates.
+pub(crate) const DEV_VARIABLES: [&str; 2] = ["RAFTMQ_DEV_TOPICS", "RAFTMQ_DEV_GROUPS"];
 /// The files that are tried, in this order, if neither a file nor the data directory is named.
 const DEFAULT_FILES: [&str; 2] = ["raftmq.toml", "/etc/raftmq/raftmq.toml"];
 /// The longest election timeout that members accept, in ms.
@@ -205,10 +207,14 @@ pub(crate) fn unknown_variables() -> Vec<String> {
         let key = name.strip_prefix("RAFTMQ_").filter(|_| {
             name != FILE_VARIABLE
                 && !name.starts_with(CLIENT_VARIABLE_PREFIX)
-                && !name.starts_with("RAFTMQ_DEV_")
+                && !DEV_VARIABLES.contains(&&*name)
                 && !name.contains("_PORT")
         })?;
-        let near = Setting::nearest(key)?.variable();
+        let near = if key.starts_with("DEV_") {
+            DEV_VARIABLES.join(" or ")
+        } else {
+            Setting::nearest(key)?.variable()
+        };
         (near != name)
             .then(|| format!("{name} has no effect, as there is no such setting; did you mean {near}?"))
     };

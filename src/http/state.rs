@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use raftmq_api::percent_encoded;
-use raftmq_raft::GroupStatus;
+use raftmq_raft::{GroupStatus, Role};
 use serde_json::json;
 
 use super::index::list_paths;
@@ -85,8 +85,8 @@ async fn health(State(shared): GroupStateArg) -> Response {
 }
 
 /// Answers the readiness check of one broker group.
-async fn ready(State(shared): GroupStateArg) -> Response {
-    health_response(view::not_ready_reason(&shared.status()), "not ready")
+async fn ready(State(shared): GroupStateArg, uri: Uri) -> Response {
+    health_response(not_ready_reason(&shared.status(), ignores_disks(&[shared], &uri)), "not ready")
 }
 
 /// Reports the node as healthy while at least one of its groups runs here.
@@ -109,13 +109,24 @@ async fn all_health(
 }
 
 /// Answers the node's readiness check, which fails with status 503 unless its members of all broker groups are ready.
-async fn all_ready(State(brokers): AllGroupStatesArg) -> Response {
-    let not_ready = reasons_by_group(&brokers, |status| view::not_ready_reason(&status));
+async fn all_ready(State(brokers): AllGroupStatesArg, uri: Uri) -> Response {
+    let ignores_disks = ignores_disks(&brokers, &uri);
+    let not_ready = reasons_by_group(&brokers, |status| not_ready_reason(&status, ignores_disks));
     if not_ready.is_empty() {
         return health_response(None, "not ready");
     }
     let body = json!({ "status": "not ready", "reason": describe_reasons(&brokers, &not_ready), "not_served": not_ready });
     (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
+}
+
+/// Kubernetes has one check for restarts and for traffic, and consumers have to reach full disks. Only a
+/// leader counts as ready then, so that a single full follower still holds up the restarts of the others.
+fn ignores_disks(brokers: &[Arc<SharedState>], uri: &Uri) -> bool {
+    uri.query() == Some("full_disks=ok") && brokers.iter().any(|shared| shared.status().role == Role::Leader)
+}
+
+fn not_ready_reason(status: &GroupStatus, ignores_disks: bool) -> Option<String> {
+    view::not_ready_reason(status).filter(|_| !status.ready || !ignores_disks)
 }
 
 /// Calls `reason` with each group's status, and collects the reasons that it returns by broker name.

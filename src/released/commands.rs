@@ -29,6 +29,9 @@ pub(crate) struct AdminArgs {
     /// The name for `group`, or the `queue_offset` of the transaction for `commit` and `rollback`
     #[arg(required_if_eq_any([("question", "group"), ("question", "commit"), ("question", "rollback")]))]
     name: Option<String>,
+    /// With `ready`: count a leading node with full disks as ready
+    #[arg(long)]
+    full_disks_ok: bool,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
@@ -85,6 +88,7 @@ pub(crate) async fn run_admin(args: &AdminArgs, world: &World) -> anyhow::Result
     let addr = target.addresses[0].clone();
     let node = AdminClient { network: &*target.world.network, addr, broker: args.broker.clone() };
     let path = node.path_of_group(&args.question.path(args.name.as_deref().unwrap_or_default()));
+    let path = path + if args.full_disks_ok { "?full_disks=ok" } else { "" };
     let (method, json) = args.question.method_and_body();
     if method != "GET" && is_watched() {
         confirm(&format!("This ends a transaction at {}, from {}.", node.addr, target.origin))?;

@@ -127,8 +127,11 @@ impl Tls {
         // A connection that an earlier process has left open is in the middle of plain text.
         match if stream.is_inherited() { Some(0) } else { stream.peek_byte().await? } {
             Some(TLS_FIRST_BYTE) => {}
-            Some(_) if self.is_enforced => {
-                let reason = "the peer does not use TLS, which the setting tls enforces";
+            Some(first) if self.is_enforced => {
+                let reason = match first {
+                    b'P' | b'\r' => "the peer does not use TLS, or is a proxy that proxy_protocol_from lacks",
+                    _ => "the peer does not use TLS, which the setting tls enforces",
+                };
                 return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
             }
             Some(_) => return Ok(stream),

@@ -75,12 +75,16 @@ async fn reachability(
     name_servers: Vec<String>,
     world: &World,
 ) -> Vec<Finding> {
+    // A node that has joined no longer needs this address.
+    let join = args.join.clone().filter(|_| members.is_empty());
     let members = members.into_iter().filter(|(id, _)| *id != args.id);
     let targets = members.map(|(id, address)| ("member", format!("node {id} at {address}"), address));
-    let targets = targets
-        .chain(args.join.clone().map(|address| ("member", format!("the admin API at {address}"), address)));
+    let targets =
+        targets.chain(join.map(|address| ("member", format!("the admin API at {address}"), address)));
     let targets =
         targets.chain(name_servers.into_iter().map(|address| ("name server", address.clone(), address)));
+    let remedy =
+        "start it, or check names and firewalls; if it is gone for good, remove it from the settings";
     let connect = async |(subject, name, address): (&'static str, String, String)| match timeout(
         CONNECT_TIMEOUT,
         world.network.connect(&address),
@@ -89,10 +93,7 @@ async fn reachability(
     .unwrap_or_else(|late| Err(late.into()))
     {
         Ok(_) => Finding::ok(subject, format_args!("{name} can be reached")),
-        Err(error) => Finding::warning(
-            subject,
-            format_args!("{name} cannot be reached ({error}): start it, or check names and firewalls"),
-        ),
+        Err(error) => Finding::warning(subject, format_args!("{name} cannot be reached ({error}): {remedy}")),
     };
     join_all(targets.map(connect)).await
 }
@@ -101,9 +102,12 @@ async fn reachability(
 async fn missing_routes(address: &str, states: &[ClusterResponse], world: &World) -> Option<Finding> {
     let client = Client::new(ClientConfig { world: world.clone(), ..ClientConfig::new(address) });
     let listed = timeout(CONNECT_TIMEOUT, client.cluster_info()).await.ok()?.ok()?.broker_addr_table;
-    let name =
-        &states.iter().find(|state| state.ready && !listed.contains_key(&state.broker_name))?.broker_name;
-    Some(Finding::warning("name server", format_args!("{address} has no routes to {name}: the log says why")))
+    let is_routed = |name| listed.get(name).is_some_and(|broker| broker.broker_addrs.contains_key(&0));
+    let name = &states.iter().find(|state| state.ready && !is_routed(&state.broker_name))?.broker_name;
+    Some(Finding::warning(
+        "name server",
+        format_args!("{address} has no routes to {name}: the leader has to reach it"),
+    ))
 }
 
 fn judge_member(state: &ClusterResponse) -> Vec<Finding> {

@@ -82,7 +82,8 @@ impl DevArgs {
         }
         let advertised =
             plain.args.advertise.as_deref().and_then(|address| Some(address.rsplit_once(':')?.0.to_owned()));
-        let hosts: Vec<_> = advertised.into_iter().chain([plain.args.listen.ip().to_string()]).collect();
+        let listening = Some(plain.args.listen.ip()).filter(|ip| !ip.is_unspecified());
+        let hosts: Vec<_> = advertised.into_iter().chain(listening.map(|ip| ip.to_string())).collect();
         let secrets = folder.prepare_local(&hosts, world.clock.now_ms())?;
         let mut sources = self.sources()?;
         NODE_FILES.into_iter().for_each(|(key, file)| sources.set_default(key, folder.path.join(file)));
@@ -166,13 +167,18 @@ impl Welcome {
         let security = security.unwrap_or_default();
         let (client_settings, login) =
             (self.client_settings, self.login.map(|command| command + "\n  ").unwrap_or_default());
+        let mapping = match args.dev.as_ref().is_some_and(|addresses| addresses.serves_neighbours) {
+            true => "mapped port  if the client port differs outside, PUT HOST:PORT to /dev/advertise\n",
+            false => "",
+        };
         // The node serves even if nobody reads its output.
         let _ = print_line(format_args!(
             "RaftMQ runs with one node, so its messages have no second copy. Ctrl-C stops it.\n\n\
          data         {}\n\
          name server  {name_servers}\n\
+         gRPC         {admin}\n\
          web UI       {scheme}://{admin}/ui\n\
-         admin        {scheme}://{admin}/cluster\n{security}{client_settings}\n\
+         admin        {scheme}://{admin}/cluster\n{mapping}{security}{client_settings}\n\
          In another terminal:\n\n  \
          {login}raftmq send{flag} Orders \"two coffees\"\n  \
          raftmq receive{flag} Orders",

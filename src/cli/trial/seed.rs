@@ -4,15 +4,13 @@ use raftmq_api::text::quoted;
 use raftmq_api::{CreateGroup, CreateTopic, Request};
 use raftmq_broker::state::MessageType;
 
-use crate::config::ConfigError;
-
-const TOPICS_VARIABLE: &str = "RAFTMQ_DEV_TOPICS";
-const GROUPS_VARIABLE: &str = "RAFTMQ_DEV_GROUPS";
+use crate::config::{ConfigError, DEV_VARIABLES};
 
 /// Returns the operations that the variables ask for, each with the text that it comes from.
 pub(super) fn operations() -> Result<Vec<(String, Request)>, ConfigError> {
-    let topics = parse_list(TOPICS_VARIABLE, topic, "NAME[:QUEUES][:normal|fifo|delay|transaction]")?;
-    Ok([topics, parse_list(GROUPS_VARIABLE, group, "NAME[:fifo]")?].concat())
+    let [of_topics, of_groups] = DEV_VARIABLES;
+    let topics = parse_list(of_topics, topic, "NAME[:QUEUES][:normal|fifo|delay|transaction]")?;
+    Ok([topics, parse_list(of_groups, group, "NAME[:fifo]")?].concat())
 }
 
 fn parse_list(
@@ -38,7 +36,9 @@ fn topic(text: &str) -> Option<Request> {
             Some(kind) if topic.attributes.is_empty() => {
                 topic.attributes.push(format!("message.type={}", kind.name()))
             }
-            None if topic.queues.is_none() => topic.queues = Some(part.parse().ok()?),
+            None if topic.queues.is_none() => {
+                topic.queues = Some(part.parse().ok().filter(|count| *count > 0)?)
+            }
             _ => return None,
         }
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftmq_client::{Client, ClientConfig};
+use raftmq_message::topic::AUTO_CREATE_TOPIC;
 use raftmq_world::World;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -70,7 +71,9 @@ impl TrialDirectory {
                 let groups = client.cluster_info().await.unwrap_or_default().broker_addr_table;
                 let is_led =
                     |name: &String| groups.get(name).is_some_and(|group| group.broker_addrs.contains_key(&0));
-                if self.broker_names().iter().all(is_led) {
+                if self.broker_names().iter().all(is_led)
+                    && client.routes().get(AUTO_CREATE_TOPIC).await.is_ok()
+                {
                     return;
                 }
                 sleep(POLL_INTERVAL).await;

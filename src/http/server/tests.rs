@@ -175,6 +175,11 @@ async fn member_with_full_disk_is_healthy_but_not_ready() {
     assert_eq!((&cluster["ready"], &cluster["disk"]["full"]), (&json!(false), &json!("7 bytes are free")));
     assert_eq!(admin.get("/brokers").await.1["items"][0]["ready"], false);
     assert_eq!(admin.get("/health").await.0, 200, "messages that are stored are still served");
+    for prefix in ["", "/brokers/broker-a"] {
+        assert_eq!(admin.get(&format!("{prefix}/health/ready?full_disks=ok")).await.0, 200);
+    }
+    admin.status.lock().role = Role::Follower;
+    assert_eq!(admin.get("/health/ready?full_disks=ok").await.0, 503);
     set_full(None);
     assert_eq!(admin.get("/health/ready").await.0, 200);
 }
@@ -262,7 +267,7 @@ async fn only_probes_and_scrapes_pass_under_a_foreign_host_name() {
     };
     let (_, list) = admin.get("/").await;
     let listed = list["items"].as_array().unwrap().iter().map(|item| item["path"].as_str().unwrap());
-    let open = ["/health", "/health/ready", "/brokers/broker-a/health/ready", "/metrics"];
+    let open = ["/health", "/health/ready", "/health/serving", "/brokers/broker-a/health/ready", "/metrics"];
     for path in listed.chain(open).chain(["/groups/health", "/brokers/broker-a/groups/health"]) {
         assert_eq!(is_refused("other.example:8081", path).await, !open.contains(&path), "{path}");
         assert!(!is_refused("mq.example.com:8081", path).await, "{path}");

@@ -33,7 +33,11 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
     event("overload", "find the slow disk or member that this line names, or send less"),
     event("task-stalled", "remove the cause that this line names, or move the leadership to another node"),
     event("table-limit", "delete unused topics or consumer groups, or raise the limit"),
-    event("connection-limit", "close unused connections, or raise the limit on open files"),
+    event(
+        "connection-limit",
+        "close unused connections, or raise max_connections, max_connections_per_address or the limit on \
+         open files; list a proxy in proxy_protocol_from",
+    ),
     event("unconsumed-expired", "start the group's consumers, or raise retain_unconsumed_hours"),
     event("subscription-conflict", "give all consumers of the group the same subscriptions"),
     event("client-refused", "correct the client as this line says"),

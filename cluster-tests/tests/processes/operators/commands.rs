@@ -1,10 +1,7 @@
 //! Runs the commands of `commands.txt`, and compares their output with the lines below each one. `…` there stands for any text, and
 //! the number of spaces does not count. The last line has the exit status unless it is 0.
 
-use raftmq_cluster_tests::harness::NODE_IDS;
-
 use super::shop::{Shop, assert_inert};
-use crate::folder::wait_until;
 use crate::share_machine;
 
 const TRANSCRIPT: &str = include_str!("commands.txt");
@@ -83,11 +80,6 @@ fn commands_print_what_the_transcript_says() {
         let is_expected = |lines: &[String]| {
             lines.len() == expected.len() && expected.iter().zip(lines).all(|(own, line)| matches(own, line))
         };
-        // After a change of leader, a node warns of outdated figures until it has heard the new one.
-        let is_ready = |name, id| shop.group.status_of(name, id).is_some_and(|status| status.ready);
-        wait_until("leaders", || {
-            NODE_IDS.iter().all(|id| is_ready("broker-a", *id) && is_ready("broker-b", *id))
-        });
         let mut lines = run();
         // A follower shows a message a moment after the leader has acknowledged it.
         let is_query = [" list", " show", " overview", " brokers", " in-flight", " timeline", " retries"]

@@ -68,6 +68,9 @@ impl Shop {
             folder.path("key").to_str().unwrap(),
             "--transaction-timeout-ms",
             "3600000",
+            // A busy machine must cause no election: a send could then be stored by both brokers.
+            "--election-ms",
+            "1200-1500",
             "--histogram-topics",
             "Notes",
         ]

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join_all, select_ok};
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_front::BrokerServer;
-use raftmq_remoting::body::ClusterInfo;
+use raftmq_remoting::body::{BrokerData, ClusterInfo};
 use raftmq_remoting::codes::request;
 use raftmq_remoting::{CallError, Command, Connection, ConnectionPool, Ext, fastjson};
 use serde_json::Value;
@@ -42,7 +42,7 @@ pub(crate) struct Directory {
     pub(crate) addresses: BTreeMap<String, Vec<String>>,
     /// False if no name server has answered.
     pub(crate) is_complete: bool,
-    /// Each pair has a name server, and a broker that it does not list.
+    /// Each pair has a name server, and a broker whose leader it does not list.
     pub(crate) gaps: Vec<(String, String)>,
 }
 
@@ -115,7 +115,11 @@ impl Brokers {
         }
         let mut gaps = Vec::new();
         for (address, answer) in &answers {
-            let missing = registered.keys().filter(|name| !answer.broker_addr_table.contains_key(**name));
+            // Only a leader registers topics.
+            let has_leader = |broker: &BrokerData| broker.broker_addrs.contains_key(&0);
+            let missing = registered
+                .keys()
+                .filter(|name| !answer.broker_addr_table.get(**name).is_some_and(has_leader));
             gaps.extend(missing.map(|name| ((*address).clone(), (*name).to_owned())));
         }
         let distinct = |members: BTreeSet<(_, &String)>| {

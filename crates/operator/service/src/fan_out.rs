@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use crate::brokers::{Brokers, Directory};
 use crate::call::Call;
+use crate::member::LocalMember;
 
 /// The state of one operation.
 pub(crate) struct FanOut<'a> {
@@ -57,7 +58,7 @@ impl<'a> FanOut<'a> {
                 Err(problem) => failures.push((name, problem)),
             }
             if !call.is_action()
-                && self.brokers.members.running(name).is_some_and(|member| !member.status().ready)
+                && self.brokers.members.running(name).is_some_and(|member| may_be_outdated(&member))
             {
                 self.warn(format!("The figures of {name} may be outdated, as this node hears no leader or still copies the log."));
             }
@@ -74,6 +75,12 @@ impl<'a> FanOut<'a> {
         }
         skipped.filter(|_| parts.is_empty()).map_or(Ok(parts), Err)
     }
+}
+
+/// A short change of leader outdates nothing.
+fn may_be_outdated(member: &LocalMember) -> bool {
+    let status = member.status();
+    !status.ready && (status.pending_reason.is_some() || !member.server.is_serving())
 }
 
 /// Combines the failures of brokers. `done` names the brokers that have made the change nevertheless.

@@ -14,6 +14,7 @@ use crate::call::{Call, MemberReport};
 use crate::fan_out::FanOut;
 use crate::findings;
 use crate::merge::{Merge, combined};
+use crate::node::reachable_address;
 use crate::polling::{Polled, Poller};
 
 /// The time for which an answer waits for the other members.
@@ -189,6 +190,8 @@ impl BrokerReports {
         let has_leader_s_report = broker.leader == Some(best.node);
         for member in &mut broker.members {
             let own = self.reports.iter().find(|report| report.node == member.node);
+            member.http_address =
+                member.http_address.take().map(|listen| reachable_address(&listen, &member.raft_address));
             let is_late = member.client_address.as_ref().is_some_and(|address| self.late.contains(address));
             member.state = match own {
                 Some(own) if own.view.leader.is_none() => MemberState::Leaderless,

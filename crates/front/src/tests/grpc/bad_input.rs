@@ -13,7 +13,9 @@ async fn post(broker: &BrokerServer, path: &str, body: Vec<u8>) -> RpcCode {
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(raftmq_grpc::framing::Executor, stream).await.unwrap();
     tokio::spawn(connection);
-    let request = http::Request::post(format!("http://broker{path}")).header("x-mq-client-id", "c");
+    let request = http::Request::post(format!("http://broker{path}"))
+        .header("x-mq-client-id", "c")
+        .header("content-type", "application/grpc");
     let response =
         sender.send_request(request.body(http_body_util::Full::new(bytes::Bytes::from(body))).unwrap());
     let (head, body) = timeout(TEST_TIMEOUT, response).await.unwrap().unwrap().into_parts();

@@ -27,7 +27,8 @@ async fn route_names_all_members_unless_the_client_cannot_use_them() {
     let mut addresses: Vec<_> =
         cluster.members.iter().map(|(broker, _)| broker.address.to_string()).collect();
     addresses.sort();
-    let configured = pb::Endpoints::of(["balancer.example:8081"]);
+    let http_port = cluster.members[0].1.config().admin.port();
+    let configured = pb::Endpoints::of([&*format!("balancer.example:{http_port}")]);
     for (broker, _) in &cluster.members {
         let mut client = GrpcClient::connect(broker, "c").await;
         let all = pb::Endpoints::of(addresses.iter().map(String::as_str));
@@ -45,11 +46,15 @@ async fn route_names_all_members_unless_the_client_cannot_use_them() {
         }
         let direct = pb::QueryRouteRequest {
             topic: named("T"),
-            endpoints: Some(pb::Endpoints::of([&*format!("{}:8081", broker.address.ip())])),
+            endpoints: Some(pb::Endpoints::of([&*format!("{}:{http_port}", broker.address.ip())])),
         };
         let queue =
             client.call::<pb::QueryRouteResponse>(Method::QueryRoute, &direct).await.message_queues.remove(0);
         assert_eq!(queue.broker.unwrap().endpoints, Some(pb::Endpoints::of([&*broker.address.to_string()])));
+        client.0.metadata.language = "JAVA".into();
+        let mapped = pb::QueryRouteRequest { endpoints: Some(pb::Endpoints::of(["127.0.0.1:1"])), ..direct };
+        let mut route: pb::QueryRouteResponse = client.call(Method::QueryRoute, &mapped).await;
+        assert_eq!(route.message_queues.remove(0).broker.unwrap().endpoints, mapped.endpoints);
         let missing = pb::QueryRouteRequest { topic: named("Missing"), endpoints: None };
         assert_eq!(client.code_of(Method::QueryRoute, &missing).await, Code::TopicNotFound);
     }

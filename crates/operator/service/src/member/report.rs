@@ -6,7 +6,6 @@ use raftmq_raft::{DesiredRole, GroupStatus, MemberStatus, Role};
 use super::local::LocalMember;
 use crate::call::MemberReport;
 use crate::history::{SAMPLE_INTERVAL, sample_time};
-use crate::node::reachable_address;
 
 /// The lags are left out of one sample for each this many groups and offsets, which limits their share of a processor.
 const ENTRIES_PER_SAMPLE: usize = 50_000;
@@ -98,7 +97,7 @@ fn member_of(member: &MemberStatus) -> Member {
         clock_ahead_ms: member.clock_ahead_ms,
         client_address: member.client.clone(),
         raft_address: member.raft.clone(),
-        http_address: member.admin.as_ref().map(|listen| reachable_address(listen, &member.raft)),
+        http_address: member.admin.clone(),
         ..Member::default()
     }
 }
