@@ -124,9 +124,10 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 30
           # An election ends long before three probes have failed.
+          # The leader stays in the service while disks are full, because consumers still need it.
           readinessProbe:
             httpGet:
-              path: /health/ready
+              path: /health/ready?full_disks=ok
               port: admin
             # DNS caches must learn this pod's address before an update or an eviction stops the next pod.
             # Evictions ignore minReadySeconds, and with Parallel so do the updates of older versions.

@@ -76,13 +76,15 @@ command asks a node that requires one.
 {{- define "raftmq.probe" -}}
 {{- $tls := (first .).Values.tls -}}
 {{- $question := index . 1 -}}
+{{- $isReadiness := eq $question "ready" -}}
 {{- $group := last . -}}
 {{- if and (eq $tls.mode "enforcing") (eq $tls.clientAuth "require") -}}
 exec:
-  command: [raftmq, admin, {{ $question }}{{ with $group }}, --broker={{ . }}{{ end }}]
+  command: [raftmq, admin, {{ $question }}{{ if $isReadiness }}, --full-disks-ok{{ end }}
+    {{- with $group }}, --broker={{ . }}{{ end }}]
 {{- else -}}
 httpGet:
-  path: {{ with $group }}/brokers/{{ . }}{{ end }}/health{{ if eq $question "ready" }}/ready{{ end }}
+  path: {{ with $group }}/brokers/{{ . }}{{ end }}/health{{ if $isReadiness }}/ready?full_disks=ok{{ end }}
   port: admin
   {{- if eq $tls.mode "enforcing" }}
   scheme: HTTPS

@@ -116,6 +116,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 30
           # An election ends long before three probes have failed.
+          # The leader stays in the service while disks are full, because consumers still need it.
           readinessProbe:
             {{- include "raftmq.probe" (list . "ready" .Values.updates.readyGroup) | nindent 12 }}
             {{- if gt (int .Values.replicas) 1 }}
