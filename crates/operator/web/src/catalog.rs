@@ -127,6 +127,8 @@ mod tests {
             CHINESE.translate(english),
             "消费者组 Topics：消费延迟 3小时5分钟。Something new. 请启动其消费者。"
         );
+        let stalled = "The task offsets of node 3 makes no progress, so consumer offsets are not stored: EIO";
+        assert_eq!(CHINESE.translate(stalled), "节点 3 的任务 offsets 已停滞，消费位点无法保存：EIO");
         let long = "x; ".repeat(5000);
         assert_eq!(CHINESE.translate(&long), long);
     }
