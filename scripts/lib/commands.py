@@ -100,8 +100,10 @@ def check_raftmq(path: str | Path) -> Path:
 
 def build_raftmq(source: Path, target: Path) -> Path:
     note("building raftmq (the first time takes minutes)")
-    run("cargo", "build", "--release", "--locked", "--bin", "raftmq", "--target-dir", target, cwd=source)
-    return target / "release/raftmq"
+    # Older revisions have no profile of their own for packages.
+    profile = "dist" if "[profile.dist]" in (source / "Cargo.toml").read_text() else "release"
+    run("cargo", "build", f"--profile={profile}", "--locked", "--target-dir", target, cwd=source)
+    return target / profile / "raftmq"
 
 
 def find_raftmq() -> Path:
