@@ -86,7 +86,10 @@ async fn health(State(shared): GroupStateArg) -> Response {
 
 /// Answers the readiness check of one broker group.
 async fn ready(State(shared): GroupStateArg, uri: Uri) -> Response {
-    health_response(not_ready_reason(&shared.status(), ignores_disks(&[shared], &uri)), "not ready")
+    health_response(
+        not_ready_reason(&shared, ignores_disks(std::slice::from_ref(&shared), &uri)),
+        "not ready",
+    )
 }
 
 /// Reports the node as healthy while at least one of its groups runs here.
@@ -94,7 +97,7 @@ async fn all_health(
     State(brokers): AllGroupStatesArg,
     Extension(Exposure(exposure)): Extension<Exposure>,
 ) -> Response {
-    let stopped = reasons_by_group(&brokers, |status| status.stopped);
+    let stopped = reasons_by_group(&brokers, |shared| shared.status().stopped);
     if stopped.len() == brokers.len() {
         return health_response(Some(describe_reasons(&brokers, &stopped)), "stopped");
     }
@@ -111,7 +114,7 @@ async fn all_health(
 /// Answers the node's readiness check, which fails with status 503 unless its members of all broker groups are ready.
 async fn all_ready(State(brokers): AllGroupStatesArg, uri: Uri) -> Response {
     let ignores_disks = ignores_disks(&brokers, &uri);
-    let not_ready = reasons_by_group(&brokers, |status| not_ready_reason(&status, ignores_disks));
+    let not_ready = reasons_by_group(&brokers, |shared| not_ready_reason(shared, ignores_disks));
     if not_ready.is_empty() {
         return health_response(None, "not ready");
     }
@@ -125,16 +128,20 @@ fn ignores_disks(brokers: &[Arc<SharedState>], uri: &Uri) -> bool {
     uri.query() == Some("full_disks=ok") && brokers.iter().any(|shared| shared.status().role == Role::Leader)
 }
 
-fn not_ready_reason(status: &GroupStatus, ignores_disks: bool) -> Option<String> {
-    view::not_ready_reason(status).filter(|_| !status.ready || !ignores_disks)
+fn not_ready_reason(shared: &SharedState, ignores_disks: bool) -> Option<String> {
+    let status = shared.status();
+    if status.ready && !(shared.is_serving)() {
+        return Some("it cannot connect to its leader, or is stopping".to_owned());
+    }
+    view::not_ready_reason(&status).filter(|_| !status.ready || !ignores_disks)
 }
 
-/// Calls `reason` with each group's status, and collects the reasons that it returns by broker name.
+/// Calls `reason` with each group, and collects the reasons that it returns by broker name.
 fn reasons_by_group(
     brokers: &[Arc<SharedState>],
-    reason: impl Fn(GroupStatus) -> Option<String>,
+    reason: impl Fn(&SharedState) -> Option<String>,
 ) -> BTreeMap<String, String> {
-    let reason = |shared: &Arc<SharedState>| Some((shared.broker_name.clone(), reason(shared.status())?));
+    let reason = |shared: &Arc<SharedState>| Some((shared.broker_name.clone(), reason(shared)?));
     brokers.iter().filter_map(reason).collect()
 }
 

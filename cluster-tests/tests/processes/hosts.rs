@@ -101,3 +101,31 @@ fn dev_node_creates_the_topics_of_variables_and_of_grpc_clients() {
     });
     stop(node);
 }
+
+#[test]
+fn overview_names_a_name_server_that_only_a_follower_knows() {
+    let _shared = share_machine();
+    let folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let guard = ProcessGroupGuard::new().unwrap();
+    let mut group = Group::start(&GroupOptions::default()).unwrap();
+    group.wait_feature_level(TIMEOUT).unwrap();
+    let [lonely, client, raft, admin] =
+        [PortKind::NameServer, PortKind::Client, PortKind::Raft, PortKind::Admin]
+            .map(|kind| ports.addr(kind));
+    let name_server = folder.start(&format!("namesrv --dir names --listen {lonely}"), &guard);
+    let broker = format!(
+        "broker --id 4 --dir data --listen {client} --raft {raft} --admin {admin} --namesrv {lonely} \
+         --drain 0 --join-as-learner --join {} --secret-file {}",
+        group.node(1).addr(PortKind::Admin),
+        group.dir().join("secret").display()
+    );
+    let node = folder.start(&broker, &guard);
+    let warning = format!("{lonely} has no routes to broker-a");
+    for command in [format!("cluster overview --json --addr {admin}"), broker.replacen("broker", "doctor", 1)]
+    {
+        wait_until(&command, || folder.run(&command).1.contains(&warning));
+    }
+    stop(node);
+    stop(name_server);
+}

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftmq_admin::routed_brokers;
 use raftmq_broker::state::FEATURE_LEVEL;
-use raftmq_client::{Client, ClientConfig};
 use raftmq_world::{Occupant, World};
 use tokio::time::timeout;
 
@@ -100,10 +100,8 @@ async fn reachability(
 
 /// Warns if a name server answers, but does not list a group that serves.
 async fn missing_routes(address: &str, states: &[ClusterResponse], world: &World) -> Option<Finding> {
-    let client = Client::new(ClientConfig { world: world.clone(), ..ClientConfig::new(address) });
-    let listed = timeout(CONNECT_TIMEOUT, client.cluster_info()).await.ok()?.ok()?.broker_addr_table;
-    let is_routed = |name| listed.get(name).is_some_and(|broker| broker.broker_addrs.contains_key(&0));
-    let name = &states.iter().find(|state| state.ready && !is_routed(&state.broker_name))?.broker_name;
+    let routed = routed_brokers(&*world.network, address, CONNECT_TIMEOUT).await?;
+    let name = &states.iter().find(|state| state.ready && !routed.contains(&state.broker_name))?.broker_name;
     Some(Finding::warning(
         "name server",
         format_args!("{address} has no routes to {name}: the leader has to reach it"),

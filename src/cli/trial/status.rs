@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftmq_client::{Client, ClientConfig};
-use raftmq_message::topic::AUTO_CREATE_TOPIC;
+use raftmq_admin::routed_brokers;
 use raftmq_world::World;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -51,7 +50,7 @@ impl TrialDirectory {
         NODES.into_iter().find(|node| u64::from(*node) == leader)
     }
 
-    /// Waits until each node's name server lists a leader of every group and knows the users, which happens shortly after the
+    /// Waits until each node's name server has routes to every group and knows the users, which happens shortly after the
     /// nodes are ready. The wait is limited, as the user's flags may make the nodes register elsewhere.
     pub(super) async fn wait_for_routes(&self, world: &World) {
         let wait_for = async |node| {
@@ -65,17 +64,9 @@ impl TrialDirectory {
                 .wait_for_users()
                 .await;
             }
-            let config = ClientConfig::new(&self.ports.name_server(node).to_string());
-            let client = Client::new(ClientConfig { world, ..config });
-            loop {
-                let groups = client.cluster_info().await.unwrap_or_default().broker_addr_table;
-                let is_led =
-                    |name: &String| groups.get(name).is_some_and(|group| group.broker_addrs.contains_key(&0));
-                if self.broker_names().iter().all(is_led)
-                    && client.routes().get(AUTO_CREATE_TOPIC).await.is_ok()
-                {
-                    return;
-                }
+            let address = self.ports.name_server(node).to_string();
+            let has_all = |routed: Vec<String>| self.broker_names().iter().all(|name| routed.contains(name));
+            while !routed_brokers(&*world.network, &address, ROUTES_TIMEOUT).await.is_some_and(has_all) {
                 sleep(POLL_INTERVAL).await;
             }
         };

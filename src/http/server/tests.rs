@@ -84,6 +84,7 @@ impl TestServer {
             let is_first = name == names[0];
             let status = if is_first { status.clone() } else { Arc::new(Mutex::new(self::status())) };
             let down = down.clone();
+            let is_serving = name != "cut-off";
             let is_last = Some(&name) == names.last();
             let source = move || match down.lock().clone().filter(|_| is_last) {
                 None => status.lock().clone(),
@@ -93,7 +94,7 @@ impl TestServer {
                 cluster: "C".into(),
                 broker_name: name.into(),
                 name_servers: Box::new(|| vec!["127.0.0.1:9876".into()]),
-                is_serving: Box::new(move || !is_last),
+                is_serving: Box::new(move || is_serving),
                 source: Box::new(source),
             }
         };
@@ -186,9 +187,10 @@ async fn member_with_full_disk_is_healthy_but_not_ready() {
 
 #[tokio::test]
 async fn node_serves_while_any_member_does() {
-    assert_eq!(TestServer::start().await.get("/health/serving").await.0, 503);
-    let admin = TestServer::start_with(&["a", "b"]).await;
-    for (prefix, status) in [("", 200), ("/brokers/a", 200), ("/brokers/b", 503)] {
+    let admin = TestServer::start_with(&["cut-off"]).await;
+    assert_eq!((admin.get("/health/serving").await.0, admin.get("/health/ready").await.0), (503, 503));
+    let admin = TestServer::start_with(&["a", "cut-off"]).await;
+    for (prefix, status) in [("", 200), ("/brokers/a", 200), ("/brokers/cut-off", 503)] {
         assert_eq!(admin.get(&format!("{prefix}/health/serving")).await.0, status);
     }
 }

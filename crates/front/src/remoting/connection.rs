@@ -179,6 +179,10 @@ impl Connection {
                 return Ok(());
             }
             self.channel.record_activity(self.context.process.uptime_ms());
+            if self.is_new && (input.starts_with(b"PROXY ") || input.starts_with(b"\r\n\r\n\0")) {
+                let address = self.channel.peer.ip();
+                tracing::warn!(event = "host-setup", %address, "proxy_protocol_from lacks this proxy");
+            }
             let unhandled = input.len();
             self.handle_input(&mut input).await?;
             deadline = deadline.filter(|_| input.len() == unhandled);

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join_all, select_ok};
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_front::BrokerServer;
-use raftmq_remoting::body::{BrokerData, ClusterInfo};
+use raftmq_remoting::body::ClusterInfo;
 use raftmq_remoting::codes::request;
 use raftmq_remoting::{CallError, Command, Connection, ConnectionPool, Ext, fastjson};
 use serde_json::Value;
@@ -42,8 +42,6 @@ pub(crate) struct Directory {
     pub(crate) addresses: BTreeMap<String, Vec<String>>,
     /// False if no name server has answered.
     pub(crate) is_complete: bool,
-    /// Each pair has a name server, and a broker whose leader it does not list.
-    pub(crate) gaps: Vec<(String, String)>,
 }
 
 /// A member on another node.
@@ -104,23 +102,12 @@ impl Brokers {
         if is_worth_waiting(&polled, is_for_action) {
             polled = ask_all(FIRST_ANSWER_PATIENCE).await;
         }
-        let answered =
-            name_servers.iter().zip(polled).filter_map(|(at, polled)| Some((at, polled.answer()?)));
-        let answers: BTreeMap<_, _> = answered.collect();
+        let answers: Vec<_> = polled.into_iter().filter_map(Polled::answer).collect();
         let mut registered: BTreeMap<_, BTreeSet<_>> =
             node.members.iter().map(|member| (member.broker_name(), BTreeSet::new())).collect();
-        let brokers = answers.values().flat_map(|answer| answer.broker_addr_table.values());
+        let brokers = answers.iter().flat_map(|answer| answer.broker_addr_table.values());
         for broker in brokers.filter(|broker| broker.cluster == node.cluster) {
             registered.entry(&broker.broker_name).or_default().extend(&broker.broker_addrs);
-        }
-        let mut gaps = Vec::new();
-        for (address, answer) in &answers {
-            // Only a leader registers topics.
-            let has_leader = |broker: &BrokerData| broker.broker_addrs.contains_key(&0);
-            let missing = registered
-                .keys()
-                .filter(|name| !answer.broker_addr_table.get(**name).is_some_and(has_leader));
-            gaps.extend(missing.map(|name| ((*address).clone(), (*name).to_owned())));
         }
         let distinct = |members: BTreeSet<(_, &String)>| {
             let mut seen = BTreeSet::new();
@@ -136,7 +123,6 @@ impl Brokers {
                 .map(|(name, members)| (name.to_owned(), distinct(members)))
                 .collect(),
             is_complete: !answers.is_empty() || name_servers.is_empty(),
-            gaps,
         }
     }
 

@@ -225,18 +225,6 @@ pub(crate) fn needs_attention(group: &GroupSummary, now_ms: i64) -> bool {
     group.lag_ms >= LAG_MS_MIN || group.has_conflicts || has_new_dead_letter(group, now_ms)
 }
 
-/// A broker without a leader has a finding of its own.
-pub(crate) fn of_name_servers(gaps: &[(String, String)], brokers: &[Broker]) -> Vec<Finding> {
-    let is_led = |name: &str| brokers.iter().any(|broker| broker.name == name && broker.leader.is_some());
-    let finding = |(address, broker): &(String, String)| Finding {
-        severity: Severity::Warning,
-        text: format!("The name server {address} does not list {broker}, so its clients miss that broker."),
-        remedy: "Add it to namesrv on the nodes of that broker, and check that they reach it.".into(),
-        ..Finding::default()
-    };
-    gaps.iter().filter(|(_, broker)| is_led(broker)).map(finding).collect()
-}
-
 /// Returns the findings of the overview about consumer groups.
 pub(crate) fn of_groups(mut groups: Vec<GroupSummary>, now_ms: i64) -> Vec<Finding> {
     groups.sort_by_key(|group| (group.consumers == 0, Reverse(group.lag_ms)));

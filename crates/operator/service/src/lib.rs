@@ -10,6 +10,7 @@
 //! | `cluster`, `fan_out` | execute an operation on all brokers that it concerns |
 //! | `sender` | sends a message |
 //! | `brokers`, `polling` | find and call the members of brokers; answers that a silent peer cannot delay |
+//! | `routes` | the name servers that lack a broker |
 //! | `vanished` | the brokers that name servers no longer list |
 //! | `call` | the requests and answers between nodes |
 //! | `merge`, `cursor` | combine the brokers' parts; positions in lists that span brokers |
@@ -32,6 +33,7 @@ mod node;
 mod overview;
 mod permissions;
 mod polling;
+mod routes;
 mod sender;
 mod session;
 mod turns;
@@ -40,3 +42,4 @@ mod vanished;
 pub use cluster::Admin;
 pub use node::{NodeMember, NodeParts, SettingCatalog, reachable_address};
 pub use permissions::Caller;
+pub use routes::routed_brokers;

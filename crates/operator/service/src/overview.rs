@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, join3};
 use raftmq_api::*;
 use tokio::time::timeout;
 
@@ -16,6 +16,7 @@ use crate::findings;
 use crate::merge::{Merge, combined};
 use crate::node::reachable_address;
 use crate::polling::{Polled, Poller};
+use crate::routes::{missing_routes, routed_brokers};
 
 /// The time for which an answer waits for the other members.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -82,7 +83,11 @@ impl Reports {
         let node = &fan_out.brokers.members.node;
         let (names, now_ms) = (fan_out.directory.select(None).unwrap_or_default(), node.world.clock.now_ms());
         let groups = timeout(PATIENCE, fan_out.execute::<Vec<GroupSummary>>(None, Call::TroubledGroups));
-        let (reports, groups) = join(self.of_brokers(fan_out, names), groups).await;
+        let name_servers = node.name_servers();
+        let routes = join_all(
+            name_servers.iter().map(|address| routed_brokers(&*node.world.network, address, PATIENCE)),
+        );
+        let (reports, groups, routes) = join3(self.of_brokers(fan_out, names), groups, routes).await;
         if groups.is_err() {
             fan_out.warn(
                 "A broker has not answered in time, so findings about consumer groups are missing."
@@ -95,7 +100,9 @@ impl Reports {
         let mut findings = findings::of_node(node);
         findings.extend(findings::of_brokers(brokers.iter().zip(reports.iter().map(|all| &all.reports[..]))));
         findings.extend(findings::of_groups(groups, now_ms));
-        findings.extend(findings::of_name_servers(&fan_out.directory.gaps, &brokers));
+        for (address, routed) in name_servers.iter().zip(routes) {
+            findings.extend(routed.iter().flat_map(|routed| missing_routes(address, routed, &brokers)));
+        }
         findings.sort_by_key(|finding| finding.severity);
         let history = reports.iter().flat_map(BrokerReports::history);
         Overview {

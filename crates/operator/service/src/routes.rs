@@ -1,0 +1,45 @@
+//! Finds the name servers that have no routes to a broker. Their list of brokers does not tell, as a follower
+//! can stand in there for a leader that has registered no topics.
+
+use std::time::Duration;
+
+use raftmq_api::{Broker, Finding, Severity};
+use raftmq_message::topic::AUTO_CREATE_TOPIC;
+use raftmq_remoting::body::TopicRouteData;
+use raftmq_remoting::codes::{request, response};
+use raftmq_remoting::header::RouteHeader;
+use raftmq_remoting::{Command, Connection, fastjson};
+use raftmq_world::Network;
+
+/// Returns the brokers in the route of a topic that every group has; `None` if the name server does not tell.
+pub async fn routed_brokers(
+    network: &dyn Network,
+    name_server: &str,
+    patience: Duration,
+) -> Option<Vec<String>> {
+    let connection = Connection::connect(network, name_server, patience, 1).await.ok()?;
+    let header = RouteHeader { topic: AUTO_CREATE_TOPIC.to_owned(), accept_standard_json_only: true };
+    let query = Command::request(request::GET_ROUTEINFO_BY_TOPIC, header.to_ext());
+    let answer = connection.call(query, patience).await.ok()?;
+    let route = match answer.code {
+        response::SUCCESS => fastjson::parse(&answer.body).ok()?,
+        response::TOPIC_NOT_EXIST => TopicRouteData::default(),
+        _ => return None,
+    };
+    Some(route.queue_datas.into_iter().map(|queues| queues.broker_name).collect())
+}
+
+/// A broker without a leader has a finding of its own.
+pub(crate) fn missing_routes(address: &str, routed: &[String], brokers: &[Broker]) -> Vec<Finding> {
+    let finding = |Broker { name, .. }: &Broker| Finding {
+        severity: Severity::Warning,
+        text: format!("The name server {address} has no routes to {name}, so its clients miss that broker."),
+        remedy: "Add it to namesrv on the nodes of that broker, and check that they reach it.".into(),
+        ..Finding::default()
+    };
+    brokers
+        .iter()
+        .filter(|broker| broker.leader.is_some() && !routed.contains(&broker.name))
+        .map(finding)
+        .collect()
+}
