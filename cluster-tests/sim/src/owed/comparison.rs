@@ -38,6 +38,7 @@ impl Model {
                 && report.min_offsets.get(&place.queue) > Some(&place.offset)
             {
                 self.message(number).place = None;
+                self.message(number).expired_place = Some(place);
                 (0..GROUPS).for_each(|group| self.expire(now_ms, group, number, now_ms - place.stored_ms));
             }
         }

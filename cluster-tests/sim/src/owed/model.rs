@@ -33,6 +33,8 @@ pub(super) struct Message {
     /// True if the topic was deleted after the send.
     pub(super) is_orphan: bool,
     pub(super) place: Option<Place>,
+    /// The place that the message had when it expired. A lease can outlast that.
+    pub(super) expired_place: Option<Place>,
     pub(super) debts: [Debt; GROUPS],
 }
 
@@ -224,7 +226,8 @@ impl Model {
         let mut broken = Vec::new();
         for (number, message) in self.messages.iter_mut().filter(|(_, message)| message.topic == topic) {
             let debt = &mut message.debts[group];
-            let Some(place) = message.place.filter(|_| !batch.messages.contains(number)) else { continue };
+            let place = message.place.or(message.expired_place.filter(|_| debt.is_open()));
+            let Some(place) = place.filter(|_| !batch.messages.contains(number)) else { continue };
             debt.is_optional |= may_start_late && debt.state == State::Ready;
             if !batch.queues.contains(&place.queue) || place.queue >= self.read_queues[topic] {
                 continue;
@@ -356,11 +359,13 @@ impl Model {
             let debt = &mut message.debts[group];
             let may_have_copy = debt.may_have_copy(now_ms);
             let has_copy = debt.is_copy && !debt.may_repeat;
-            let Some(place) = message.place.filter(|place| queues.contains(&place.queue)) else {
+            let place = message.place.or(message.expired_place.filter(|_| debt.is_open()));
+            let Some(place) = place.filter(|place| queues.contains(&place.queue)) else {
                 debt.is_optional |= may_have_copy && may_drop_retries;
                 continue;
             };
             let is_behind = match to {
+                _ if message.place.is_none() => true,
                 Position::End => true,
                 Position::Time(time_ms) => place.stored_ms < time_ms,
                 Position::Offset { offset, .. } => place.offset < offset,
@@ -388,6 +393,7 @@ impl Model {
         for message in self.of_topic(topic) {
             message.is_orphan = true;
             message.place = None;
+            message.expired_place = None;
             for debt in message.debts.iter_mut().filter(|debt| debt.is_open()) {
                 // A retry stays if it is among those that the group pulls, and dies if the group then pops.
                 if debt.may_have_copy(now_ms) {
