@@ -349,12 +349,13 @@ impl MemberSession {
             return Ok(Some(message));
         }
         if self.replies.is_empty() {
-            if message.append_request().is_none_or(|request| group_disk_space.has_space_for_entries(&request))
-            {
+            let request = message.append_request();
+            let Some(request) = request.filter(|request| !group_disk_space.has_space_for_entries(request))
+            else {
                 return Ok(Some(message));
-            }
+            };
             if since.elapsed() >= DISK_SPACE_TIMEOUT {
-                message.append_request().iter().for_each(|request| group_disk_space.record_refusal(request));
+                group_disk_space.record_refusal(&request);
                 let disk_full = io::Error::new(io::ErrorKind::StorageFull, DISK_FULL_REASON);
                 return self.send_refusal(disk_full).await.map(|()| None);
             }

@@ -178,3 +178,9 @@ fn leader_with_the_largest_disk_leaves_its_followers_the_space_to_carry() {
     let kinds = "manymessages,manyqueues,fewinodes,farclock,longdelays";
     run_simulator(&["--from", "900015", "--count", "1", "--kinds", kinds]);
 }
+
+#[test]
+fn full_follower_behind_the_start_of_the_log_gets_a_snapshot_from_a_new_leader() {
+    let kinds = "manymessages,manyqueues,fewinodes,farclock,longdelays";
+    run_simulator(&["--from", "1200041", "--count", "1", "--kinds", kinds]);
+}

@@ -342,6 +342,13 @@ impl GroupDiskSpace {
     fn missing_bytes(&self, request: &AppendRequest) -> (u64, u64) {
         let (log, entries) = (self.store.log(), &request.entries);
         let last = log.last().map(|last| last.index);
+        // A request that does not continue this log stores nothing. Its answer lets a new leader find the
+        // end of this log, and send the snapshot that replaces it.
+        if let Some((prev, last)) = request.prev_log_id.as_ref().map(entry_id).zip(last)
+            && (prev.index > last || matches!(log.frame(prev.index), Ok(Some(frame)) if frame.id() != prev))
+        {
+            return (0, 0);
+        }
         let overlapping = entries.iter().take_while(|entry| Some(entry.log_id.index) <= last).count();
         // By Raft's log matching property, two logs that share an entry are identical up to that entry.
         let is_stored = |entry: &Entry| {
