@@ -307,8 +307,12 @@ fn list_of_delayed_messages_continues_behind_recalled_ones() {
 
     // Each broker has more than one request cancels.
     shop.ok("POST /topics", json!({ "topic": "Many" }));
-    std::fs::write(shop.folder.path("lines"), "x\n".repeat(1100)).unwrap();
-    shop.folder.expect(&format!("send Many --file lines --delay 3h --addr {}", shop.address), 0, "delayed");
+    std::fs::write(shop.folder.path("lines"), "x\n".repeat(550)).unwrap();
+    // With a chosen queue, a late send is not repeated at the other broker.
+    for queue in ["broker-a/0", "broker-b/0"] {
+        let send = format!("send Many --file lines --delay 3h --queue {queue} --addr {}", shop.address);
+        shop.folder.expect(&send, 0, "delayed");
+    }
     wait_until("the timers", || all_items(&shop, "/delayed-messages?topic=Many", 1000).len() == 1100);
     shop.ok("DELETE /topics/Many", Value::Null);
     let cancel = format!("delay cancel Many --addr {}", shop.address);
