@@ -83,6 +83,8 @@ struct FollowerSpace {
 /// The last disk report of a follower.
 #[derive(Clone, Copy, Debug)]
 struct FollowerDiskReport {
+    /// True until the voter has answered this leader. It may be down, so it makes up for no full one.
+    is_assumed: bool,
     received_at: Duration,
     /// The end of the leader's committed log at that time.
     log_end: u64,
@@ -128,7 +130,9 @@ impl FollowerSpace {
         let has_reported_space = |id: &&NodeId| {
             **id == own
                 || self.reports.get(*id).is_some_and(|report| {
-                    report.level >= needed && now < report.received_at + DISK_REPORT_TIMEOUT
+                    !report.is_assumed
+                        && report.level >= needed
+                        && now < report.received_at + DISK_REPORT_TIMEOUT
                 })
         };
         let lacks_space = |voter_set: &BTreeSet<NodeId>| {
@@ -268,8 +272,7 @@ impl GroupDiskSpace {
         self.term_entries_free_space.store(free_space, Ordering::Relaxed);
     }
 
-    /// Sets the group's voters while this member leads; pass an empty set otherwise. A voter counts as having disk space until
-    /// its first report or until [`DISK_REPORT_TIMEOUT`] is over.
+    /// Sets the group's voters while this member leads; pass an empty set otherwise.
     pub(crate) fn set_voters_while_leading(&self, joint_config: JointConfig) {
         let now = self.clock.monotonic();
         if joint_config.voters().is_empty() {
@@ -278,6 +281,7 @@ impl GroupDiskSpace {
         let mut follower_space = self.follower_space.lock();
         let report = |id: &NodeId| {
             follower_space.reports.get(id).copied().unwrap_or(FollowerDiskReport {
+                is_assumed: true,
                 received_at: now,
                 log_end: 0,
                 level: SpaceLevel::Messages,
@@ -298,7 +302,13 @@ impl GroupDiskSpace {
     /// Stores a follower's disk report. `used` is in percent, as in [`DiskReport::used`].
     pub(crate) fn record_report(&self, member: NodeId, level: SpaceLevel, used: u8) {
         let log_end = self.store.committed_end();
-        let report = FollowerDiskReport { received_at: self.clock.monotonic(), log_end, level, used };
+        let report = FollowerDiskReport {
+            is_assumed: false,
+            received_at: self.clock.monotonic(),
+            log_end,
+            level,
+            used,
+        };
         let Some(before) = self.follower_space.lock().reports.insert(member, report) else { return };
         let node = node_of(member);
         match (before.has_space(), report.has_space()) {
@@ -380,11 +390,20 @@ mod tests {
         let report = |id: NodeId| {
             let at = if silent.contains(&id) { NOW - DISK_REPORT_TIMEOUT } else { NOW };
             let level = if full.contains(&id) { SpaceLevel::Consumers } else { SpaceLevel::Messages };
-            (id, FollowerDiskReport { log_end: 0, received_at: at, level, used: 0 })
+            (id, FollowerDiskReport { is_assumed: false, log_end: 0, received_at: at, level, used: 0 })
         };
         let joint_config = JointConfig::from(voter_sets);
         let reports = joint_config.voters().into_iter().map(report).collect();
         FollowerSpace { joint_config, reports }
+    }
+
+    #[test]
+    fn voter_that_has_not_answered_a_new_leader_makes_up_for_no_full_one() {
+        for (full, is_accepted) in [(&[][..], true), (&[2], false)] {
+            let mut space = follower_space(&[&[1, 2, 3]], full, &[]);
+            space.reports.get_mut(&3).unwrap().is_assumed = true;
+            assert_eq!(space.check_majority(1, SpaceLevel::Messages, NOW).is_ok(), is_accepted);
+        }
     }
 
     #[test]
@@ -444,8 +463,13 @@ mod tests {
     #[test]
     fn disks_of_learners_and_of_silent_members_do_not_count() {
         let mut follower_space = follower_space(&[&[1, 2, 3]], &[], &[3]);
-        let learner =
-            FollowerDiskReport { log_end: 0, received_at: NOW, level: SpaceLevel::Messages, used: 95 };
+        let learner = FollowerDiskReport {
+            is_assumed: false,
+            log_end: 0,
+            received_at: NOW,
+            level: SpaceLevel::Messages,
+            used: 95,
+        };
         follower_space.reports.insert(4, learner);
         follower_space.reports.values_mut().for_each(|report| report.used = 95);
         let disks: Vec<_> = follower_space.disks(1, NOW).collect();
