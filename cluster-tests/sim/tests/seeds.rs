@@ -184,3 +184,9 @@ fn full_follower_behind_the_start_of_the_log_gets_a_snapshot_from_a_new_leader()
     let kinds = "manymessages,manyqueues,fewinodes,farclock,longdelays";
     run_simulator(&["--from", "1200041", "--count", "1", "--kinds", kinds]);
 }
+
+#[test]
+fn follower_whose_queues_fill_its_disk_restores_a_snapshot() {
+    let kinds = "manymessages,manyqueues,fewinodes,farclock,longdelays";
+    run_simulator(&["--from", "1300167", "--count", "1", "--kinds", kinds]);
+}

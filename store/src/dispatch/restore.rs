@@ -2,6 +2,7 @@
 //!
 //! *Views* are the files derived from the log: ConsumeQueues, IndexFiles and the timer index.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -51,7 +52,15 @@ pub(crate) fn restore_if_scheduled(
     };
     // If the sync failed when the restore was scheduled, its file might exist only in the page cache. Rewrite it durably first,
     // because the following deletions cannot be undone.
-    disk.replace(&path, &bytes).map_err(StoreError::io("write", &path))?;
+    let rewritten = disk.replace(&path, &bytes).or_else(|error| match error.kind() {
+        // The views can go before, as a start rebuilds them from the log.
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            view_dirs.iter().try_for_each(|view| disk.remove_all(view))?;
+            disk.replace(&path, &bytes)
+        }
+        _ => Err(error),
+    });
+    rewritten.map_err(StoreError::io("write", &path))?;
     let start = snapshot.as_ref().map_or(0, SegmentSnapshot::start);
     tracing::info!(physical_offset = start, "the log is being replaced, and will begin here");
     let (mut file, watermarks) = open_watermarks(disk, dir, log_dir)?;
