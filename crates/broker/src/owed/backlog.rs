@@ -58,9 +58,18 @@ impl Backlog {
             foreign.extend((next..max_offset).take(SHARED_MESSAGES_READ_MAX).filter(is_foreign));
         }
         let is_carried = leases.as_ref().is_some_and(|leases| !leases.is_orderly);
-        let leased_from = committed.filter(|_| is_carried).unwrap_or(first);
-        let oldest = leases.as_ref().filter(|_| leased_from < min_offset).and_then(|leases| leases.first());
-        let place = oldest.and_then(|at| whole.place_at(at).ok()?);
+        let mut leased_from = committed.filter(|_| is_carried).unwrap_or(first);
+        let mut place = None;
+        for (offset, _) in leases.iter().flat_map(|leases| leases.messages_from(0)) {
+            match (offset < min_offset && leased_from < min_offset).then(|| whole.place_at(offset)) {
+                // This message has expired while its group was still orderly.
+                Some(Ok(None)) => leased_from = leased_from.max(offset + 1),
+                found => {
+                    place = found.and_then(Result::ok).flatten();
+                    break;
+                }
+            }
+        }
         let first_carried =
             place.map(|own| Unit { physical_offset: own.physical_offset, size: own.size, tags_code: 0 });
         Self {
