@@ -89,6 +89,7 @@ fn member_of_the_last_release_stops_when_it_meets_a_recovered_group() {
     group.set_binary(1, &raftmq_binary().unwrap()).unwrap();
     group.start_node(1).unwrap();
     group.wait_ready(TIMEOUT).unwrap();
+    group.finish_upgrade(1).unwrap();
     let exit = group.run_until_exit(2, &[], TIMEOUT).unwrap();
     assert!(exit.output.contains("has gone on as a new group"), "{exit:?}");
     assert_eq!(group.wait_ready(TIMEOUT).unwrap().node_id, 1);

@@ -111,11 +111,10 @@ impl Handshake {
     /// Checks that the settings of two nodes allow them to be in one group. Their group ids are compared only after both have
     /// proved knowledge of the secret, as members of two groups with one name have to find out which group keeps the name.
     fn check_settings(&self, theirs: &Hello) -> io::Result<()> {
-        let theirs = Hello { group: None, ..theirs.clone() };
-        self.peer_registry
-            .own_hello()
-            .incompatibility(&theirs)
-            .map_or(Ok(()), |reason| Err(io::Error::other(reason)))
+        let own = self.peer_registry.own_hello();
+        let group = theirs.group.filter(|group| own.group.is_some_and(|own| own.is_related(*group)));
+        let theirs = Hello { group, ..theirs.clone() };
+        own.incompatibility(&theirs).map_or(Ok(()), |reason| Err(io::Error::other(reason)))
     }
 
     /// Returns the hello for a caller. It tells a member of a related group whether that one has to stop.
@@ -127,7 +126,9 @@ impl Handshake {
                 Hello { claim: self.peer_registry.own_claim(), ..hello }
             }
             Some((own, theirs)) if own.is_later_than(theirs) => {
-                Hello { group: Some(theirs.successor_for_earlier_releases()), ..hello }
+                // The caller would end the handshake at a feature level that it cannot read.
+                let feature_level = hello.feature_level.min(caller.hello.max_feature_level);
+                Hello { group: Some(theirs.successor_for_earlier_releases()), feature_level, ..hello }
             }
             _ => hello,
         }

@@ -89,6 +89,10 @@ impl Hello {
                 self.node(),
             ));
         }
+        // A member of another group reads nothing of this one, and has to learn whether it must stop.
+        if self.group.zip(other.group).is_some_and(|(ours, theirs)| ours != theirs) {
+            return None;
+        }
         too_old_reason(other.node(), other.max_feature_level, self.feature_level)
             .or_else(|| too_old_reason(self.node(), self.max_feature_level, other.feature_level))
     }
