@@ -50,7 +50,7 @@ impl TrialDirectory {
         NODES.into_iter().find(|node| u64::from(*node) == leader)
     }
 
-    /// Waits until each node's name server has routes to every group and knows the users, which happens shortly after the
+    /// Waits until each node's name server has routes to every group and knows the users, shortly after the
     /// nodes are ready. The wait is limited, as the user's flags may make the nodes register elsewhere.
     pub(super) async fn wait_for_routes(&self, world: &World) {
         let wait_for = async |node| {
