@@ -107,7 +107,7 @@ def build_raftmq(source: Path, target: Path) -> Path:
 
 
 def find_raftmq() -> Path:
-    """Returns the binary that RAFTMQ_BIN names, or else builds a release."""
+    """Returns the binary that RAFTMQ_BIN names, or else builds one with the packages' profile."""
     if named := os.environ.get("RAFTMQ_BIN"):
         return check_raftmq(named)
     return build_raftmq(REPOSITORY, REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target"))
