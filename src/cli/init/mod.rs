@@ -254,7 +254,7 @@ fn write_group(plan: &Plan, out: &Path) -> anyhow::Result<()> {
             }
         }
     }
-    plan.write(out)
+    write_file(out, plan::FILE, &serde_json::to_string_pretty(plan)?)
 }
 
 fn read_secret(path: &Path) -> anyhow::Result<Vec<u8>> {

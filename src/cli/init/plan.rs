@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{SettingFlags, Sources};
 
-const FILE: &str = "group.json";
+pub(super) const FILE: &str = "group.json";
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Plan {
@@ -62,10 +62,6 @@ impl Plan {
             cluster: args.cluster,
             broker_name: args.broker_name,
         })
-    }
-
-    pub(super) fn write(&self, out: &Path) -> anyhow::Result<()> {
-        super::write_file(out, FILE, &serde_json::to_string_pretty(self)?)
     }
 
     pub(super) fn check(&self) -> anyhow::Result<()> {
