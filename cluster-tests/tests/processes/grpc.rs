@@ -1,4 +1,4 @@
-//! gRPC clients on the ports of real nodes. `front/src/tests/grpc/` covers the methods themselves.
+//! gRPC clients on the ports of real nodes. `crates/front/src/tests/grpc/` covers the methods.
 
 use std::time::Duration;
 
