@@ -226,8 +226,7 @@ impl Model {
         let mut broken = Vec::new();
         for (number, message) in self.messages.iter_mut().filter(|(_, message)| message.topic == topic) {
             let debt = &mut message.debts[group];
-            let place = message.place.or(message.expired_place.filter(|_| debt.is_open()));
-            let Some(place) = place.filter(|_| !batch.messages.contains(number)) else { continue };
+            let Some(place) = message.place.filter(|_| !batch.messages.contains(number)) else { continue };
             debt.is_optional |= may_start_late && debt.state == State::Ready;
             if !batch.queues.contains(&place.queue) || place.queue >= self.read_queues[topic] {
                 continue;
