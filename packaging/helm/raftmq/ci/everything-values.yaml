@@ -5,7 +5,7 @@ replicas: 5
 groups:
   - {name: broker-a, port: 30911}
   - {name: broker-b, port: 30921}
-settings: {retention_hours: 168, auto_create_topics: false, log_format: json}
+settings: {retention_hours: 168, auto_create_topics: false, log_format: json, vip: true}
 storage: {size: 1Ti, className: fast}
 members: {existingSecret: members}
 tls:

@@ -38,6 +38,15 @@ metadata:
 clients{{ if . }}-{{ add1 . }}{{ end }}
 {{- end -}}
 
+{{/* The further ports that the setting `vip` opens, as a YAML list. */}}
+{{- define "raftmq.vipPorts" -}}
+{{- if eq (toString (.Values.settings).vip) "true" -}}
+{{- range .Values.groups }}
+- {{ sub .port 2 }}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The names by which the nodes reach each other, as a YAML list. */}}
 {{- define "raftmq.nodeHosts" -}}
 {{- $name := include "raftmq.name" . -}}

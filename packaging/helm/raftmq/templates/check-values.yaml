@@ -5,6 +5,10 @@
     "letters, digits and hyphens, with a letter first") }}
 {{- end }}
 
+{{- if regexMatch "[:@][^/]*$" .Values.image.repository }}
+  {{- fail "image.repository ends with a tag or a digest: move that to image.tag or image.digest" }}
+{{- end }}
+
 {{- $service := .Values.service }}
 {{- $ports := list 8081 9876 10912 (int $service.namesrvPort) }}
 {{- $groups := list }}
@@ -17,6 +21,11 @@
   {{- $groups = append $groups .name }}
   {{- $ports = append $ports (int .port) }}
 {{- end }}
+{{- range include "raftmq.vipPorts" . | fromYamlArray }}
+  {{- if has (int .) $ports }}
+    {{- fail (cat "settings.vip needs the port" . "which is taken: move the group two above it") }}
+  {{- end }}
+{{- end }}
 {{- if and .Values.updates.readyGroup (not (has .Values.updates.readyGroup $groups)) }}
   {{- fail (cat "updates.readyGroup names no group: choose one of" $groups) }}
 {{- end }}
@@ -27,7 +36,10 @@
   "^(advertise|namesrv_listen|raft|admin)$" "service"
   "^(secret_file|no_secret)$" "members"
   "^cluster$" "cluster" "^dir$" "storage" "^drain$" "updates" "^tls" "tls" "^acl" "acl" }}
-{{- range $key, $_ := .Values.settings }}
+{{- range $key, $value := .Values.settings }}
+  {{- if and (has $key (list "never_lead" "preferred" "raft_advertise")) (ne (toString $value) "false") }}
+    {{- fail (printf "settings.%s is for single nodes, but all pods would get it: remove it" $key) }}
+  {{- end }}
   {{- range $pattern, $owner := $owners }}
     {{- if regexMatch $pattern $key }}
       {{- fail (printf "the chart decides settings.%s: remove it, and see the value `%s`" $key $owner) }}
@@ -35,9 +47,21 @@
   {{- end }}
 {{- end }}
 
+{{- range .Values.extraEnv }}
+  {{- $variable := toString .name }}
+  {{- $key := trimPrefix "RAFTMQ_" $variable | lower }}
+  {{- range $pattern, $owner := $owners }}
+    {{- if and (hasPrefix "RAFTMQ_" $variable) (regexMatch $pattern $key) }}
+      {{- fail (printf "the chart decides %s: remove it from extraEnv, and see `%s`" $variable $owner) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- with .Values.tls }}
   {{- if and .existingSecret .issuerRef }}
     {{- fail "tls.existingSecret and tls.issuerRef both provide the certificate: set only one" }}
+  {{- else if and .issuerRef (not .issuerRef.name) }}
+    {{- fail "tls.issuerRef names no issuer: set tls.issuerRef.name" }}
   {{- else if and (eq .mode "disabled") (or .existingSecret .issuerRef (ne .clientAuth "none")) }}
     {{- fail "tls has values that do nothing while TLS is disabled: set tls.mode" }}
   {{- end }}
@@ -46,6 +70,11 @@
   {{- fail "acl.existingSecret does nothing while access control is disabled: set acl.mode" }}
 {{- end }}
 
+{{- range list "loadBalancerClass" "loadBalancerSourceRanges" }}
+  {{- if and (get $service .) (ne $service.type "LoadBalancer") }}
+    {{- fail (printf "service.%s needs a load balancer: remove it, or set service.type=LoadBalancer" .) }}
+  {{- end }}
+{{- end }}
 {{- $hasLogins := eq .Values.acl.mode "enforcing" }}
 {{- if ne $service.type "ClusterIP" }}
   {{- if not $service.advertisedHost }}

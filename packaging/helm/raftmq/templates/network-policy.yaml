@@ -18,6 +18,9 @@ spec:
         {{- range .Values.groups }}
         - port: {{ .port }}
         {{- end }}
+        {{- range include "raftmq.vipPorts" . | fromYamlArray }}
+        - port: {{ . }}
+        {{- end }}
       {{- with .Values.networkPolicy.clientsFrom }}
       from:
         {{- toYaml . | nindent 8 }}

@@ -29,6 +29,13 @@ spec:
       nodePort: {{ $group.port }}
       {{- end }}
     {{- end }}
+    {{- range include "raftmq.vipPorts" . | fromYamlArray }}
+    - name: vip-{{ . }}
+      port: {{ . }}
+      {{- if eq $service.type "NodePort" }}
+      nodePort: {{ . }}
+      {{- end }}
+    {{- end }}
     - name: namesrv
       port: {{ $service.namesrvPort }}
       targetPort: namesrv
