@@ -75,14 +75,14 @@ def check_sends(report: Report) -> Report:
 
 
 @contextmanager
-def new_folder() -> Iterator[Path]:
+def new_folder(parent: Path = WORK) -> Iterator[Path]:
     """Yields a folder and deletes it. After a failure, its logs are kept."""
-    with tempfile.TemporaryDirectory(dir=WORK) as folder:
+    with tempfile.TemporaryDirectory(dir=parent) as folder:
         try:
             yield Path(folder)
         except Exception:
             if logs := list(Path(folder).glob("*.log")):
-                kept = tempfile.mkdtemp(prefix="logs-", dir=WORK)
+                kept = tempfile.mkdtemp(prefix="logs-", dir=parent)
                 for log in logs:
                     shutil.copy(log, kept)
                 note(f"the servers' logs are in {kept}")

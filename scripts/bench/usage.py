@@ -9,18 +9,21 @@ from bench.systems import System, check_sends
 from lib.commands import Failure
 
 TICKS_A_SECOND = os.sysconf("SC_CLK_TCK")
+ENDED = "the server with the process id {} has ended; see its log"
 
 
 def read_process(pid: int, file: str) -> str:
     try:
         return Path(f"/proc/{pid}/{file}").read_text()
     except OSError:
-        raise Failure(f"the server with the process id {pid} has ended; see its log") from None
+        raise Failure(ENDED.format(pid)) from None
 
 
 def memory_mib(pid: int) -> float:
     """Returns the resident memory of a process, without mapped files."""
-    return int(re.findall(r"RssAnon:\s*(\d+)", read_process(pid, "status"))[0]) / 1024
+    if found := re.search(r"RssAnon:\s*(\d+)", read_process(pid, "status")):
+        return int(found[1]) / 1024
+    raise Failure(ENDED.format(pid))
 
 
 class CpuMeter:

@@ -1,0 +1,1 @@
+"""The parts of the benchmark with official Java clients."""
