@@ -47,7 +47,6 @@ pub(crate) async fn maintain_connections(context: Arc<GroupContext>) {
             let is_member = others.contains(member);
             if !is_member {
                 task.abort();
-                context.registration_status.of_members.send_if_modified(|all| all.remove(member).is_some());
             }
             is_member
         });

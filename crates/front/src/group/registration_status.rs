@@ -36,7 +36,7 @@ impl KnownNameServer {
 pub(crate) struct RegistrationStatus {
     /// The name servers of the settings, followed by the other ones of members.
     pub(crate) name_servers: Mutex<Vec<Arc<KnownNameServer>>>,
-    /// The address of each member's name server, by node id.
+    /// The address of each present or former member's name server, by node id.
     pub(crate) of_members: watch::Sender<BTreeMap<u64, String>>,
     /// Set to true to tell the registration tasks to unregister this member.
     pub(crate) is_leaving: watch::Sender<bool>,

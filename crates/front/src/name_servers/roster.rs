@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::group::group_context::GroupContext;
 use crate::group::registration_status::KnownNameServer;
-use crate::limits::NAME_SERVER_TIMEOUT;
+use crate::limits::{MEMBER_CHECK_INTERVAL, NAME_SERVER_TIMEOUT};
 use crate::name_servers::registration::maintain_registration;
 
 /// Runs a task for each name server. Returns once this member is leaving and has unregistered everywhere.
@@ -31,9 +31,8 @@ pub(crate) async fn maintain_registrations(context: Arc<GroupContext>) {
         let mut of_members = status.of_members.subscribe();
         let mut learned: Vec<(Arc<KnownNameServer>, AbortHandle)> = Vec::new();
         loop {
-            let mut announced: BTreeSet<_> = of_members.borrow_and_update().values().cloned().collect();
-            announced.extend(context.config.own_name_server.clone());
-            let mut wanted = without_configured(&context, announced).await;
+            let announced = of_present_members(&context);
+            let mut wanted = without_configured(&context, announced.clone()).await;
             learned
                 .extract_if(.., |(known, _)| !wanted.remove(&known.address))
                 .for_each(|(_, task)| task.abort());
@@ -43,8 +42,13 @@ pub(crate) async fn maintain_registrations(context: Arc<GroupContext>) {
             }
             let all = configured.iter().chain(learned.iter().map(|(known, _)| known));
             *status.name_servers.lock() = all.cloned().collect();
-            // The sender lives as long as the context.
-            let _ = of_members.changed().await;
+            while of_present_members(&context) == announced {
+                tokio::select! {
+                    // The sender lives as long as the context.
+                    _ = of_members.changed() => {}
+                    () = context.process.wait_for_tick(MEMBER_CHECK_INTERVAL) => {}
+                }
+            }
         }
     };
     let mut is_leaving = status.is_leaving.subscribe();
@@ -54,6 +58,14 @@ pub(crate) async fn maintain_registrations(context: Arc<GroupContext>) {
         () = follow_members => {}
     }
     while tasks.join_next().await.is_some() {}
+}
+
+/// A node may announce its name server before this member knows of it, and after its removal.
+fn of_present_members(context: &GroupContext) -> BTreeSet<String> {
+    let members = context.replica.group().other_nodes();
+    let announced = context.registration_status.of_members.borrow();
+    let of_others = members.iter().filter_map(|member| announced.get(member));
+    of_others.chain(&context.config.own_name_server).cloned().collect()
 }
 
 /// Leaves out the name servers that the settings list, also under another name.
