@@ -47,6 +47,7 @@ mod tests;
 
 pub use broker_server::{BrokerServer, serve_grpc, start, vip_address};
 pub use group::config::BrokerConfig;
+pub use group::other_groups::query_route;
 pub use group::process_context::{AdminHandler, ProcessContext};
 pub use group::stats::BrokerStats;
 pub use group::users::UserChangeError;

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use raftmq_world::{Credentials, Listener, Network, Occupant, Stream};
+use raftmq_world::{Credentials, Listener, Network, Occupant, PROXY_HEADER_STARTS, Stream};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConfig, ServerConnection};
 use tokio::time::timeout;
@@ -128,9 +128,10 @@ impl Tls {
         match if stream.is_inherited() { Some(0) } else { stream.peek_byte().await? } {
             Some(TLS_FIRST_BYTE) => {}
             Some(first) if self.is_enforced => {
-                let reason = match first {
-                    b'P' | b'\r' => "the peer does not use TLS, or is a proxy that proxy_protocol_from lacks",
-                    _ => "the peer does not use TLS, which the setting tls enforces",
+                let reason = if PROXY_HEADER_STARTS.iter().any(|start| start[0] == first) {
+                    "the peer does not use TLS, or is a proxy that proxy_protocol_from lacks"
+                } else {
+                    "the peer does not use TLS, which the setting tls enforces"
                 };
                 return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
             }

@@ -12,13 +12,11 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use proxy_header::{Error as HeaderError, ParseConfig, ProxyHeader};
-use raftmq_world::{Listener, ListenerLayer, Stream};
+use raftmq_world::{Listener, ListenerLayer, PROXY_HEADER_STARTS, Stream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// The headers of versions 1 and 2 begin like this, and no request of a served protocol does.
-const HEADER_STARTS: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0"];
 /// A proxy sends its header at once. It has this long for the first byte, and then again for the rest.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const HEADER_BYTES_MAX: usize = 4096;
@@ -81,7 +79,7 @@ async fn identify(mut stream: Stream, proxy: SocketAddr) -> Arrival {
         return Ok((stream, proxy));
     }
     timeout(HEADER_TIMEOUT, async {
-        for start in HEADER_STARTS {
+        for start in PROXY_HEADER_STARTS {
             let has_header;
             (stream, has_header) = stream.starts_with(start).await?;
             if has_header {

@@ -66,7 +66,9 @@ pub use histogram::{Histogram, HistogramCounts};
 pub use inherited::{inherit_sockets, is_inherited, unused_listeners};
 pub use log_scope::{LogScope, in_current_scope, spawn};
 pub use mutation::Mutation;
-pub use network::{Listen, Listener, ListenerLayer, Network, ReadHalf, Stream, WriteHalf};
+pub use network::{
+    Listen, Listener, ListenerLayer, Network, PROXY_HEADER_STARTS, ReadHalf, Stream, WriteHalf,
+};
 pub use occupant::Occupant;
 pub use os_disk::{OsDisk, memory_file};
 pub use os_host::{ProcessUsage, is_clock_synchronized};

@@ -29,6 +29,9 @@ use crate::occupant::Occupant;
 use crate::preserved_connections::{self, CrashPolicy, PreservedConnection};
 use crate::sockets::{KeepAlive, PeekedSocket, Socket};
 
+/// The PROXY headers of versions 1 and 2 begin like this, and no request of a served protocol does.
+pub const PROXY_HEADER_STARTS: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0"];
+
 /// Listens at addresses, connects to them and resolves them.
 pub trait Network: Debug + Send + Sync {
     /// Listens at an address, even if closed connections of an earlier process linger there (`SO_REUSEADDR`). Port 0 selects a

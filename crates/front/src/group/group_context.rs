@@ -47,8 +47,7 @@ pub(crate) struct GroupContext {
     pub(crate) refusal_log: RefusalLog,
     pub(crate) registration_status: RegistrationStatus,
     pub(crate) other_groups: OtherGroups,
-    /// True from the first contact with a leader, except while this member is cut off.
-    pub(crate) is_in_contact: AtomicBool,
+    pub(crate) contact: tokio::sync::watch::Sender<Contact>,
     pub(crate) stats: Stats,
     /// Sends, and acknowledgements of gRPC clients, that are not answered yet.
     pub(crate) open_sends: Arc<InFlightOperations>,
@@ -66,6 +65,14 @@ pub(crate) struct GroupContext {
     pub(crate) user_change_lock: tokio::sync::Mutex<()>,
     /// Time at which the broker started, in ms since the epoch.
     pub(crate) boot_timestamp_ms: i64,
+}
+
+/// Whether a member has led or reached the leader within the last seconds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contact {
+    Starting,
+    Recent,
+    CutOff,
 }
 
 impl GroupContext {
@@ -111,7 +118,7 @@ impl GroupContext {
             refusal_log: RefusalLog::default(),
             registration_status: RegistrationStatus::new(&config.namesrv),
             other_groups: OtherGroups::default(),
-            is_in_contact: AtomicBool::new(false),
+            contact: tokio::sync::watch::Sender::new(Contact::Starting),
             stats: Stats::default(),
             open_sends: Arc::default(),
             last_overload: Mutex::default(),

@@ -1,7 +1,6 @@
 //! Finds the leader and takes calls to it, and notices when there is none.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -14,7 +13,7 @@ use raftmq_world::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::group::group_context::GroupContext;
+use crate::group::group_context::{Contact, GroupContext};
 use crate::limits::{FORWARD_RETRY_DELAY, MEMBER_CHECK_INTERVAL, OLD_LEADER_TIMEOUT, OWN_REQUEST_TIMEOUT};
 use crate::network::mux::MuxSession;
 use crate::reply::{HandlerResult, Refusal, Reply};
@@ -59,8 +58,17 @@ pub(crate) struct RemoteLeader {
 impl GroupContext {
     /// Returns true if a balancer should send clients here. Elections and full disks do not end that.
     pub(crate) fn is_serving(&self) -> bool {
-        !self.replica.is_stopping()
-            && (self.is_in_contact.load(Ordering::Relaxed) || LeaderReachability::new(self).reaches_leader())
+        !self.replica.is_stopping() && (*self.contact.borrow() == Contact::Recent || reaches_leader(self))
+    }
+
+    pub(crate) fn is_cut_off(&self) -> bool {
+        *self.contact.borrow() == Contact::CutOff
+    }
+
+    /// Waits until [`Self::is_cut_off`] returns `wanted`.
+    pub(crate) async fn wait_for_cut_off(&self, wanted: bool) {
+        // This cannot fail, as `self` has the sender.
+        let _ = self.contact.subscribe().wait_for(|contact| (*contact == Contact::CutOff) == wanted).await;
     }
 
     /// Sends a request of this node. It is signed, as the other member checks it like that of a client.
@@ -164,65 +172,43 @@ pub(crate) async fn wait_for_successor(context: &GroupContext, member: u64) {
 /// A member counts as cut off after it has been unable to reach a leader for this long. A normal election takes less time.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
 
-/// Keeps [`GroupContext::is_in_contact`] current.
+/// Keeps [`GroupContext::contact`] current.
 pub(crate) async fn track_contact(context: Arc<GroupContext>) {
-    let mut reachability = LeaderReachability::new(&context);
+    let publish = |new| context.contact.send_if_modified(|old| std::mem::replace(old, new) != new);
     loop {
-        let is_cut_off = reachability.is_cut_off();
-        if is_cut_off || reachability.unreachable_since.is_none() {
-            context.is_in_contact.store(!is_cut_off, Ordering::Relaxed);
+        if timeout(CUT_OFF_AFTER, wait_for_reach(&context, true)).await.is_err() && !reaches_leader(&context)
+        {
+            publish(Contact::CutOff);
+            wait_for_reach(&context, true).await;
         }
-        reachability.wait_for_change(is_cut_off).await;
+        publish(Contact::Recent);
+        wait_for_reach(&context, false).await;
     }
 }
 
-/// Tracks whether this member can serve clients, which requires that it is the leader or is connected to the leader.
-pub(crate) struct LeaderReachability<'a> {
-    context: &'a GroupContext,
-    /// When this member lost contact with the leader; `None` while it has contact.
-    unreachable_since: Option<Instant>,
-}
-
-impl<'a> LeaderReachability<'a> {
-    pub(crate) fn new(context: &'a GroupContext) -> Self {
-        Self { context, unreachable_since: None }
-    }
-
-    /// Returns true if this member leads, or hears from the leader and has a connection to it.
-    fn reaches_leader(&self) -> bool {
-        let GroupContext { replica, mux_sessions, .. } = self.context;
-        let role = replica.role();
-        match role.role {
-            Role::Leader => role.ready,
-            _ => {
-                replica.group().hears_leader()
-                    && replica.other_leader().is_some_and(|leader| mux_sessions.get(leader).is_some())
-            }
+/// Returns true if this member leads, or hears from the leader and has a connection to it.
+fn reaches_leader(GroupContext { replica, mux_sessions, .. }: &GroupContext) -> bool {
+    let role = replica.role();
+    match role.role {
+        Role::Leader => role.ready,
+        _ => {
+            replica.group().hears_leader()
+                && replica.other_leader().is_some_and(|leader| mux_sessions.get(leader).is_some())
         }
     }
+}
 
-    /// Returns true if this member has reached no leader for [`CUT_OFF_AFTER`].
-    pub(crate) fn is_cut_off(&mut self) -> bool {
-        let now = Instant::now();
-        self.unreachable_since =
-            if self.reaches_leader() { None } else { self.unreachable_since.or(Some(now)) };
-        self.unreachable_since.is_some_and(|since| since + CUT_OFF_AFTER <= now)
-    }
-
-    /// Waits until the result of [`is_cut_off`](Self::is_cut_off) may have changed.
-    pub(crate) async fn wait_for_change(&self, was_cut_off: bool) {
-        let (mut role, mut mux_changes) =
-            (self.context.replica.watch_role(), self.context.mux_sessions.subscribe());
-        let until = self.unreachable_since.filter(|_| !was_cut_off).map(|since| since + CUT_OFF_AFTER);
-        while self.reaches_leader() == self.unreachable_since.is_none() {
-            // The senders of both watch channels live as long as the group context, so the wait cannot fail.
-            tokio::select! {
-                _ = role.changed() => {}
-                _ = mux_changes.changed() => {}
-                // No event tells that the leader has fallen silent.
-                () = self.context.process.wait_for_tick(MEMBER_CHECK_INTERVAL) => {}
-                () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => return,
-            }
+/// Waits until [`reaches_leader`] returns `wanted`.
+async fn wait_for_reach(context: &GroupContext, wanted: bool) {
+    let mut role = context.replica.watch_role();
+    let mut mux_changes = context.mux_sessions.subscribe();
+    while reaches_leader(context) != wanted {
+        // The senders of both watch channels live as long as the group context, so the wait cannot fail.
+        tokio::select! {
+            _ = role.changed() => {}
+            _ = mux_changes.changed() => {}
+            // No event tells that the leader has fallen silent.
+            () = context.process.wait_for_tick(MEMBER_CHECK_INTERVAL) => {}
         }
     }
 }

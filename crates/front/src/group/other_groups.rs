@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use raftmq_remoting::body::{QueueData, TopicRouteData, perm};
-use raftmq_remoting::codes::request;
+use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::RouteHeader;
 use raftmq_remoting::{Command, Connection, fastjson};
 use raftmq_world::Network;
@@ -15,7 +15,6 @@ use tokio::time::Instant;
 
 use crate::group::config::BrokerConfig;
 use crate::limits::ROUTE_QUERY_TIMEOUT;
-use crate::name_servers::peer::require_success;
 
 /// A name server's answer is cached for this long.
 const ANSWER_EXPIRY: Duration = Duration::from_secs(10);
@@ -100,17 +99,30 @@ async fn query_name_servers(
     if name_servers.is_empty() {
         return Some(Arc::default());
     }
-    let queries = name_servers.iter().map(|server| Box::pin(query_route(network, server, topic)));
-    select_ok(queries).await.ok().map(|(route, _)| route)
+    let query = |server| async move {
+        let route = query_route(network, server, topic, ROUTE_QUERY_TIMEOUT).await;
+        route.filter(|route| !route.queue_datas.is_empty()).ok_or(())
+    };
+    let queries = name_servers.iter().map(|server| Box::pin(query(server.as_str())));
+    select_ok(queries).await.ok().map(|(route, _)| Arc::new(route))
 }
 
-async fn query_route(network: &dyn Network, server: &str, topic: &str) -> Result<Arc<TopicRouteData>, ()> {
+/// Returns a name server's route of a topic, which is empty for an unknown one; `None` if it does not tell.
+pub async fn query_route(
+    network: &dyn Network,
+    server: &str,
+    topic: &str,
+    patience: Duration,
+) -> Option<TopicRouteData> {
     // This query uses its own connection. A name server may close a connection after answering a route query, and would then drop
     // all broker registrations made over that connection.
-    let connection = Connection::connect(network, server, ROUTE_QUERY_TIMEOUT, 1).await.map_err(drop)?;
+    let connection = Connection::connect(network, server, patience, 1).await.ok()?;
     let header = RouteHeader { topic: topic.to_owned(), accept_standard_json_only: true };
     let request = Command::request(request::GET_ROUTEINFO_BY_TOPIC, header.to_ext());
-    let answer = connection.call(request, ROUTE_QUERY_TIMEOUT).await.map_err(drop)?;
-    let answer = require_success(answer).map_err(drop)?;
-    fastjson::parse::<TopicRouteData>(&answer.body).map(Arc::new).map_err(drop)
+    let answer = connection.call(request, patience).await.ok()?;
+    match answer.code {
+        response::SUCCESS => fastjson::parse(&answer.body).ok(),
+        response::TOPIC_NOT_EXIST => Some(TopicRouteData::default()),
+        _ => None,
+    }
 }

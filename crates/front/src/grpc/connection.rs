@@ -17,7 +17,6 @@ use tokio::time::timeout;
 use super::clients;
 use super::service::{NodeGroups, Service};
 use crate::group::group_context::GroupContext;
-use crate::group::leader::LeaderReachability;
 use crate::limits::{
     CONNECTION_IDLE_TIMEOUT, DRAIN_TIMEOUT, GRPC_CALLS_PER_CONNECTION_MAX, GRPC_HEADER_BYTES_MAX,
 };
@@ -35,18 +34,14 @@ const ACCEPT_TIME: Duration = Duration::from_secs(8);
 /// Makes clients change to another member while this one is cut off. They try the same address first, so it has to fail for a moment.
 /// It must not fail for long: the majority may be lost everywhere, and clients wait longer after each failed connection.
 pub(crate) async fn turn_away_while_cut_off(context: Arc<GroupContext>) {
-    let (mut reachability, clients) = (LeaderReachability::new(&context), &context.grpc_clients);
+    let clients = &context.grpc_clients;
     loop {
-        while !reachability.is_cut_off() {
-            reachability.wait_for_change(false).await;
-        }
+        context.wait_for_cut_off(true).await;
         clients.set_turning_away(true);
         clients.advance_connections_to(ConnectionState::Ending);
-        let _ = timeout(REFUSE_TIME, reachability.wait_for_change(true)).await;
+        let _ = timeout(REFUSE_TIME, context.wait_for_cut_off(false)).await;
         clients.set_turning_away(false);
-        if reachability.is_cut_off() {
-            let _ = timeout(ACCEPT_TIME, reachability.wait_for_change(true)).await;
-        }
+        let _ = timeout(ACCEPT_TIME, context.wait_for_cut_off(false)).await;
     }
 }
 

@@ -28,6 +28,7 @@ use crate::limits::{
     CLIENT_ID_LEN_MAX, GRPC_ENVELOPE_BYTES, GRPC_REQUEST_BYTES_MAX, GRPC_STRANGER_CALLS_MAX,
 };
 use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
+use crate::network::grpc_outlet::Outlet;
 use crate::network::pieces::Piece;
 use crate::network::shares::{Budget, Claim, Holder};
 
@@ -126,16 +127,20 @@ impl Service {
         if needs_login { Holder::Strangers } else { Holder::Address(self.connection.peer.ip()) }
     }
 
+    /// Counts a call for the holder of `outlet`, and returns the meter for its request.
+    fn admit(&self, open: &mut OpenCall, outlet: &Outlet) -> Result<Arc<InputMeter>, RpcStatus> {
+        let admitted = outlet.admit().and_then(|()| outlet.account.try_claim(Budget::GrpcCalls, 1));
+        open.claim = Some(admitted.map_err(|exceeded| RpcStatus::resource_exhausted(exceeded.to_string()))?);
+        Ok(InputMeter::new(&self.home.process, &outlet.account))
+    }
+
     async fn report_health(
         self: &Arc<Self>,
         method: HealthMethod,
         body: Incoming,
         open: &mut OpenCall,
     ) -> Result<Response, RpcStatus> {
-        let account = self.connection.outlet(self.holder_before_login()).account.clone();
-        let admitted = account.try_claim(Budget::GrpcCalls, 1);
-        open.claim = Some(admitted.map_err(|exceeded| RpcStatus::resource_exhausted(exceeded.to_string()))?);
-        let meter = InputMeter::new(&self.home.process, &account);
+        let meter = self.admit(open, &self.connection.outlet(self.holder_before_login()))?;
         let request = meter.read_message(body, HEALTH_REQUEST_BYTES_MAX).await?;
         let service = self.clone();
         let brokers = move || service.groups().into_iter().chain([service.home.clone()]).collect();
@@ -164,9 +169,7 @@ impl Service {
         };
         let caller = self.identify(&mut call, method).await;
         let outlet = call.outlet.clone();
-        let admitted = outlet.admit().and_then(|()| outlet.account.try_claim(Budget::GrpcCalls, 1));
-        open.claim = Some(admitted.map_err(|exceeded| RpcStatus::resource_exhausted(exceeded.to_string()))?);
-        let meter = InputMeter::new(&self.home.process, &outlet.account);
+        let meter = self.admit(open, &outlet)?;
         let caller = match caller {
             Ok(caller) if method == Method::Telemetry => {
                 return Ok(telemetry::start(call, caller, (meter, body)));

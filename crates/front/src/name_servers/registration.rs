@@ -14,7 +14,6 @@
 use tokio::time::{Instant, sleep_until};
 
 use crate::group::group_context::GroupContext;
-use crate::group::leader::LeaderReachability;
 use crate::group::registration_status::{KnownNameServer, NameServerStatus};
 use crate::limits::{REGISTRATION_INTERVAL, REGISTRATION_RETRY_DELAY};
 use crate::name_servers::name_guard::NameGuard;
@@ -34,12 +33,11 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
     let mut is_leaving = context.registration_status.is_leaving.subscribe();
     let mut session = None;
     let mut guard = NameGuard::default();
-    let mut reachability = LeaderReachability::new(context);
     let (mut was_cut_off, mut not_forwarded) = (false, None);
     loop {
         role.mark_unchanged();
         topics.mark_unchanged();
-        let is_cut_off = reachability.is_cut_off();
+        let is_cut_off = context.is_cut_off();
         if std::mem::replace(&mut was_cut_off, is_cut_off) && !is_cut_off {
             // Contact with a leader is back. Force a new registration, which tells the name server that this member is no longer
             // cut off.
@@ -95,7 +93,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
             },
             () = sleep_until(next) => {}
             () = wait_until_closed(context, session.as_ref()) => {}
-            () = reachability.wait_for_change(is_cut_off) => {}
+            () = context.wait_for_cut_off(!is_cut_off) => {}
             _ = is_leaving.wait_for(|leaves| *leaves) => break,
         }
     }

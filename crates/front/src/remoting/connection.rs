@@ -13,7 +13,7 @@ use raftmq_broker::clients::{accepting_broker, remote_connection_id};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::frame::RawFrame;
 use raftmq_remoting::{Command, CommandError, FrameError, OtherProtocol, frame};
-use raftmq_world::{PreservedConnection, ReadHalf, Stream};
+use raftmq_world::{PROXY_HEADER_STARTS, PreservedConnection, ReadHalf, Stream};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
 
@@ -179,7 +179,7 @@ impl Connection {
                 return Ok(());
             }
             self.channel.record_activity(self.context.process.uptime_ms());
-            if self.is_new && (input.starts_with(b"PROXY ") || input.starts_with(b"\r\n\r\n\0")) {
+            if self.is_new && PROXY_HEADER_STARTS.iter().any(|start| input.starts_with(start)) {
                 let address = self.channel.peer.ip();
                 tracing::warn!(event = "host-setup", %address, "proxy_protocol_from lacks this proxy");
             }

@@ -4,11 +4,8 @@
 use std::time::Duration;
 
 use raftmq_api::{Broker, Finding, Severity};
+use raftmq_front::query_route;
 use raftmq_message::topic::AUTO_CREATE_TOPIC;
-use raftmq_remoting::body::TopicRouteData;
-use raftmq_remoting::codes::{request, response};
-use raftmq_remoting::header::RouteHeader;
-use raftmq_remoting::{Command, Connection, fastjson};
 use raftmq_world::Network;
 
 /// Returns the brokers in the route of a topic that every group has; `None` if the name server does not tell.
@@ -17,15 +14,7 @@ pub async fn routed_brokers(
     name_server: &str,
     patience: Duration,
 ) -> Option<Vec<String>> {
-    let connection = Connection::connect(network, name_server, patience, 1).await.ok()?;
-    let header = RouteHeader { topic: AUTO_CREATE_TOPIC.to_owned(), accept_standard_json_only: true };
-    let query = Command::request(request::GET_ROUTEINFO_BY_TOPIC, header.to_ext());
-    let answer = connection.call(query, patience).await.ok()?;
-    let route = match answer.code {
-        response::SUCCESS => fastjson::parse(&answer.body).ok()?,
-        response::TOPIC_NOT_EXIST => TopicRouteData::default(),
-        _ => return None,
-    };
+    let route = query_route(network, name_server, AUTO_CREATE_TOPIC, patience).await?;
     Some(route.queue_datas.into_iter().map(|queues| queues.broker_name).collect())
 }
 
