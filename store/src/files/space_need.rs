@@ -8,7 +8,7 @@ use raftmq_world::Disk;
 /// The usual size of a file system's block. A directory takes one too.
 pub(crate) const DISK_BLOCK_BYTES: u64 = 4096;
 /// Queues leave this many inodes to the log, to the other views and to the files that a start replaces.
-const SPARE_INODES: u64 = 32;
+pub(crate) const SPARE_INODES: u64 = 32;
 /// A start writes fewer bytes than this.
 const START_BYTES: u64 = 16 * DISK_BLOCK_BYTES;
 

@@ -26,7 +26,8 @@ use parking_lot::RwLock;
 use raftmq_world::{Disk, DiskUsage, InodeUsage};
 
 use crate::files::reserve_file::ReserveFile;
-use crate::files::space_need::{DISK_BLOCK_BYTES, SpaceNeed};
+use crate::files::space_need::{DISK_BLOCK_BYTES, SPARE_INODES, SpaceNeed};
+use crate::log::frame::FrameKind;
 
 /// The disk counts as full unless the log has room for this many bytes. That covers the entries that can arrive before the next
 /// check, such as eight entries of the maximum size of 8 MiB that are being replicated.
@@ -176,6 +177,8 @@ struct SpaceCheck {
     allocatable: u64,
     /// The space that the log may still allocate if half of the reserve may be used too.
     allocatable_with_half_reserve: u64,
+    /// The same for consumers' commands. They need no files of views, so they may use the log's own inodes.
+    allocatable_for_consumers: u64,
     /// The space that the log may still allocate if the whole reserve may be used too.
     allocatable_with_reserve: u64,
     /// Free space on the disk; 0 if it has no inodes left.
@@ -299,11 +302,14 @@ impl DiskSpace {
         last_check.measured.map(|_| last_check.allocatable_with_half_reserve)
     }
 
-    /// Returns whether the log can grow by `bytes` while half of the reserve stays free.
-    pub(crate) fn has_spare_space_for(&self, bytes: u64, preallocated: u64) -> bool {
+    /// Returns whether the log can grow by `bytes` of such frames while half of the reserve stays free.
+    pub(crate) fn has_spare_space_for(&self, kind: FrameKind, bytes: u64, preallocated: u64) -> bool {
         let last_check = self.last_check.read();
-        last_check.disk_full.is_none()
-            || bytes <= preallocated.saturating_add(last_check.allocatable_with_half_reserve)
+        let allocatable = match kind {
+            FrameKind::Messages => last_check.allocatable_with_half_reserve,
+            _ => last_check.allocatable_for_consumers,
+        };
+        last_check.disk_full.is_none() || bytes <= preallocated.saturating_add(allocatable)
     }
 
     /// Measures the free space and updates `last_check`. Returns whether the log may allocate another piece in advance.
@@ -342,6 +348,8 @@ impl DiskSpace {
         let inodes = inodes.map(|inodes| InodeBudget::new(inodes, unwritten.inodes, reserve));
         let has_half_of_inodes = inodes.is_none_or(|inodes| inodes.leaves(inodes.reserve / 2));
         let shared = if has_half_of_inodes { unclaimed } else { 0 };
+        let has_spare_inodes = inodes.is_some_and(|inodes| inodes.free >= SPARE_INODES / 2);
+        let for_consumers = if has_spare_inodes { unclaimed } else { shared };
         let was_full = last_check.disk_full.is_some();
         let scarce_inodes = inodes.filter(|inodes| !inodes.leaves(with_hysteresis(inodes.reserve, was_full)));
         let kept_free = self.kept().total();
@@ -359,6 +367,7 @@ impl DiskSpace {
             }),
             allocatable: log.allocatable_bytes(unclaimed, reserve),
             allocatable_with_half_reserve: log.allocatable_bytes(shared, reserve / 2),
+            allocatable_for_consumers: log.allocatable_bytes(for_consumers, reserve / 2),
             allocatable_with_reserve: log.allocatable_bytes(free, 0),
             free,
             reserve,
@@ -497,6 +506,29 @@ mod tests {
             (disk_space.check().is_ok(), disk_space.has_space_for(1, 0, MIB))
         });
         assert_eq!(states, [(true, true), (false, true), (false, true), (false, false)]);
+    }
+
+    #[test]
+    fn consumers_go_on_while_queues_wait_for_inodes() {
+        let disk_space = DiskSpace::new(Arc::new(raftmq_world::OsDisk), Path::new("/"), Some(4 * MIB));
+        let log = LogSpace {
+            allocated: 0,
+            allocated_end: 0,
+            preallocated: 0,
+            allocation_unit: MIB,
+            can_allocate: true,
+        };
+        let accepted = [SPARE_INODES - 1, USABLE_INODES_MIN].map(|free| {
+            let measured = Measurement {
+                usage: DiskUsage { free: 100 * MIB, ..DiskUsage::EMPTY },
+                inodes: Some(InodeUsage { free, all: 1000 }),
+                log,
+                unwritten: SpaceNeed { bytes: 0, inodes: 500 },
+            };
+            disk_space.evaluate(&mut disk_space.last_check.write(), measured);
+            [FrameKind::Command, FrameKind::Messages].map(|kind| disk_space.has_spare_space_for(kind, 1, 0))
+        });
+        assert_eq!(accepted, [[true, false], [false, false]]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::Store;
 use crate::log::disk_space::{DiskFull, DiskSpace, DiskState};
+use crate::log::frame::FrameKind;
 
 impl Store {
     /// Returns the disk usage, measured at most a second ago; `None` if it is not known yet.
@@ -47,8 +48,12 @@ impl Store {
 
     /// True if commands of this size can be appended without taking the [last space](Self::last_space_bytes).
     pub fn has_spare_space_for(&self, bytes: u64) -> bool {
+        self.leaves_last_space(FrameKind::Command, bytes)
+    }
+
+    fn leaves_last_space(&self, kind: FrameKind, bytes: u64) -> bool {
         let needed = bytes.saturating_mul(2).saturating_add(self.last_space_bytes());
-        self.present_space().has_spare_space_for(needed, self.log.preallocated_bytes())
+        self.present_space().has_spare_space_for(kind, needed, self.log.preallocated_bytes())
     }
 
     /// Has the disk count as full earlier, to keep space for the copies of this many pending bytes.
@@ -64,7 +69,7 @@ impl Store {
     /// True if there are pending messages, and copies of this size leave the space to carry the others.
     pub fn has_space_to_deliver(&self, bytes: u64) -> bool {
         let carrying = self.disk_space.kept().carrying;
-        carrying > 0 && self.has_spare_space_for(bytes + carrying / 2)
+        carrying > 0 && self.leaves_last_space(FrameKind::Messages, bytes + carrying / 2)
     }
 
     /// Returns the space in the log that a full disk keeps for the entries that free it.
