@@ -47,6 +47,8 @@ struct InFlightAppend {
     prev: Option<LogId>,
     last: Option<LogId>,
     bytes: usize,
+    /// The time before the write. The member may read its clock and reply before that write returns.
+    began_at: Instant,
     sent_at: Instant,
 }
 
@@ -166,6 +168,7 @@ where
         let mut head = BytesMut::with_capacity(128);
         let frames = wire::put_append_head(&mut head, id, &request);
         let bytes = frames.iter().map(|f| f.len()).sum();
+        let began_at = Instant::now();
         timeout(REPLICATION_REPLY_TIMEOUT, connection.send(&head, &frames)).await.map_err(|_| {
             io::Error::new(io::ErrorKind::TimedOut, "the member does not read from the connection")
         })??;
@@ -176,6 +179,7 @@ where
             prev: request.prev_log_id,
             last,
             bytes,
+            began_at,
             sent_at: Instant::now(),
         });
         Ok(())
@@ -201,7 +205,7 @@ where
         self.peer_client.transport.clocks.compare_clock(
             node_of(self.peer_client.target),
             clock_ms,
-            oldest.sent_at.elapsed(),
+            oldest.began_at.elapsed(),
         );
         self.bytes -= oldest.bytes;
         if oldest.prev.is_none() && response == AppendResponse::Conflict {
