@@ -30,6 +30,32 @@
     {{- fail (cat "the volumes belong to the cluster" $old.RAFTMQ_CLUSTER "with the first group"
       $old.RAFTMQ_BROKER_NAME "and cannot be renamed: keep these names" $override) }}
   {{- end }}
+  {{- $groups := list }}
+  {{- range .Values.groups }}{{ $groups = append $groups .name }}{{ end }}
+  {{- range splitList "," $old.RAFTMQ_GROUP | compact }}
+    {{- $group := splitList "=" . | first }}
+    {{- if not (has $group $groups) }}
+      {{- fail (cat "no pod would serve the messages of" $group "any more: keep it in groups" $override) }}
+    {{- end }}
+  {{- end }}
+
+  {{- /* Another secret splits the nodes. Another key locks all users out, although each pod is ready. */}}
+  {{- $secrets := dict "secret" (.Values.members.existingSecret | default $name) }}
+  {{- if ne .Values.acl.mode "disabled" }}
+    {{- $_ := set $secrets "acl" (.Values.acl.existingSecret | default (print $name "-acl")) }}
+  {{- end }}
+  {{- range $running.spec.template.spec.volumes }}
+    {{- if and .secret (hasKey $secrets .name) }}
+      {{- $key := eq .name "acl" | ternary "acl.key" "secret" }}
+      {{- $next := get $secrets .name }}
+      {{- $used := lookup "v1" "Secret" $.Release.Namespace .secret.secretName | dig "data" $key "" }}
+      {{- if and $used (lookup "v1" "Secret" $.Release.Namespace $next | dig "data" $key "" | ne $used) }}
+        {{- fail (cat "the Secret" $next "lacks the" $key "that the nodes use: copy it from"
+          .secret.secretName $override) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+
   {{- if gt (int $running.spec.replicas) 1 }}
     {{- $modes := list $old.RAFTMQ_TLS .Values.tls.mode }}
     {{- if and (has "disabled" $modes) (has "enforcing" $modes) }}
