@@ -17,8 +17,10 @@ jobs:
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: scripts/check/chart
       - run: rustup toolchain install
-      - run: sudo apt-get update && sudo apt-get install --yes ca-certificates clang musl
+      - run: sudo apt-get update && sudo apt-get install --yes ca-certificates crossbuild-essential-arm64
       - run: scripts/release --arch amd64,arm64
+      - name: Add the source of glibc, as its licence requires
+        run: cd target/dist && apt-get download glibc-source
       - uses: actions/upload-artifact@v4
         with:
           name: dist

@@ -31,10 +31,11 @@ def purl: "pkg:cargo/\(.name)@\(.version | @uri)";
 )) as $components
 | $components[0] as $program
 
-# Rust's target brings these two, and does not state the version of musl.
+# These two are linked beside the crates.
 | [
   {type: "library", "bom-ref": "rust-std", name: "rust-std", version: $rust, licenses: [{expression: "MIT OR Apache-2.0"}]},
-  {type: "library", "bom-ref": "musl", name: "musl", licenses: [{expression: "MIT"}]}
+  {type: "library", "bom-ref": "glibc", name: "glibc", licenses: [{expression: "LGPL-2.1-or-later"}]}
+  + if $glibc != "" then {version: $glibc} else {} end
 ] as $runtime
 
 | {
