@@ -131,7 +131,7 @@ fn ignores_disks(brokers: &[Arc<SharedState>], uri: &Uri) -> bool {
 fn not_ready_reason(shared: &SharedState, ignores_disks: bool) -> Option<String> {
     let status = shared.status();
     if status.ready && !(shared.is_serving)() {
-        return Some("it cannot connect to its leader, or is stopping".to_owned());
+        return Some("it cannot connect to its leader, waits for its first users, or is stopping".to_owned());
     }
     view::not_ready_reason(&status).filter(|_| !status.ready || !ignores_disks)
 }
@@ -167,5 +167,6 @@ async fn serving(State(shared): GroupStateArg) -> Response {
 
 async fn any_serving(State(brokers): AllGroupStatesArg) -> Response {
     let is_serving = brokers.iter().any(|shared| (shared.is_serving)());
-    health_response((!is_serving).then(|| "this node reaches no leader".to_owned()), "not serving")
+    let reason = "this node reaches no leader, or waits for its first users";
+    health_response((!is_serving).then(|| reason.to_owned()), "not serving")
 }

@@ -249,7 +249,7 @@ impl BrokerServer {
         self.context.call_member(&mux, query).await.ok_or_else(silent)
     }
 
-    /// Returns true if this member has reached a leader within the last seconds.
+    /// Returns true if this member has reached a leader within the last seconds, and has its first users.
     pub fn is_serving(&self) -> bool {
         self.context.is_serving()
     }

@@ -58,7 +58,9 @@ pub(crate) struct RemoteLeader {
 impl GroupContext {
     /// Returns true if a balancer should send clients here. Elections and full disks do not end that.
     pub(crate) fn is_serving(&self) -> bool {
-        !self.replica.is_stopping() && (*self.contact.borrow() == Contact::Recent || reaches_leader(self))
+        !self.replica.is_stopping()
+            && !self.lacks_initial_users()
+            && (*self.contact.borrow() == Contact::Recent || reaches_leader(self))
     }
 
     pub(crate) fn is_cut_off(&self) -> bool {

@@ -55,6 +55,13 @@ impl GroupContext {
         self.config.access.as_deref().filter(|access| access.is_enforced)
     }
 
+    /// Returns true while all logins fail because the users of `initial_acl_file` are not stored yet.
+    pub(crate) fn lacks_initial_users(&self) -> bool {
+        self.enforced_access().is_some()
+            && self.config.initial_users.as_ref().is_some_and(|initial| !initial.accounts.is_empty())
+            && self.state.users.directory().version() == 0
+    }
+
     /// Counts bytes that an admitted request has caused towards the rate limit of the user who signed it.
     pub(crate) fn charge(&self, access_key: Option<&str>, bytes: usize) {
         if let Some((access, name)) = self.enforced_access().zip(access_key)

@@ -49,6 +49,7 @@ mod forwarding;
 mod full_disk;
 mod groups;
 mod grpc;
+mod initial_users;
 mod kv;
 mod operators;
 mod pop;
