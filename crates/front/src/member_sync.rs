@@ -27,7 +27,7 @@ use crate::network::client_connection::{
     CLIENT_ADDRESS_FIELD, CLIENT_CONNECTION_FIELD, ClientConnection, RemoteClient,
 };
 use crate::network::mux::{MuxEvent, MuxReader, MuxSession};
-use crate::network::mux_sessions::{ANSWER_ARRIVED, CLIENT_DISCONNECTED};
+use crate::network::mux_sessions::{ANSWER_ARRIVED, ANSWER_DROPPED, CLIENT_DISCONNECTED};
 use crate::network::pieces::{POSITIONS_ACCEPTED, READ_RECORD};
 use crate::remoting::handlers::convert::consumer_data;
 use crate::reply::Refusal;
@@ -263,6 +263,7 @@ fn apply_client_update(
             .map(|header| heartbeat::leave_groups(context, id, &header))
             .map_err(Refusal::from),
         ANSWER_ARRIVED => return crate::grpc::clients::accept_arrival(context, command),
+        ANSWER_DROPPED => return crate::grpc::clients::accept_drop(context, command),
         CLIENT_DISCONNECTED => {
             context.rebalance_notifier.add_groups(context.broker.clients.connection_closed(id));
             Ok(())

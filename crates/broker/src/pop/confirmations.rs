@@ -30,9 +30,17 @@ pub struct AnswerReport {
     pub is_in_doubt: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AnswerState {
+    Unknown,
+    Arrived,
+    /// The consumer's member has ended the receive without messages.
+    Dropped,
+}
+
 #[derive(Default)]
 pub(super) struct Confirmations {
-    arrived: Mutex<RecentMap<u64, bool, ANSWERS_MAX>>,
+    answers: Mutex<RecentMap<u64, AnswerState, ANSWERS_MAX>>,
     /// The first messages of orderly queues that were delivered again without using up an attempt.
     pardoned: Mutex<RecentMap<u64, (), PARDONS_MAX>>,
     /// The time of the last call of each consumer whose proxy opens a connection for each call.
@@ -48,14 +56,24 @@ impl Confirmations {
         self.last_calls.lock().get(&hash_of(consumer)).is_some_and(|at| at.elapsed() < CALL_INTERVAL_MAX)
     }
 
-    pub(super) fn set_arrived(&self, (group, owner): (&str, u32), answer: u32, has_arrived: bool) {
-        self.arrived.lock().insert(hash_of((group, owner, answer)), has_arrived);
+    pub(super) fn set_state(&self, (group, owner): (&str, u32), answer: u32, state: AnswerState) {
+        let key = hash_of((group, owner, answer));
+        let mut answers = self.answers.lock();
+        // A late report may be about an earlier receive with the same id.
+        if state != AnswerState::Dropped || answers.get(&key) != Some(&AnswerState::Arrived) {
+            answers.insert(key, state);
+        }
+    }
+
+    /// Returns the state of a lease's answer, unless the lease is confirmed.
+    fn state_of(&self, group: &str, terms: &LeaseTerms) -> Option<AnswerState> {
+        let (owner, answer) = terms.unconfirmed_answer()?;
+        self.answers.lock().get(&hash_of((group, owner, answer))).copied()
     }
 
     /// Returns true if the answer of a lease has arrived, and the lease does not say so yet.
     pub(super) fn has_new_proof(&self, group: &str, terms: &LeaseTerms) -> bool {
-        let Some((owner, answer)) = terms.unconfirmed_answer() else { return false };
-        self.arrived.lock().get(&hash_of((group, owner, answer))) == Some(&true)
+        self.state_of(group, terms) == Some(AnswerState::Arrived)
     }
 
     /// Returns the terms for a lease of a consumer whose receive with the id `answer` is in doubt; `None` if
@@ -74,6 +92,9 @@ impl Confirmations {
             // The client has given that answer up. A proof with its id is about the next one.
             let lost = if is_orderly { terms.interrupted(now_ms) } else { terms.doubted(now_ms) };
             return Some(LeaseTerms { attempt_id: None, ..lost });
+        }
+        if self.state_of(&queue.group, terms) == Some(AnswerState::Dropped) {
+            return Some(terms.interrupted(now_ms));
         }
         (!terms.is_revised() && !self.has_new_proof(&queue.group, terms)).then(|| terms.doubted(now_ms))
     }

@@ -8,7 +8,7 @@ use raftmq_store::{Arrival, LogSlice};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::confirmations::AnswerReport;
+use super::confirmations::{AnswerReport, AnswerState};
 use super::expiry::{Expiry, ExpirySchedule, MembersOf};
 use super::inbox::{Input, TermsChange};
 use super::parts::RoundParts;
@@ -125,7 +125,7 @@ impl PopService {
         let queue = stored.unwrap_or(named);
         let terms = state.pops.terms_of(&queue, receipt);
         if let Some((owner, answer)) = terms.and_then(|terms| terms.unconfirmed_answer()) {
-            confirmations.set_arrived((&queue.group, owner), answer, true);
+            confirmations.set_state((&queue.group, owner), answer, AnswerState::Arrived);
         }
         queue
     }
@@ -171,7 +171,17 @@ impl PopService {
 
     /// Records that an answer has reached a push consumer.
     pub fn confirm_answer(&self, group: &str, client_id: &str, answer: u32) {
-        self.parts.sources.confirmations.set_arrived((group, short_id(client_id)), answer, true);
+        self.parts.sources.confirmations.set_state(
+            (group, short_id(client_id)),
+            answer,
+            AnswerState::Arrived,
+        );
+    }
+
+    /// Records that a push consumer has not got an answer. Its next receive ends the leases of that answer.
+    pub fn drop_answer(&self, group: &str, client_id: &str, answer: u32) {
+        let consumer = (group, short_id(client_id));
+        self.parts.sources.confirmations.set_state(consumer, answer, AnswerState::Dropped);
     }
 
     /// Keeps the leases of a consumer that is alive, although it has no connection between its calls.
@@ -191,7 +201,7 @@ impl PopService {
         let confirmations = self.parts.sources.confirmations.clone();
         let owner = short_id(client);
         let answer = report.id;
-        confirmations.set_arrived((group, owner), answer, false);
+        confirmations.set_state((group, owner), answer, AnswerState::Unknown);
         // An earlier receive may still wait. It must lease nothing after the revision.
         let inbox = &self.parts.inbox;
         inbox.send(Input::Supersede((topic.clone(), group.clone()), *queue_id, client_id.clone()))?;

@@ -27,11 +27,11 @@ use crate::limits::{
 use crate::network::client_connection::ClientConnection;
 use crate::network::grpc_client::{ClientState, GrpcClient};
 use crate::network::grpc_connection::ConnectionState;
-use crate::network::mux_sessions::ANSWER_ARRIVED;
+use crate::network::mux_sessions::{ANSWER_ARRIVED, ANSWER_DROPPED};
 use crate::remoting::handlers::convert::consumer_data;
 use crate::remoting::handlers::heartbeat::{apply_heartbeat, check_consumer_group, create_missing_groups};
 
-const ARRIVAL_FIELDS: [&str; 3] = ["group", "clientId", "answer"];
+const ANSWER_FIELDS: [&str; 3] = ["group", "clientId", "answer"];
 
 /// Returns the client that makes a call, which is added if it is new on its connection.
 pub(super) fn client_of(call: &Call) -> Result<Arc<GrpcClient>, Failure> {
@@ -277,6 +277,15 @@ impl OpenReceive {
     pub(super) fn set_answered(self, responses: usize) {
         self.client.state.lock().receives.set_answered(self.assignment, self.id, responses > 2);
     }
+
+    /// Tells all members that the client gets no message, although a leader may have leased some to it.
+    pub(super) fn report_dropped(self, context: &GroupContext, group: &str) {
+        let answer = self.id.to_string();
+        let fields = ANSWER_FIELDS.into_iter().zip([group, self.client.client_id.as_str(), answer.as_str()]);
+        let report = Command::request(ANSWER_DROPPED, fields.collect());
+        accept_drop(context, &report);
+        context.mux_sessions.broadcast(&ClientConnection::Grpc(self.client.clone()), report);
+    }
 }
 
 /// Tells all members that a connection's only call is complete. A proxy such as nginx opens a connection for
@@ -286,7 +295,7 @@ pub(super) fn confirm_only_answer(context: &GroupContext, client: &Arc<GrpcClien
     let Some((group, ConsumeType::Passively)) = state.consumer.clone() else { return };
     let answer = state.receives.only_answer().map(|id| id.to_string()).unwrap_or_default();
     drop(state);
-    let fields = ARRIVAL_FIELDS.into_iter().zip([&*group, &client.client_id, &answer]);
+    let fields = ANSWER_FIELDS.into_iter().zip([&*group, &client.client_id, &answer]);
     let report = Command::request(ANSWER_ARRIVED, fields.collect());
     accept_arrival(context, &report);
     context.mux_sessions.broadcast(&ClientConnection::Grpc(client.clone()), report);
@@ -294,9 +303,17 @@ pub(super) fn confirm_only_answer(context: &GroupContext, client: &Arc<GrpcClien
 
 /// Applies a member's report with the code [`ANSWER_ARRIVED`].
 pub(crate) fn accept_arrival(context: &GroupContext, report: &Command) {
-    let [group, client_id, answer] = ARRIVAL_FIELDS.map(|name| report.ext.get(name).unwrap_or_default());
+    let [group, client_id, answer] = ANSWER_FIELDS.map(|name| report.ext.get(name).unwrap_or_default());
     context.broker.pop_service.expect_next_call(&group, &client_id);
     if let Ok(answer) = answer.parse() {
         context.broker.pop_service.confirm_answer(&group, &client_id, answer);
+    }
+}
+
+/// Applies a member's report with the code [`ANSWER_DROPPED`].
+pub(crate) fn accept_drop(context: &GroupContext, report: &Command) {
+    let [group, client_id, answer] = ANSWER_FIELDS.map(|name| report.ext.get(name).unwrap_or_default());
+    if let Ok(answer) = answer.parse() {
+        context.broker.pop_service.drop_answer(&group, &client_id, answer);
     }
 }

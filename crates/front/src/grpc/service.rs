@@ -266,8 +266,12 @@ impl Service {
         } else {
             at_leader.await
         };
-        if let (Ok(answer), Some(receive)) = (&result, last_receive) {
-            receive.set_answered(answer.len());
+        match (&result, last_receive) {
+            (Ok(answer), Some(receive)) => receive.set_answered(answer.len()),
+            (Err(failure), Some(receive)) if failure.code == Code::MessageNotFound => {
+                receive.report_dropped(&call.context, request.group());
+            }
+            _ => {}
         }
         result
     }

@@ -21,6 +21,8 @@ pub(crate) const CLIENT_DISCONNECTED: i32 = 100_001;
 pub(crate) const REPLIES_MISSED: i32 = 100_002;
 /// Request code between members: the answer to a connection's only call has reached a push consumer.
 pub(crate) const ANSWER_ARRIVED: i32 = 100_020;
+/// Request code between members: a push consumer's receive was interrupted, and has delivered no message.
+pub(crate) const ANSWER_DROPPED: i32 = 100_021;
 /// Ext field of [`REPLIES_MISSED`]: the time for which the client has waited for answers, in ms.
 pub(crate) const MISSED_MS_FIELD: &str = "missedMs";
 

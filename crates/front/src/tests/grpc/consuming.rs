@@ -108,7 +108,7 @@ async fn only_deliveries_that_may_be_lost_get_a_short_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delivery_that_outlasts_its_receive_gets_a_short_lease() {
+async fn delivery_that_outlasts_its_receive_is_repeated_at_once() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), BlockedSyncDisk::default());
     let (broker, group) = disk.start_broker(dir.path()).await;
     create_topic_and_group(&broker, 1, |_| ()).await;
@@ -121,8 +121,9 @@ async fn delivery_that_outlasts_its_receive_gets_a_short_lease() {
     let code = client.try_receive(&at_once).await.0;
     disk.0.store(false, Ordering::Relaxed);
     assert_eq!(code, Code::MessageNotFound);
-    assert_eq!(client.try_receive(&at_once).await.0, Code::MessageNotFound);
-    assert_eq!(invisible_times(&broker), [Duration::from_secs(20)]);
+    let again = client.receive(&push_receive_for(HOUR), 1).await;
+    assert_eq!(ids(&again), ["lost"]);
+    assert_eq!(system(&again[0]).delivery_attempt, Some(1));
     broker.shutdown().await;
     group.shutdown().await;
 }

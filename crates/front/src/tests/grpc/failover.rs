@@ -115,6 +115,31 @@ async fn stopping_member_ends_receives_and_telemetry_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_that_a_stopping_member_has_not_passed_on_comes_again_at_once() {
+    let (cluster, [leader, follower, _]) = start_cluster().await;
+    let leader = &cluster.members[leader].0;
+    let follower = &cluster.members[follower].0;
+    leader.context.broker.config_manager.put_topic(Topic::new("Empty", 1, 6)).await.unwrap();
+    // This lease has the id of the forwarded receive, so it stands for an answer on its way to the follower.
+    let wait = pb::ReceiveMessageRequest { attempt_id: Some("1".into()), ..push_receive_for(HOUR) };
+    let direct = GrpcClient::connect(leader, "c").await;
+    direct.send(message("dropped", |_| ())).await;
+    direct.receive(&wait, 1).await;
+    let stopping = async {
+        let service = &leader.context.broker.pop_service;
+        let counting = async { while service.waiting_count("G", "Empty", None).await != Ok(1) {} };
+        timeout(TEST_TIMEOUT, counting).await.unwrap();
+        follower.shutdown().await;
+    };
+    let forwarded = GrpcClient::connect(follower, "c").await;
+    let wait = pb::ReceiveMessageRequest { message_queue: queue("Empty", -1), ..wait };
+    assert_eq!(tokio::join!(forwarded.try_receive(&wait), stopping).0.0, Code::MessageNotFound);
+    let moved = GrpcClient::connect(leader, "c").await;
+    assert_eq!(ids(&moved.receive(&push_receive_for(HOUR), 1).await), ["dropped"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_is_cut_off_ends_its_connections_and_later_accepts_new_ones() {
     let (mut cluster, [_, follower, _]) = start_cluster().await;
     let client = GrpcClient::connect(&cluster.members[follower].0, "c").await;
