@@ -99,6 +99,13 @@ impl MemberConfig {
         let BrokerConfig { advertise, listen, namesrv, .. } = &self.broker;
         let resolved = timeout(RESOLVE_TIMEOUT, world.network.resolve(advertise)).await;
         self.broker.store_host = match resolved.unwrap_or_else(|late| Err(late.into())) {
+            // Debian's /etc/hosts gives a host's own name the address 127.0.1.1, which no client can use.
+            Ok(address) if address.ip().is_loopback() && !is_loopback(advertise) => {
+                let mut routed = namesrv.iter().filter_map(|server| world.network.local_ip(server));
+                let bound = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
+                let ip = bound.or_else(|| routed.find(|ip| !ip.is_loopback()));
+                SocketAddr::new(ip.unwrap_or(address.ip()), address.port())
+            }
             Ok(address) => address,
             // In Kubernetes the host name of a node may resolve only after the node is ready.
             Err(error) => {
@@ -256,6 +263,9 @@ mod tests {
         }
 
         fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<SocketAddr>> {
+            if ["own.example:7", "localhost:7"].contains(&address) {
+                return Box::pin(ready(Ok(SocketAddr::from(([127, 0, 1, 1], 7)))));
+            }
             let port = address.strip_prefix("mq.example:").and_then(|port| port.parse().ok());
             let address = port.map(|port| SocketAddr::from(([10, 0, 0, 9], port)));
             Box::pin(ready(address.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))))
@@ -279,6 +289,17 @@ mod tests {
                 assert_eq!(plan.broker.advertise, format!("{host}:{port}"));
                 assert_eq!(plan.broker.store_host.to_string(), expected);
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn message_ids_hold_a_loopback_address_only_if_clients_use_one() {
+        let world = World { network: Arc::new(SingleHostNetwork), ..World::system() };
+        for (host, expected) in [("own.example", "10.0.0.1:7"), ("localhost", "127.0.1.1:7")] {
+            let line = format!("--id 1 --listen 0.0.0.0:1 --namesrv n:9 --advertise {host}:7");
+            let mut plans = member_configs(&line).unwrap();
+            plans[0].resolve(&world).await;
+            assert_eq!(plans[0].broker.store_host.to_string(), expected);
         }
     }
 
