@@ -78,8 +78,8 @@ pub(crate) struct InitArgs {
 /// Returns a host as it is written before a port.
 fn parse_host(text: &str) -> Result<String, String> {
     let host = ip_of(text).map_or_else(|| text.to_owned(), host_of);
-    let is_wildcard = ip_of(&host).is_some_and(|ip| ip.is_unspecified());
-    if is_wildcard || client_address(&format!("{host}:1")).is_err() {
+    let is_for_many = ip_of(&host).is_some_and(|ip| ip.is_unspecified() || ip.is_multicast());
+    if is_for_many || client_address(&format!("{host}:1")).is_err() {
         return Err("expected a host name or an IP address without a port, such as 10.0.0.1".to_owned());
     }
     Ok(host)

@@ -38,6 +38,10 @@ pub(super) fn host_of(ip: IpAddr) -> String {
     if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
 }
 
+fn is_loopback_host(host: &str) -> bool {
+    host == "localhost" || ip_of(host).is_some_and(|ip| ip.is_loopback())
+}
+
 impl Plan {
     pub(super) fn read(out: &Path) -> anyhow::Result<Self> {
         let path = out.join(FILE);
@@ -65,6 +69,8 @@ impl Plan {
     }
 
     pub(super) fn check(&self) -> anyhow::Result<()> {
+        let loopback =
+            self.hosts.values().cloned().chain(self.shared_host()).find(|host| is_loopback_host(host));
         for (id, host) in &self.hosts {
             ensure!(
                 self.node_at(host) == Some(*id),
@@ -75,6 +81,21 @@ impl Plan {
                 self.shared_host().as_ref() != Some(host),
                 "{host} is a node, and would take the group's address with it: choose another address"
             );
+            if let Some(local) = &loopback {
+                ensure!(
+                    is_loopback_host(host),
+                    "{host} cannot reach another host at {local}: give an address that all hosts can use"
+                );
+            }
+            if let Some(SharedAddress::Balancer { sources, .. }) = &self.address
+                && let Some(own) = ip_of(host)
+            {
+                ensure!(
+                    sources.is_empty() || sources.iter().any(|source| source.is_ipv4() == own.is_ipv4()),
+                    "the balancer cannot connect to {host} from {sources:?}: name the host and \
+                     --balancer-source in the same version of IP"
+                );
+            }
             if let Some(SharedAddress::Floating { ip, .. }) = &self.address {
                 ensure!(self.hosts.len() > 1, "an address cannot float on one host: leave out --floating");
                 ensure!(
@@ -87,7 +108,7 @@ impl Plan {
     }
 
     pub(super) fn node_at(&self, host: &str) -> Option<u64> {
-        self.hosts.iter().find(|(_, own)| *own == host).map(|(id, _)| *id)
+        self.hosts.iter().find(|(_, own)| own.eq_ignore_ascii_case(host)).map(|(id, _)| *id)
     }
 
     pub(super) fn shared_host(&self) -> Option<String> {
