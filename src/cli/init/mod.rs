@@ -198,8 +198,10 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
     let dir = node_dir(out, id);
     ensure!(!dir.exists(), "{} exists: remove it, or choose another number with --id", dir.display());
     let secret = read_secret(&node_dir(out, member_id).join("secret"))?;
+    let mut login = String::new();
     if plan.secure {
         let folder = SecurityFolder::within(out)?;
+        login = format!("{}\n  ", folder.login_command("admin"));
         // Without this key a new authority would be created, which the group does not trust.
         read_secret(&folder.path.join("ca.key"))?;
         let acl_key = read_secret(&node_dir(out, member_id).join("acl.key"))?;
@@ -210,8 +212,9 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
     write_node(&dir, host, &files::settings(&plan, id, Some(member)), &secret)?;
     write_group(&plan, out)?;
     Ok(format!(
-        "Copy {} to {host}, {}\nThe node joins at {member}, which must run. This returns once it votes:\n\n  \
-         raftmq member {change} --addr {member}:8081\n{cleanup}{}\n{}",
+        "Copy {} to {host}, {}\nThe node joins at {member}, which must run. \
+         Then run this here, which returns once it votes:\n\n  \
+         {login}raftmq member {change} --addr {member}:8081\n{cleanup}{}\n{}",
         dir.display(),
         steps::start_node(&dir),
         steps::start_address(&plan, out, true),

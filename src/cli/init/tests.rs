@@ -131,6 +131,7 @@ fn added_host_shares_the_secrets_and_the_balancer() {
     init(&out, &format!("{HOSTS} --secure --balancer 10.0.0.99")).unwrap();
     let text = init(&out, "--add mq7.example.com --id 7").unwrap();
     assert!(text.contains("raftmq member add 7") && !text.contains("plain_acl.yml"), "{text}");
+    assert!(text.contains("security/admin.env"), "{text}");
     assert!(checked_settings(&out, 7).exposure().is_none());
     for file in ["secret", "acl.key", "ca.pem"] {
         assert_eq!(read(&out, &format!("node-7/{file}")), read(&out, &format!("node-1/{file}")));
