@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftmq_admin::routed_brokers;
+use raftmq_admin::{reachable_address, routed_brokers};
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_world::{Occupant, World};
 use tokio::time::timeout;
@@ -35,7 +35,7 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
         let peers = args.peers.iter().map(|peer| (peer.id, peer.raft.clone())).collect();
         let mut findings = vec![Finding::ok("node", format_args!("node {} does not run", args.id))];
         findings.extend(ports(args, world));
-        findings.extend(reachability(args, peers, args.namesrv.clone().unwrap_or_default(), world).await);
+        findings.extend(reachability(args, peers, other_name_servers(args), world).await);
         return findings;
     };
     let members = first.members.iter().map(|member| (member.id, member.raft.clone())).collect();
@@ -46,6 +46,15 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     let differences = group_differences(config, world).await.unwrap_or_default();
     findings.extend(differences.into_iter().map(|difference| Finding::warning("settings", difference)));
     findings
+}
+
+/// Returns the name servers of the settings without the node's own, which starts with it.
+fn other_name_servers(args: &BrokerArgs) -> Vec<String> {
+    let listed = args.peers.iter().find(|peer| peer.id == args.id).map(|peer| &peer.raft);
+    let raft = args.raft_advertise.as_ref().or(listed);
+    let own =
+        args.namesrv_listen.zip(raft).map(|(listen, raft)| reachable_address(&listen.to_string(), raft));
+    args.namesrv.iter().flatten().filter(|address| own.as_ref() != Some(*address)).cloned().collect()
 }
 
 /// Checks that a node that does not run could listen on its addresses.
@@ -148,4 +157,20 @@ fn judge_member(state: &ClusterResponse) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::arguments::Cli;
+
+    #[test]
+    fn own_name_server_of_a_stopped_node_is_not_asked() {
+        let line = "raftmq broker --dir nowhere --id 1 --peers 1=a:10912,2=b:10912 \
+                    --namesrv-listen 0.0.0.0:9876 --namesrv a:9876;a:9877;b:9876";
+        let args = Cli::try_parse_from(line.split_whitespace()).unwrap().into_broker().unwrap();
+        assert_eq!(other_name_servers(&args), ["a:9877", "b:9876"]);
+    }
 }
