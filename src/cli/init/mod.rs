@@ -162,7 +162,7 @@ fn create_group(args: &InitArgs, now_ms: i64) -> anyhow::Result<String> {
     }
     Ok(format!(
         "{text}\nCopy each folder to its host, {}{}\nThe group is created once all hosts run. {}",
-        steps::start_node(&node_dir(out, 1)),
+        steps::start_node(&plan, &node_dir(out, 1)),
         steps::start_address(&plan, out, false),
         steps::configure_clients(&plan)
     ))
@@ -216,7 +216,7 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
          Then run this here, which returns once it votes:\n\n  \
          {login}raftmq member {change} --addr {member}:8081\n{cleanup}{}\n{}",
         dir.display(),
-        steps::start_node(&dir),
+        steps::start_node(&plan, &dir),
         steps::start_address(&plan, out, true),
         steps::configure_clients(&plan)
     ))

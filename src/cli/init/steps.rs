@@ -6,11 +6,14 @@ use super::plan::{Plan, SharedAddress};
 use crate::security::setup::NODE_FILES;
 
 /// Returns the commands that start a node from its folder `dir`.
-pub(super) fn start_node(dir: &Path) -> String {
+pub(super) fn start_node(plan: &Plan, dir: &Path) -> String {
     let files = NODE_FILES.iter().filter(|(_, file)| dir.join(file).exists());
     let more_files: String = files.map(|(_, file)| format!(" {file}")).collect();
+    // The package's socket unit has only IPv4.
+    let has_ipv6 = plan.hosts.values().any(|host| host.starts_with('['));
+    let done = if has_ipv6 { "only the first step" } else { "the first two steps" };
     format!(
-        "and run this in it as root. The Debian package has done the first two steps.\n\n  \
+        "and run this in it as root. The Debian package has done {done}.\n\n  \
          useradd --system --no-create-home --shell /usr/sbin/nologin raftmq\n  \
          install -m 644 raftmq.service raftmq.socket /etc/systemd/system/\n  \
          install -D -m 640 -g raftmq -t /etc/raftmq raftmq.toml secret{more_files}\n  \

@@ -161,6 +161,7 @@ fn directory_of_an_earlier_release_takes_a_host() {
     fs::remove_file(out.path().join("group.json")).unwrap();
     let text = init(&out, "--add fd00::4 --replace 10.0.0.3").unwrap();
     assert!(text.contains("10.0.0.1:9876;10.0.0.2:9876;[fd00::4]:9876"), "{text}");
+    assert!(text.contains("The Debian package has done only the first step"), "{text}");
     assert_eq!(checked_settings(&out, 4).advertise.as_deref(), Some("[fd00::4]:10911"));
 }
 
