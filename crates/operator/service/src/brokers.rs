@@ -48,7 +48,7 @@ pub(crate) struct Directory {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RemoteMember {
     pub(crate) address: String,
-    /// Its broker and its node, if it shares its address and this node has a member of that broker.
+    /// Its broker and its node, if its address is shared or mapped and this node has a member of that broker.
     pub(crate) behind_address: Option<(String, u64)>,
 }
 
