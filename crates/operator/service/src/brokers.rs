@@ -48,8 +48,9 @@ pub(crate) struct Directory {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RemoteMember {
     pub(crate) address: String,
-    /// Its broker and its node, if its address is shared or mapped and this node has a member of that broker.
-    pub(crate) behind_address: Option<(String, u64)>,
+    /// Its broker and its node, if this node has a member of that broker. It is then asked over the
+    /// members' connection, as its address for clients may be shared, or a mapped port.
+    pub(crate) in_own_group: Option<(String, u64)>,
 }
 
 impl Directory {
@@ -161,7 +162,7 @@ impl Brokers {
         query: &Call,
     ) -> BoxFuture<'static, Result<Answer, Problem>> {
         let own = member
-            .behind_address
+            .in_own_group
             .as_ref()
             .and_then(|(broker, node)| Some((self.members.running(broker)?, *node)));
         let Some((own, node)) = own else { return Box::pin(self.query_at(&member.address, query)) };

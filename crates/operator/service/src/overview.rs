@@ -164,23 +164,13 @@ impl Reports {
 pub(crate) fn other_members(fan_out: &FanOut<'_>, broker: &str) -> BTreeSet<RemoteMember> {
     let Some(own) = fan_out.brokers.members.running(broker).map(|member| member.status()) else {
         let addresses = fan_out.directory.addresses.get(broker).into_iter().flatten().cloned();
-        return addresses.map(|address| RemoteMember { address, behind_address: None }).collect();
+        return addresses.map(|address| RemoteMember { address, in_own_group: None }).collect();
     };
     let others = own.members.iter().filter(|member| member.id != own.node_id).filter_map(|member| {
-        let is_shared =
-            own.members.iter().any(|other| other.id != member.id && other.client == member.client);
-        let address = member.client.clone()?;
-        let is_hidden = is_shared || is_mapped_port(&address, &member.raft);
-        Some(RemoteMember { address, behind_address: is_hidden.then(|| (broker.to_owned(), member.id)) })
+        let in_own_group = Some((broker.to_owned(), member.id));
+        Some(RemoteMember { address: member.client.clone()?, in_own_group })
     });
     others.collect()
-}
-
-/// Returns true if a member in a container advertises a port of its host's loopback, which no other reaches.
-fn is_mapped_port(client: &str, raft: &str) -> bool {
-    let is_loopback =
-        |address: &str| ["127.", "localhost:", "[::1]:"].iter().any(|start| address.starts_with(start));
-    is_loopback(client) && !is_loopback(raft)
 }
 
 fn total<'a>(rates: impl IntoIterator<Item = &'a Throughput>, time_ms: i64) -> Throughput {
@@ -272,13 +262,6 @@ impl BrokerReports {
 mod tests {
     use super::*;
     use MemberState::*;
-
-    #[test]
-    fn loopback_address_of_a_member_elsewhere_is_a_mapped_port() {
-        assert!(is_mapped_port("127.0.0.1:11011", "raftmq-2:10912"));
-        assert!(!is_mapped_port("127.0.0.1:11011", "127.0.0.1:11012"));
-        assert!(!is_mapped_port("raftmq-2:11011", "raftmq-2:10912"));
-    }
 
     fn report(node: u64, term: u64, leader: Option<u64>, states: [MemberState; 3]) -> Arc<MemberReport> {
         let member = |(state, node): (MemberState, u64)| Member {
