@@ -5,5 +5,6 @@ use std::process::ExitCode;
 use raftmq::Cli;
 
 fn main() -> ExitCode {
+    raftmq_world::restrict_name_lookups();
     raftmq::run(&Cli::from_process())
 }

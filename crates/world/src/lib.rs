@@ -71,7 +71,7 @@ pub use network::{
 };
 pub use occupant::Occupant;
 pub use os_disk::{OsDisk, memory_file};
-pub use os_host::{ProcessUsage, is_clock_synchronized};
+pub use os_host::{ProcessUsage, is_clock_synchronized, restrict_name_lookups};
 pub use os_machine::{check_program, program, set_process_name, waits_for_disk};
 pub use os_network::OsNetwork;
 pub use os_threads::OsThreads;

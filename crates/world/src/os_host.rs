@@ -1,4 +1,4 @@
-//! Facts about the host that matter to operators: the load of this process, and the state of the clock.
+//! The host of this process: its load, the state of its clock, and its lookup of names.
 
 use std::path::Path;
 use std::time::Duration;
@@ -35,4 +35,21 @@ pub fn is_clock_synchronized() -> Option<bool> {
     // to this struct.
     let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
     (state >= 0).then_some(state != libc::TIME_ERROR)
+}
+
+/// Makes a static binary look up names only in files and in the DNS. It would otherwise load the modules that
+/// the host's `nsswitch.conf` names, which belong to another glibc and can crash it.
+#[allow(unsafe_code, reason = "this function of glibc has no safe wrapper")]
+pub fn restrict_name_lookups() {
+    #[cfg(target_env = "gnu")]
+    if cfg!(target_feature = "crt-static") {
+        use std::ffi::{c_char, c_int};
+        unsafe extern "C" {
+            fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
+        }
+        for (database, services) in [(c"hosts", c"files dns"), (c"passwd", c"files"), (c"group", c"files")] {
+            // SAFETY: both arguments are static C strings. The call fails only for an unknown database.
+            unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
+        }
+    }
 }
