@@ -18,6 +18,8 @@ use crate::work::{Job, Next, Step, Threads, Worker};
 
 /// The maximum number of threads in one pool. More of them would only wait for the same disk or the same processors.
 const POOL_THREADS_MAX: usize = 4;
+/// A pool of [urgent](Step::is_urgent) steps may have this many for each processor, as syncs overlap.
+const URGENT_THREADS_PER_PROCESSOR: usize = 4;
 
 /// Runs [`Step`]s on threads of its own, and blocking jobs on those of the tokio runtime. Steps of one name share a few threads,
 /// so the number of threads does not grow with the number of Raft groups that a process serves. Clones share the threads.
@@ -29,7 +31,8 @@ pub struct OsThreads {
 impl Threads for OsThreads {
     fn start(&self, name: &'static str, mut step: Box<dyn Step>) -> io::Result<Arc<dyn Worker>> {
         let scope = LogScope::current();
-        let pool = self.pools.lock().entry(name).or_insert_with(|| Arc::new(Pool::new(name))).clone();
+        let new_pool = || Arc::new(Pool::new(name, step.is_urgent()));
+        let pool = self.pools.lock().entry(name).or_insert_with(new_pool).clone();
         pool.start(Box::new(move || scope.clone().run(|| step.step())))
     }
 
@@ -42,6 +45,7 @@ impl Threads for OsThreads {
 /// The threads that call all background steps of one name. A pool never has more threads than steps.
 struct Pool {
     name: &'static str,
+    threads_max: usize,
     state: Mutex<PoolState>,
     /// Notified when a step is queued or the last step has ended.
     work: Condvar,
@@ -84,8 +88,11 @@ impl fmt::Debug for Pool {
 }
 
 impl Pool {
-    fn new(name: &'static str) -> Self {
-        Self { name, state: Mutex::default(), work: Condvar::new(), step_ended: Condvar::new() }
+    fn new(name: &'static str, is_urgent: bool) -> Self {
+        let processors = thread::available_parallelism().map_or(1, usize::from);
+        let threads_max =
+            if is_urgent { URGENT_THREADS_PER_PROCESSOR * processors } else { POOL_THREADS_MAX };
+        Self { name, threads_max, state: Mutex::default(), work: Condvar::new(), step_ended: Condvar::new() }
     }
 
     /// Adds a step and schedules its first call at once.
@@ -107,11 +114,11 @@ impl Pool {
         Ok(Arc::new(PooledStep { pool: self.clone(), id }))
     }
 
-    /// Wakes an idle thread, or starts a new one if there are fewer than [`POOL_THREADS_MAX`].
+    /// Wakes an idle thread, or starts a new one if there are fewer than `threads_max`.
     fn wake_or_spawn_thread(self: &Arc<Self>, state: &mut PoolState) -> io::Result<()> {
         if state.idle > 0 {
             self.work.notify_one();
-        } else if state.threads < POOL_THREADS_MAX.min(state.steps.len()) {
+        } else if state.threads < self.threads_max.min(state.steps.len()) {
             let pool = self.clone();
             thread::Builder::new().name(self.name.to_owned()).spawn(move || pool.run())?;
             state.threads += 1;
@@ -292,7 +299,7 @@ mod tests {
 
     #[test]
     fn many_steps_share_few_threads_until_they_end() {
-        let pool = Arc::new(Pool::new("test"));
+        let pool = Arc::new(Pool::new("test", false));
         let steps: Vec<_> = (0..40).map(|_| start(&pool, Next::Wait)).collect();
         for (called, _, worker) in &steps {
             for calls in 1..20 {
@@ -314,7 +321,7 @@ mod tests {
 
     #[test]
     fn timed_step_runs_while_others_are_busy() {
-        let pool = Arc::new(Pool::new("test"));
+        let pool = Arc::new(Pool::new("test", false));
         let busy = start(&pool, Next::Again);
         let late = start(&pool, Next::WaitFor(Duration::from_secs(3600)));
         let soon = start(&pool, Next::WaitFor(Duration::from_millis(1)));
@@ -330,7 +337,7 @@ mod tests {
 
     #[test]
     fn panicking_step_ends_alone() {
-        let pool = Arc::new(Pool::new("test"));
+        let pool = Arc::new(Pool::new("test", false));
         let other = start(&pool, Next::Wait);
         let step = || -> Next { panic!("on purpose") };
         pool.start(Box::new(step)).unwrap().join();
@@ -344,5 +351,26 @@ mod tests {
         let threads: Arc<dyn Threads> = Arc::new(OsThreads::default());
         assert_eq!(threads.run(|| 7).await, Some(7));
         assert_eq!(threads.run(|| -> u8 { panic!("on purpose") }).await, None);
+    }
+
+    #[test]
+    fn urgent_steps_of_many_groups_run_at_once() {
+        let pool = Arc::new(Pool::new("test", true));
+        let count = URGENT_THREADS_PER_PROCESSOR * thread::available_parallelism().unwrap().get();
+        let gate = Arc::new(Mutex::new(()));
+        let _closed = gate.lock();
+        let (began, begins) = std::sync::mpsc::channel();
+        for _ in 0..count {
+            let gate = gate.clone();
+            let began = began.clone();
+            let step = move || {
+                began.send(()).unwrap();
+                drop(gate.lock());
+                Next::End
+            };
+            pool.start(Box::new(step)).unwrap();
+            begins.recv_timeout(std::time::Duration::from_secs(60)).unwrap();
+        }
+        assert_eq!(pool.state.lock().threads, count);
     }
 }

@@ -27,6 +27,11 @@ pub enum Next {
 pub trait Step: Send {
     /// Does the background work that is due, or a part of it.
     fn step(&mut self) -> Next;
+
+    /// Returns true if clients wait for each call, so that it should not wait for the steps of other groups.
+    fn is_urgent(&self) -> bool {
+        false
+    }
 }
 
 impl<F: FnMut() -> Next + Send> Step for F {

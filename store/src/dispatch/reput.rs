@@ -390,6 +390,10 @@ impl ReputStep {
 }
 
 impl Step for ReputStep {
+    fn is_urgent(&self) -> bool {
+        true
+    }
+
     fn step(&mut self) -> Next {
         self.advance().unwrap_or_else(|e| {
             if self.reput.is_being_repaired(&e) {

@@ -533,6 +533,10 @@ impl FlushStep {
 }
 
 impl Step for FlushStep {
+    fn is_urgent(&self) -> bool {
+        true
+    }
+
     fn step(&mut self) -> Next {
         match self.flush_in_progress.take() {
             Some(in_progress) => self.flush(in_progress),

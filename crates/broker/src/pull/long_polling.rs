@@ -5,8 +5,8 @@
 //! messages continues after them. If the filter changes, the pull starts again from the offset that its client requested,
 //! without waiting for another message.
 //!
-//! The store's dispatching thread only records which queues have new messages. One task answers the pulls in small batches,
-//! so that tens of thousands of due pulls do not delay other requests.
+//! The store's dispatching thread only records which queues have new messages. One task for each network
+//! thread answers the pulls in small batches, so that tens of thousands of them do not delay other requests.
 //!
 //! Network threads never block on the disk. A pull whose messages are not in memory is held too, and answered by a thread
 //! that may block.
@@ -17,9 +17,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftmq_message::topic::validate_group;
 use raftmq_store::Arrival;
-use raftmq_world::Threads;
 use raftmq_world::hash::HashSet;
+use raftmq_world::{Threads, in_current_scope};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::disk_reads::{DiskReadQueue, tolerable_wait};
@@ -84,6 +86,8 @@ pub struct PullService {
     offsets: Arc<PendingOffsets>,
     hold_table: Mutex<HoldTable<HeldPull>>,
     wake: Notify,
+    /// Wakes one more task while more pulls are due than a batch takes.
+    more_due: Notify,
     /// Consumer groups whose filter for a topic has changed. Their held pulls have to be checked again.
     filter_changed: Mutex<HashSet<String>>,
     /// Held pulls whose messages have to be read from the disk.
@@ -117,6 +121,7 @@ impl PullService {
             offsets,
             hold_table: Mutex::new(HoldTable::new(limits)),
             wake: Notify::new(),
+            more_due: Notify::new(),
             filter_changed: Mutex::default(),
             disk_reads: Mutex::new(disk_reads),
             disk_reads_paused: Notify::new(),
@@ -484,6 +489,18 @@ impl PullService {
 
     /// Answers due pulls. Runs until the task is dropped.
     pub async fn run(self: &Arc<Self>) {
+        let mut others = JoinSet::new();
+        for _ in 1..Handle::current().metrics().num_workers() {
+            let pulls = self.clone();
+            others.spawn(in_current_scope(async move {
+                loop {
+                    pulls.more_due.notified().await;
+                    while pulls.answer_due_pulls().await {
+                        tokio::task::yield_now().await;
+                    }
+                }
+            }));
+        }
         tokio::join!(biased; self.watch_held_pulls(), self.resume_disk_reads());
     }
 
@@ -514,7 +531,7 @@ impl PullService {
         self.serve(held, Vec::new()).await;
     }
 
-    /// Answers a batch of due pulls. Returns `false` if there were none.
+    /// Answers a batch of due pulls. Returns true if the batch was full, so that more may be due.
     async fn answer_due_pulls(self: &Arc<Self>) -> bool {
         let _step = self.validator.replica.tasks().begin(Task::HeldPulls);
         let (mut arrived, mut expired) = (Vec::new(), Vec::new());
@@ -523,9 +540,12 @@ impl PullService {
             hold_table.take_with_new_messages(HELD_PULLS_PER_BATCH_MAX, &mut arrived);
             hold_table.take_expired(self.now_ms(), HELD_PULLS_PER_BATCH_MAX, &mut expired);
         }
-        let any = !(arrived.is_empty() && expired.is_empty());
+        let is_full = arrived.len().max(expired.len()) == HELD_PULLS_PER_BATCH_MAX;
+        if is_full {
+            self.more_due.notify_one();
+        }
         self.serve(arrived, expired).await;
-        any
+        is_full
     }
 
     /// Searches again for the pulls in `waiting`; those that still find no message go back into the table. The pulls in `expired`

@@ -15,13 +15,14 @@
 //! If the file is corrupt or missing, every key counts as possibly used until the messages within the
 //! deduplication window have been read from the log.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, TryGetError};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use raftmq_message::id::{ID_LEN_V4, ID_LEN_V6};
 use raftmq_message::properties::names;
 use raftmq_store::{CommittedRecord, Store, StoreError, View, ViewCounters};
@@ -50,7 +51,8 @@ pub struct ProducerKeys {
     window: DedupWindow,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    processes: Mutex<ProducerProcesses>,
+    /// Each process has a lock of its own, so the sends of different producers do not wait for each other.
+    processes: RwLock<ProducerProcesses>,
     /// Locked while missing keys are read from the log. The value is the `since_ms` of the last attempt if it
     /// failed.
     loading: Mutex<Option<i64>>,
@@ -60,14 +62,12 @@ pub struct ProducerKeys {
 /// more often, but no duplicate is missed.
 #[derive(Debug, Default)]
 struct ProducerProcesses {
-    recent: BTreeMap<u64, Box<ProcessKeys>>,
+    recent: BTreeMap<u64, Box<Mutex<ProcessKeys>>>,
     /// The previous generation of `recent`: processes that have used no key since `recent` last filled up. They are forgotten
     /// when it fills up again.
-    silent: BTreeMap<u64, Box<ProcessKeys>>,
+    silent: BTreeMap<u64, Box<Mutex<ProcessKeys>>>,
     /// True if keys from before the last checkpoint are missing.
     is_incomplete: bool,
-    /// The id and hash of the process that used the last key. The next key is usually from the same one.
-    last: (String, u64),
 }
 
 /// The subdirectory of the store that contains `KEYS_FILE`.
@@ -216,7 +216,7 @@ impl ProducerProcesses {
                 counters.blocks[usize::from(number) % BLOCKS_PER_PROCESS] =
                     CounterBlock { used, last, number };
             }
-            processes.silent.insert(process, Box::new(counters));
+            processes.silent.insert(process, Box::new(Mutex::new(counters)));
         }
         Ok(processes)
     }
@@ -245,6 +245,20 @@ fn parse_key(key: &str) -> Option<(&str, KeyStamp)> {
     Some((process, ((tail >> 16) as u32, tail as u16)))
 }
 
+fn hash_of_process(id: &str) -> u64 {
+    thread_local! {
+        /// A thread's next key is usually from the same process as its last.
+        static LAST: RefCell<(String, u64)> = const { RefCell::new((String::new(), 0)) };
+    }
+    LAST.with_borrow_mut(|(last_id, hash)| {
+        if last_id != id {
+            id.clone_into(last_id);
+            *hash = hash_of(id);
+        }
+        *hash
+    })
+}
+
 /// Splits the message id of a gRPC client: `01`, 16 digits for its process, 8 for the time in seconds and 8 for the counter.
 fn parse_grpc_key(key: &str) -> Option<(&str, KeyStamp)> {
     let (process, tail) = key.strip_prefix("01").filter(|rest| rest.len() == 32)?.split_at_checked(16)?;
@@ -261,7 +275,7 @@ impl ProducerKeys {
             window,
             disk,
             dir: store_dir.join(KEYS_DIRECTORY),
-            processes: Mutex::default(),
+            processes: RwLock::default(),
             loading: Mutex::default(),
         }
     }
@@ -291,12 +305,15 @@ impl ProducerKeys {
         let Some((process, key)) = parse_key(key) else { return false };
         // Times wrap around, so a comparison is valid only within half of their range.
         let span_ms = u32::try_from(span.as_millis()).unwrap_or(u32::MAX).min(u32::MAX / 4);
-        let mut processes = self.processes.lock();
-        let (process, is_incomplete) = (processes.hash_of_id(process), processes.is_incomplete);
+        let process = hash_of_process(process);
+        let processes = self.processes.read();
+        let is_incomplete = processes.is_incomplete;
         // The fast path for nearly every message.
-        if let Some(counters) = processes.recent.get_mut(&process) {
-            return counters.add(key, is_sent, span_ms) || is_incomplete;
+        if let Some(counters) = processes.recent.get(&process) {
+            return counters.lock().add(key, is_sent, span_ms) || is_incomplete;
         }
+        drop(processes);
+        let mut processes = self.processes.write();
         let counters = processes.keys_of_process(process, producers, || ProcessKeys::new(key, span_ms));
         counters.add(key, is_sent, span_ms) || is_incomplete
     }
@@ -308,7 +325,7 @@ impl ProducerKeys {
         // duplicate anyway.
         let Some(mut tried_ms) = self.loading.try_lock() else { return };
         let is_early = tried_ms.is_some_and(|tried_ms| since_ms < tried_ms.saturating_add(LOAD_RETRY_MS));
-        if is_early || !self.processes.lock().is_incomplete {
+        if is_early || !self.processes.read().is_incomplete {
             return;
         }
         let read = store.for_each_message_since(since_ms, &mut |record| {
@@ -318,7 +335,7 @@ impl ProducerKeys {
         });
         match read {
             Ok(()) => {
-                self.processes.lock().is_incomplete = false;
+                self.processes.write().is_incomplete = false;
                 tracing::info!("recent producer keys were read from the log");
             }
             Err(error) => {
@@ -333,14 +350,6 @@ impl ProducerKeys {
 }
 
 impl ProducerProcesses {
-    fn hash_of_id(&mut self, id: &str) -> u64 {
-        if self.last.0 != id {
-            id.clone_into(&mut self.last.0);
-            self.last.1 = hash_of(id);
-        }
-        self.last.1
-    }
-
     /// Moves a process's entry from `silent` to `recent`, or creates it there with `new`, and returns it. If `recent` already has
     /// half of the `max` processes, it first replaces `silent`, whose processes are forgotten.
     fn keys_of_process(
@@ -349,31 +358,35 @@ impl ProducerProcesses {
         max: usize,
         new: impl Fn() -> ProcessKeys,
     ) -> &mut ProcessKeys {
-        let known = self.silent.remove(&process);
+        // Another thread may have added the process before this one got the lock.
+        let known = self.recent.remove(&process).or_else(|| self.silent.remove(&process));
         if self.recent.len() >= max.div_ceil(2) {
             self.silent = std::mem::take(&mut self.recent);
         }
-        self.recent.entry(process).or_insert_with(|| known.unwrap_or_else(|| Box::new(new())))
+        self.recent
+            .entry(process)
+            .or_insert_with(|| known.unwrap_or_else(|| Box::new(Mutex::new(new()))))
+            .get_mut()
     }
 }
 
 impl ProducerKeys {
-    /// Encodes the keys of all processes. The lock is released after every few processes, because each send needs it too.
+    /// Encodes the keys of all processes. The lock is released after every few processes, because new ones wait for it.
     fn encode(&self) -> Vec<u8> {
         const PROCESSES_PER_LOCK: usize = 64;
         let known: Vec<u64> = {
-            let processes = self.processes.lock();
+            let processes = self.processes.read();
             processes.silent.keys().chain(processes.recent.keys()).copied().collect()
         };
         let mut out = Vec::new();
         for some in known.chunks(PROCESSES_PER_LOCK) {
-            let processes = self.processes.lock();
+            let processes = self.processes.read();
             for process in some {
                 // A process may have been forgotten since its hash was copied.
                 if let Some(counters) =
                     processes.recent.get(process).or_else(|| processes.silent.get(process))
                 {
-                    counters.encode(*process, &mut out);
+                    counters.lock().encode(*process, &mut out);
                 }
             }
         }
@@ -405,7 +418,7 @@ impl View for ProducerKeys {
 
     fn flush(&self) -> Result<(), StoreError> {
         // An incomplete set of keys is not written, so that a restart also detects that keys are missing.
-        if self.processes.lock().is_incomplete {
+        if self.processes.read().is_incomplete {
             return Ok(());
         }
         let (path, mut content) = (self.path(), self.encode());
@@ -430,7 +443,7 @@ impl View for ProducerKeys {
             }
             ProducerProcesses { is_incomplete, ..ProducerProcesses::default() }
         });
-        *self.processes.lock() = known;
+        *self.processes.write() = known;
         Ok(())
     }
 
@@ -580,7 +593,7 @@ mod tests {
             assert!(keys.add(&unique_key(0, 1, 1)), "{process}");
         }
         assert!(!keys.add(&unique_key(50, 1, 1)));
-        let processes = keys.processes.lock();
+        let processes = keys.processes.read();
         assert!(processes.recent.len() + processes.silent.len() <= 4);
     }
 
