@@ -85,7 +85,8 @@ async fn run(service: &Arc<Service>, stream: Stream) -> bool {
     let calls = service_fn(|request| {
         call_count.fetch_add(1, Ordering::Relaxed);
         let service = service.clone();
-        async move { Ok::<_, Infallible>(service.serve_call(request).await) }
+        // The box saves copies of the large future, which hyper and tokio move several times.
+        Box::pin(async move { Ok::<_, Infallible>(service.serve_call(request).await) })
     });
     let mut builder = Builder::new(Executor);
     builder

@@ -62,7 +62,7 @@ impl InputMeter {
         framing::read_messages(self.metered(body), bytes_max)
     }
 
-    /// Reads the only message of a request. All bytes are collected first, as tonic reserves the length that a message announces.
+    /// Reads the only message of a request.
     pub(super) async fn read_message(
         self: &Arc<Self>,
         body: Incoming,
@@ -80,10 +80,6 @@ impl InputMeter {
             let account = self.claim.lock().account().clone();
             account.wait_for_input_turn().await;
         }
-        let mut messages = framing::read_messages(collected, bytes_max);
-        match (messages.message().await?, messages.message().await?) {
-            (Some(message), None) => Ok(message),
-            _ => Err(RpcStatus::invalid_argument("this method takes exactly one request")),
-        }
+        framing::only_message(collected.aggregate(), bytes_max)
     }
 }

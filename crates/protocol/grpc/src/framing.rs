@@ -55,6 +55,28 @@ where
     Messages::new_request(Encoded, body, None, Some(bytes_max))
 }
 
+/// Returns a copy of the only message in a body, so that a waiting call keeps no buffer of its connection.
+pub fn only_message(mut body: impl Buf, bytes_max: usize) -> Result<Bytes, RpcStatus> {
+    let not_one = || RpcStatus::invalid_argument("this method takes exactly one request");
+    if body.try_get_u8().map_err(|_| not_one())? != 0 {
+        return Err(RpcStatus::internal("the request is marked as compressed, but names no grpc-encoding"));
+    }
+    let cut_off = || RpcStatus::internal("the request ends within its message");
+    let len = body.try_get_u32().map_err(|_| cut_off())? as usize;
+    if len > bytes_max {
+        return Err(RpcStatus::out_of_range(format!(
+            "the request has {len} bytes, the limit is {bytes_max}"
+        )));
+    } else if len > body.remaining() {
+        return Err(cut_off());
+    } else if len < body.remaining() {
+        return Err(not_one());
+    }
+    let mut message = Vec::with_capacity(len);
+    message.put(body);
+    Ok(message.into())
+}
+
 /// Returns the response with these messages. An error among them ends it with that gRPC status.
 pub fn response(messages: impl Stream<Item = Result<Bytes, RpcStatus>> + Send + 'static) -> Response {
     let body = EncodeBody::new_server(Encoded, messages, None, Default::default(), None);
