@@ -311,6 +311,11 @@ pub struct MessageBatch {
 pub trait BatchCompletion: Send + Sync {
     /// `Ok` means committed, and has one position for each record, in order.
     fn complete(self: Box<Self>, outcome: Result<&[MessagePosition], &ProposeError>);
+
+    /// Returns the number of clients' requests that wait for this outcome.
+    fn requests(&self) -> usize {
+        1
+    }
 }
 
 /// The reason why a proposal was not committed, or why its outcome is unknown.

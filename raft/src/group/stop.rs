@@ -32,15 +32,18 @@ impl Group {
 impl GroupInner {
     /// Stops this member when the Raft core or a thread of the store has failed.
     pub(super) async fn stop_on_failure(self: Arc<Self>) {
-        let mut core = self.raft.metrics();
-        let stop_reason = loop {
-            if let Err(fatal) = &core.borrow_and_update().running_state {
-                break StopReason::without_restart(format!("the Raft core has stopped: {fatal}"));
+        let core_ended = async {
+            // Unlike the full metrics, these do not change with each entry.
+            let mut server = self.raft.server_metrics();
+            while server.changed().await.is_ok() {}
+            match &self.raft.metrics().borrow_watched().running_state {
+                Err(fatal) => StopReason::without_restart(format!("the Raft core has stopped: {fatal}")),
+                Ok(()) => StopReason::without_restart("the Raft core has stopped"),
             }
-            tokio::select! {
-                changed = core.changed() => if changed.is_err() { break StopReason::without_restart("the Raft core has stopped") },
-                stop_reason = StopReason::wait(&self.stop_reason) => break stop_reason,
-            }
+        };
+        let stop_reason = tokio::select! {
+            stop_reason = core_ended => stop_reason,
+            stop_reason = StopReason::wait(&self.stop_reason) => stop_reason,
         };
         self.stop(stop_reason).await;
     }

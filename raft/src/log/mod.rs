@@ -3,6 +3,8 @@
 //! | module | content |
 //! |---|---|
 //! | `proposer` | batches of messages, proposed as log entries |
+//! | `gathering` | the short wait for more messages, which makes entries fewer |
+//! | `completions` | the task that tells senders of their committed messages |
 //! | `change_proposer` | proposals that change the replicated tables |
 //! | `log_storage` | openraft's log storage on the CommitLog |
 //! | `log_purger` | removal of expired segments, and installation of snapshots |
@@ -13,6 +15,8 @@
 
 pub(crate) mod catch_up_throttle;
 pub(crate) mod change_proposer;
+mod completions;
+mod gathering;
 pub(crate) mod log_purger;
 pub(crate) mod log_repair;
 pub(crate) mod log_storage;

@@ -3,8 +3,8 @@
 //! A *change* is a set of commands for the replicated tables, such as topics or offsets. The *Raft core* is this member's
 //! openraft instance.
 //!
-//! There is no timer. While fewer than [`IN_FLIGHT_ENTRIES_MAX`] entries are in flight, a batch is proposed at once. Otherwise
-//! new messages wait, so batches grow with the load. [`IN_FLIGHT_BYTES_MAX`] limits the memory.
+//! Messages wait while [`IN_FLIGHT_ENTRIES_MAX`] entries are in flight, and [briefly](super::gathering) for
+//! others. So entries grow with the load. [`IN_FLIGHT_BYTES_MAX`] limits the memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,8 +16,10 @@ use parking_lot::Mutex;
 use raftmq_store::EntryId;
 use raftmq_world::Histogram;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
+use super::completions::{CompletionQueue, StoredBatches};
+use super::gathering::Gathering;
 use crate::api::{BatchCompletion, MessageBatch, ProposeError};
 use crate::state::member_identity::node_of;
 use crate::state::state_machine::RaftCore;
@@ -61,6 +63,7 @@ pub(crate) type FailureHandler = Box<dyn Fn(String) + Send + Sync>;
 #[derive(Default)]
 struct ProposerState {
     waiting: VecDeque<MessageBatch>,
+    gathering: Gathering,
     bytes: usize,
     open_proposals: usize,
     closed: bool,
@@ -71,6 +74,10 @@ fn bytes_of(batch: &MessageBatch) -> usize {
     batch.records.len() + batch.change.as_ref().map_or(0, |change| change.as_bytes().len())
 }
 
+fn needs_own_entry(batch: &MessageBatch) -> bool {
+    batch.change.is_some() || batch.term.is_some()
+}
+
 /// Returns the argument of the [`DiskSpaceCheck`] for `batch`.
 fn term_entry_bytes(batch: &MessageBatch) -> Option<(u64, bool)> {
     let frees_space = batch.change.as_ref().is_some_and(|change| change.frees_space);
@@ -78,6 +85,15 @@ fn term_entry_bytes(batch: &MessageBatch) -> Option<(u64, bool)> {
 }
 
 impl ProposerState {
+    fn can_propose(&self) -> bool {
+        !self.waiting.is_empty() && self.open_proposals < IN_FLIGHT_ENTRIES_MAX
+    }
+
+    fn waits_until(&self) -> Option<Instant> {
+        let is_shared = !self.waiting.front().into_iter().chain(self.waiting.back()).any(needs_own_entry);
+        self.gathering.waits_until(self.open_proposals > 0).filter(|_| is_shared)
+    }
+
     /// Returns the reason to refuse a batch, if there is one.
     fn rejection(&self, batch: &MessageBatch) -> Option<ProposeError> {
         // Invariant 7 (ARCHITECTURE.md): a change that accompanies messages is valid only in the term in which it was prepared,
@@ -125,28 +141,44 @@ impl Proposer {
             return batch.completion.complete(Err(&error));
         }
         state.bytes += bytes_of(&batch);
+        state.gathering.add(batch.completion.requests(), bytes_of(&batch), Instant::now());
         state.waiting.push_back(batch);
-        if state.open_proposals < IN_FLIGHT_ENTRIES_MAX {
+        if state.can_propose() && (state.waiting.len() == 1 || state.waits_until().is_none()) {
             self.work_available.notify_one();
         }
     }
 
     /// Proposes batches until the Raft core has stopped.
     pub(crate) async fn run(self: Arc<Self>, raft: RaftCore) {
+        let (answers, completing) = CompletionQueue::new();
+        raftmq_world::spawn(completing);
         loop {
+            self.wait_until_due().await;
             self.refuse_if_disk_full();
             let batches = self.take_batches();
             if batches.is_empty() {
-                self.work_available.notified().await;
                 continue;
             }
-            let (proposal, waiting) = self.merge_batches(batches);
+            let (proposal, waiting) = self.merge_batches(batches, answers.clone());
             let responder = WriteResponder(Box::new(waiting));
             if raft.client_write_ff(proposal, Some(responder)).await.is_err() {
                 break;
             }
         }
         self.close("the Raft core has stopped");
+    }
+
+    /// Waits until the pipeline has room, and the next entry has gathered its batches.
+    async fn wait_until_due(&self) {
+        while !self.state.lock().can_propose() {
+            self.work_available.notified().await;
+        }
+        let waits_until = || self.state.lock().waits_until().filter(|until| *until > Instant::now());
+        while let Some(until) = waits_until() {
+            let _ = timeout_at(until, self.work_available.notified()).await;
+        }
+        // The sends of all connections that are readable now join this entry.
+        tokio::task::yield_now().await;
     }
 
     /// Refuses all waiting and all later batches.
@@ -187,17 +219,13 @@ impl Proposer {
         }
     }
 
-    /// Returns the batches for the next entry; none while the pipeline is full. A batch with a change or a term gets an
-    /// entry of its own.
+    /// Returns the batches for the next entry. A batch with a change or a term gets an entry of its own.
     fn take_batches(&self) -> Vec<MessageBatch> {
         let mut state = self.state.lock();
         let mut batches = Vec::new();
         let mut bytes = 0;
-        if state.open_proposals >= IN_FLIGHT_ENTRIES_MAX {
-            return batches;
-        }
         while let Some(next) = state.waiting.front() {
-            let needs_own_entry = next.change.is_some() || next.term.is_some();
+            let needs_own_entry = needs_own_entry(next);
             if bytes > 0 && (needs_own_entry || bytes + bytes_of(next) > self.entry_bytes) {
                 break;
             }
@@ -207,12 +235,19 @@ impl Proposer {
                 break;
             }
         }
+        if state.waiting.is_empty() {
+            state.gathering = Gathering::default();
+        }
         state.open_proposals += usize::from(!batches.is_empty());
         batches
     }
 
     /// Merges the batches into one proposal. Returns it together with the object that reports its outcome to each batch.
-    fn merge_batches(self: &Arc<Self>, batches: Vec<MessageBatch>) -> (Proposal, PendingMessages) {
+    fn merge_batches(
+        self: &Arc<Self>,
+        batches: Vec<MessageBatch>,
+        answers: CompletionQueue,
+    ) -> (Proposal, PendingMessages) {
         let mut pieces: Vec<BytesMut> = Vec::with_capacity(batches.len());
         let mut completions = Vec::with_capacity(batches.len());
         let (mut bytes, mut change, mut term) = (0, None, None);
@@ -226,6 +261,7 @@ impl Proposer {
         let append_outcome = Arc::new(AppendOutcome::default());
         let waiting = PendingMessages {
             proposer: self.clone(),
+            answers,
             completes_at_commit: change.is_none(),
             append_outcome: append_outcome.clone(),
             completions,
@@ -237,8 +273,9 @@ impl Proposer {
     }
 
     /// Releases the pipeline slot and the `bytes` of an entry whose outcome is known.
-    fn finish_proposal(&self, bytes: usize) {
+    fn finish_proposal(&self, bytes: usize, acknowledged: usize) {
         let mut state = self.state.lock();
+        state.gathering.record_answers(acknowledged, Instant::now());
         state.bytes -= bytes;
         state.open_proposals -= 1;
         if !state.waiting.is_empty() {
@@ -251,6 +288,7 @@ impl Proposer {
 /// Raft core has stopped.
 pub(crate) struct PendingMessages {
     proposer: Arc<Proposer>,
+    answers: CompletionQueue,
     /// True if the senders get their answers when the entry is committed. If the entry has a change, the answers wait until the
     /// change is applied.
     completes_at_commit: bool,
@@ -292,19 +330,15 @@ impl PendingMessages {
             }
         };
         self.answered = true;
-        self.proposer.finish_proposal(self.bytes);
+        let stored = StoredBatches { completions: std::mem::take(&mut self.completions), positions };
+        self.proposer.finish_proposal(self.bytes, stored.requests());
         self.proposer.commit_times.record_duration(self.proposed_at.elapsed(), 1);
-        let mut rest = &positions[..];
-        for (count, completion) in std::mem::take(&mut self.completions) {
-            let (own, others) = rest.split_at(count);
-            rest = others;
-            completion.complete(Ok(own));
-        }
+        self.answers.complete(stored);
     }
 
     fn fail_batches(&mut self, error: &ProposeError) {
         self.answered = true;
-        self.proposer.finish_proposal(self.bytes);
+        self.proposer.finish_proposal(self.bytes, 0);
         for (_, completion) in std::mem::take(&mut self.completions) {
             completion.complete(Err(error));
         }
@@ -394,7 +428,8 @@ mod tests {
             Arc::new(Proposer::new(1 << 30, Box::new(move |_| *stops.lock() = true), Box::new(|_| Ok(()))));
         proposer.submit(recorded_batch(&recorded, 1));
         proposer.submit(recorded_batch(&recorded, 2));
-        let (proposal, mut waiting) = proposer.merge_batches(proposer.take_batches());
+        let (proposal, mut waiting) =
+            proposer.merge_batches(proposer.take_batches(), CompletionQueue::new().0);
         let Proposal::Messages(messages) = proposal else { panic!("{proposal}") };
         *messages.append_outcome.0.lock() = appended;
         waiting.on_commit(ENTRY_ID);

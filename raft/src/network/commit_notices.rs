@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 use crate::network::wire::AppendRequest;
 
-/// A notice is held for this long at most, and only if the last two requests with entries were no further apart.
-const HOLD_TIME: Duration = Duration::from_millis(2);
+/// A notice is held for this long at most, and only if the last entries came as soon after a request.
+const HOLD_TIME: Duration = Duration::from_millis(3);
 
 /// Decides when the requests of one replication stream are sent.
 #[derive(Default)]
 pub(super) struct CommitNotices {
-    last_entries_at: Option<Instant>,
+    last_request_at: Option<Instant>,
     expects_entries: bool,
     /// The held notice, and the time at which it has to be sent.
     held: Option<(AppendRequest, Instant)>,
@@ -25,9 +25,9 @@ impl CommitNotices {
     /// index is at least as high.
     pub(super) fn pass(&mut self, request: AppendRequest, now: Instant) -> Option<AppendRequest> {
         let due = self.held.take().map_or(now + HOLD_TIME, |(_, due)| due);
+        let previous = self.last_request_at.replace(now);
         if !request.entries.is_empty() {
-            self.expects_entries =
-                self.last_entries_at.replace(now).is_some_and(|last| now <= last + HOLD_TIME);
+            self.expects_entries = previous.is_some_and(|at| now <= at + HOLD_TIME);
         } else if self.expects_entries {
             self.held = Some((request, due));
             return None;
@@ -73,6 +73,17 @@ mod tests {
             let now = start + 2 * HOLD_TIME * turn;
             assert!(notices.pass(request(1, 1), now).is_some() && notices.pass(request(2, 0), now).is_some());
         }
+    }
+
+    #[test]
+    fn notice_is_held_however_long_a_commit_takes() {
+        let mut notices = CommitNotices::default();
+        let start = Instant::now();
+        let were_sent = [0, 1, 2].map(|turn| {
+            notices.pass(request(1, 1), start + 10 * HOLD_TIME * turn);
+            notices.pass(request(2, 0), start + 10 * HOLD_TIME * (turn + 1)).is_some()
+        });
+        assert_eq!(were_sent, [true, false, false]);
     }
 
     #[test]

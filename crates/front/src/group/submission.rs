@@ -14,11 +14,18 @@ use crate::reply::Refusal;
 /// One position for each submitted message, or the error of their log entry.
 pub(crate) type Outcome<'a> = Result<&'a [MessagePosition], &'a ProposeError>;
 
-struct Completion<F>(F);
+struct Completion<F> {
+    complete: F,
+    requests: u64,
+}
 
 impl<F: FnOnce(Outcome<'_>) + Send + Sync + 'static> BatchCompletion for Completion<F> {
     fn complete(self: Box<Self>, outcome: Outcome<'_>) {
-        self.0(outcome);
+        (self.complete)(outcome);
+    }
+
+    fn requests(&self) -> usize {
+        self.requests as usize
     }
 }
 
@@ -66,7 +73,13 @@ impl GroupContext {
             body_sizes.record();
             answer(&context, outcome, waited);
         };
-        MessageBatch { records, count, change: None, term: None, completion: Box::new(Completion(complete)) }
+        MessageBatch {
+            records,
+            count,
+            change: None,
+            term: None,
+            completion: Box::new(Completion { complete, requests }),
+        }
     }
 
     /// Returns the handle by which a producer recalls the timer message at the queue offset `position`.

@@ -48,8 +48,8 @@ pub(crate) struct Channel<S: Sink = WriteHalf> {
     pub(crate) peer: SocketAddr,
     sink: S,
     output: Mutex<OutputBuffer>,
-    /// Wakes the writing task when the socket is full.
-    blocked: Notify,
+    /// Wakes the writing task when the socket is full, or when output was left to it.
+    has_output: Notify,
     /// Wakes the reading task when the connection may be read again.
     resume: Notify,
     /// Wakes tasks that wait until less output is buffered.
@@ -108,7 +108,7 @@ impl<S: Sink> Channel<S> {
             peer,
             sink,
             output: Mutex::new(OutputBuffer::new(&account)),
-            blocked: Notify::new(),
+            has_output: Notify::new(),
             resume: Notify::new(),
             drained: Notify::new(),
             open_requests: Gauge::default(),
@@ -201,11 +201,17 @@ impl<S: Sink> Channel<S> {
             self.drained.notify_waiters();
         }
         if output.is_blocked() {
-            self.blocked.notify_one();
+            self.has_output.notify_one();
         }
     }
 
-    /// Waits until the output is not full, then appends and flushes like [`Channel::write`].
+    /// Leaves the flush of small output to the writing task. So a task that serves many connections does not
+    /// encrypt and write for them, and the output of many tasks shares a system call.
+    pub(crate) fn flush_soon(&self) {
+        if self.unsent_bytes() < TURN_BYTES_MAX { self.has_output.notify_one() } else { self.flush() }
+    }
+
+    /// Waits until the output is not full, then appends to it and has it flushed.
     pub(crate) async fn write_when_drained(&self, encode: impl FnOnce(&mut BytesMut)) {
         loop {
             // Created before the check, so that a notification after the check is not missed.
@@ -219,7 +225,7 @@ impl<S: Sink> Channel<S> {
             }
             drained.await;
         }
-        self.flush();
+        self.flush_soon();
     }
 
     /// Calls [`Channel::append`] and then [`Channel::flush`].
@@ -249,7 +255,7 @@ impl<S: Sink> Channel<S> {
         output.clear();
         self.sink.shut();
         self.calls.cancel_all();
-        self.blocked.notify_one();
+        self.has_output.notify_one();
         self.resume.notify_one();
         self.drained.notify_waiters();
     }
@@ -315,10 +321,11 @@ impl Channel<WriteHalf> {
         self.preserved.get_or_init(|| Arc::new(preserved)).clone()
     }
 
-    /// Sends output that the socket did not take at once. Returns when the connection is closed.
+    /// Sends the output that others have left. Returns when the connection is closed.
     pub(crate) async fn write_loop(&self) {
         while !self.is_closed() {
-            self.blocked.notified().await;
+            self.has_output.notified().await;
+            self.flush();
             while !self.is_closed() && self.output.lock().is_blocked() {
                 // The box keeps the task of an idle connection small.
                 if let Err(error) = Box::pin(self.write_when_possible()).await {

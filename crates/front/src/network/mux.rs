@@ -95,7 +95,7 @@ impl MuxSession {
         (mux.clone(), MuxReader { mux, reader, input: BytesMut::new() })
     }
 
-    /// Sends output that the socket did not take at once. Returns when the connection is closed.
+    /// Sends the output. Returns when the connection is closed.
     pub(crate) async fn write_loop(&self) {
         self.output.write_loop().await;
     }
@@ -116,6 +116,7 @@ impl MuxSession {
 
     /// Closes the connection and all its streams, and cancels unanswered requests.
     pub(crate) fn close(&self) {
+        self.output.flush();
         self.output.close();
         self.calls.cancel_all();
         let open = std::mem::take(&mut self.streams.lock().open);
@@ -169,7 +170,8 @@ impl MuxSession {
 
     /// Sends a frame for stream number `stream`. `content` writes its payload.
     fn write(&self, kind: FrameKind, stream: u32, content: impl FnOnce(&mut BytesMut)) {
-        self.output.write(|out| write_frame(out, kind, stream, content));
+        self.output.append(|out| write_frame(out, kind, stream, content));
+        self.output.flush_soon();
     }
 
     fn stream(&self, number: u32) -> Option<Arc<MuxStream>> {

@@ -168,7 +168,12 @@ impl PendingSends {
                 self.refuse(context, &context.replica.store_error(error).into());
             }
         }
-        self.channel.flush();
+        if self.replies.len() == 1 && context.open_sends.count() == 0 {
+            // No other send waits for this task.
+            self.channel.flush();
+        } else {
+            self.channel.flush_soon();
+        }
         self.channel.end_requests(self.replies.len(), self.bytes);
     }
 

@@ -1,0 +1,102 @@
+//! Decides how long sends wait for others that could share their entry.
+//!
+//! An entry costs the group as much CPU time as dozens of messages, mostly for thread switches and syncs. So
+//! a small one waits while another is in flight, whose sync it would wait for anyway. After an entry with
+//! several sends it also waits for most of their senders, which usually send again at once.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// No send waits longer than this for others, apart from the timer's rounding to the next ms.
+const GATHER_TIME: Duration = Duration::from_millis(2);
+/// An entry with this many sends or bytes waits for nothing, as they cost more than the entry itself.
+const GATHERED_SENDS: usize = 256;
+const GATHERED_BYTES: usize = 384 << 10;
+/// This part of the answered senders is awaited. The slowest would delay all others.
+const AWAITED_PERCENT: usize = 75;
+/// Fewer senders than this are not awaited, so that a light load keeps its latency.
+const AWAITED_SENDS_MIN: usize = 4;
+
+/// The sends that have arrived since the last entry, and those that are expected.
+#[derive(Default)]
+pub(super) struct Gathering {
+    first_at: Option<Instant>,
+    sends: usize,
+    bytes: usize,
+    /// The value that `sends` is expected to reach, and the time by which it is.
+    awaited: Option<(usize, Instant)>,
+}
+
+impl Gathering {
+    pub(super) fn add(&mut self, sends: usize, bytes: usize, now: Instant) {
+        self.first_at.get_or_insert(now);
+        self.sends += sends;
+        self.bytes += bytes;
+    }
+
+    pub(super) fn record_answers(&mut self, sends: usize, now: Instant) {
+        let more = sends * AWAITED_PERCENT / 100;
+        self.awaited = (more >= AWAITED_SENDS_MIN).then_some((self.sends + more, now + GATHER_TIME));
+    }
+
+    /// Returns the time until which the next entry waits; `None` if it has no reason to.
+    pub(super) fn waits_until(&self, is_entry_in_flight: bool) -> Option<Instant> {
+        let latest = self.first_at? + GATHER_TIME;
+        if self.sends >= GATHERED_SENDS || self.bytes >= GATHERED_BYTES {
+            None
+        } else if is_entry_in_flight {
+            Some(latest)
+        } else {
+            self.awaited.filter(|(sends, _)| self.sends < *sends).map(|(_, until)| until.min(latest))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after_answers(answered: usize, sends: usize, now: Instant) -> Gathering {
+        let mut gathering = Gathering::default();
+        gathering.record_answers(answered, now);
+        gathering.add(sends, 100, now);
+        gathering
+    }
+
+    #[test]
+    fn few_senders_wait_only_for_an_entry_in_flight() {
+        let now = Instant::now();
+        for answered in 0..6 {
+            let gathering = after_answers(answered, 1, now);
+            assert_eq!(gathering.waits_until(false), None);
+            assert_eq!(gathering.waits_until(true), Some(now + GATHER_TIME));
+        }
+    }
+
+    #[test]
+    fn entry_waits_until_most_answered_senders_are_back() {
+        let now = Instant::now();
+        assert_eq!(after_answers(64, 47, now).waits_until(false), Some(now + GATHER_TIME));
+        assert_eq!(after_answers(64, 48, now).waits_until(false), None);
+    }
+
+    #[test]
+    fn later_sends_and_answers_do_not_extend_a_wait() {
+        let now = Instant::now();
+        let mut gathering = after_answers(64, 1, now);
+        gathering.add(1, 100, now + GATHER_TIME / 2);
+        gathering.record_answers(64, now + GATHER_TIME / 2);
+        assert_eq!(gathering.waits_until(false), Some(now + GATHER_TIME));
+    }
+
+    #[test]
+    fn large_entry_waits_for_nothing() {
+        let now = Instant::now();
+        for (sends, bytes) in [(GATHERED_SENDS, 0), (0, GATHERED_BYTES)] {
+            let mut gathering = after_answers(10_000, 1, now);
+            gathering.add(sends, bytes, now);
+            assert_eq!(gathering.waits_until(true), None);
+        }
+    }
+}
