@@ -371,7 +371,7 @@ impl ProducerProcesses {
 }
 
 impl ProducerKeys {
-    /// Encodes the keys of all processes. The lock is released after every few processes, because new ones wait for it.
+    /// Encodes the keys of all processes. The lock is released after every few, as new ones wait for it.
     fn encode(&self) -> Vec<u8> {
         const PROCESSES_PER_LOCK: usize = 64;
         let known: Vec<u64> = {
