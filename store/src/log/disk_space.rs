@@ -429,6 +429,13 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+    const EMPTY_LOG: LogSpace = LogSpace {
+        allocated: 0,
+        allocated_end: 0,
+        preallocated: 0,
+        allocation_unit: MIB,
+        can_allocate: true,
+    };
 
     #[test]
     fn disk_without_space_for_in_flight_entries_is_full() {
@@ -491,15 +498,8 @@ mod tests {
     #[test]
     fn pieces_that_are_allocated_between_two_checks_count_at_once() {
         let disk_space = DiskSpace::new(Arc::new(raftmq_world::OsDisk), Path::new("/"), Some(4 * MIB));
-        let log = LogSpace {
-            allocated: 0,
-            allocated_end: 0,
-            preallocated: 0,
-            allocation_unit: MIB,
-            can_allocate: true,
-        };
         let usage = DiskUsage { free: 10 * MIB, ..DiskUsage::EMPTY };
-        let measured = Measurement { usage, inodes: None, log, unwritten: SpaceNeed::default() };
+        let measured = Measurement { usage, inodes: None, log: EMPTY_LOG, unwritten: SpaceNeed::default() };
         disk_space.evaluate(&mut disk_space.last_check.write(), measured);
         let states = [2, 3, 7, 8].map(|pieces| {
             disk_space.count_new_pieces(pieces * MIB, pieces * MIB);
@@ -511,18 +511,11 @@ mod tests {
     #[test]
     fn consumers_go_on_while_queues_wait_for_inodes() {
         let disk_space = DiskSpace::new(Arc::new(raftmq_world::OsDisk), Path::new("/"), Some(4 * MIB));
-        let log = LogSpace {
-            allocated: 0,
-            allocated_end: 0,
-            preallocated: 0,
-            allocation_unit: MIB,
-            can_allocate: true,
-        };
         let accepted = [SPARE_INODES - 1, USABLE_INODES_MIN].map(|free| {
             let measured = Measurement {
                 usage: DiskUsage { free: 100 * MIB, ..DiskUsage::EMPTY },
                 inodes: Some(InodeUsage { free, all: 1000 }),
-                log,
+                log: EMPTY_LOG,
                 unwritten: SpaceNeed { bytes: 0, inodes: 500 },
             };
             disk_space.evaluate(&mut disk_space.last_check.write(), measured);

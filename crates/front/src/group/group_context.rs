@@ -67,7 +67,7 @@ pub(crate) struct GroupContext {
     pub(crate) boot_timestamp_ms: i64,
 }
 
-/// Whether a member has led or reached the leader within the last seconds.
+/// A member is in contact if it has led or reached the leader within the last seconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Contact {
     Starting,
