@@ -84,6 +84,8 @@ async fn broker_permission_is_registered_with_routes() {
     let f = Fixture::start().await;
     let mut client = f.client().await;
     client.call_ok(send("T", "x")).await;
+    // This query waits until the message is dispatched.
+    client.query_queue_field(request::GET_MAX_OFFSET, "T", "offset").await;
     let versions = |f: &Fixture| {
         let registrations = f.registrations.lock();
         let broker_registrations = registrations.iter().filter(|(code, _)| *code == request::REGISTER_BROKER);

@@ -130,12 +130,7 @@ impl Client {
 
     async fn call_ok(&mut self, request: Command) -> Command {
         let code = request.code;
-        let start = Instant::now();
-        let mut answer = self.call(request.clone()).await;
-        // A message is dispatched shortly after its acknowledgement.
-        while answer.remark.as_deref() == Some("NO_MESSAGE_IN_QUEUE") && start.elapsed() < TEST_TIMEOUT {
-            answer = self.call(request.clone()).await;
-        }
+        let answer = self.call(request).await;
         assert_eq!(answer.code, response::SUCCESS, "code {code}: {:?}", answer.remark);
         answer
     }
