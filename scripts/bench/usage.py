@@ -19,6 +19,10 @@ def read_process(pid: int, file: str) -> str:
         raise Failure(ENDED.format(pid)) from None
 
 
+def cpu_seconds(stat: str) -> float:
+    return sum(map(int, stat.rsplit(") ", 1)[1].split()[11:13])) / TICKS_A_SECOND
+
+
 def memory_mib(pid: int) -> float:
     """Returns the resident memory of a process, without mapped files."""
     if found := re.search(r"RssAnon:\s*(\d+)", read_process(pid, "status")):
@@ -34,13 +38,12 @@ class CpuMeter:
         self.before = self.read_seconds()
 
     def read_seconds(self) -> list[float]:
-        stats = (read_process(pid, "stat").rsplit(") ", 1)[1].split() for pid in self.system.pids)
-        ticks = [int(stat[11]) + int(stat[12]) for stat in stats]
+        servers = [cpu_seconds(read_process(pid, "stat")) for pid in self.system.pids]
         machine = list(map(int, Path("/proc/stat").read_text().split()[1:9]))
         # Busy time is that of all processes, and that which the host of a virtual machine takes.
-        ticks += [sum(machine[:3]) + machine[7], sum(machine)]
+        ticks = [sum(machine[:3]) + machine[7], sum(machine)]
         children = resource.getrusage(resource.RUSAGE_CHILDREN)
-        return [count / TICKS_A_SECOND for count in ticks] + [children.ru_utime + children.ru_stime]
+        return servers + [count / TICKS_A_SECOND for count in ticks] + [children.ru_utime + children.ru_stime]
 
     def stop(self) -> None:
         self.used = [now - then for now, then in zip(self.read_seconds(), self.before, strict=True)]

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.usage import TICKS_A_SECOND, memory_mib, read_process
+from bench.usage import cpu_seconds, memory_mib, read_process
 
 
 class ThreadCounts(NamedTuple):
@@ -28,10 +28,6 @@ class Usage(NamedTuple):
         each = [round(seconds / messages * 1e6, 2) for seconds in self.cpu_seconds]
         return {"servers_us": round(sum(each), 2), "each_server_us": each, "memory_mib": self.memory_mib,
                 "switches": self.switches / messages, "compiler_cores": self.compiler_cores}
-
-
-def cpu_seconds(stat: str) -> float:
-    return sum(map(int, stat.rsplit(") ", 1)[1].split()[11:13])) / TICKS_A_SECOND
 
 
 def read_thread(folder: Path) -> ThreadCounts:
