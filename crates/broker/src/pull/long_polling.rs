@@ -495,9 +495,7 @@ impl PullService {
             others.spawn(in_current_scope(async move {
                 loop {
                     pulls.more_due.notified().await;
-                    while pulls.answer_due_pulls().await {
-                        tokio::task::yield_now().await;
-                    }
+                    pulls.answer_due_pulls().await;
                 }
             }));
         }
@@ -515,9 +513,7 @@ impl PullService {
                 () = self.wake.notified() => {}
                 _ = tick.tick(), if !is_idle => self.recheck_changed_filters().await,
             }
-            while self.answer_due_pulls().await {
-                tokio::task::yield_now().await;
-            }
+            self.answer_due_pulls().await;
         }
     }
 
@@ -531,8 +527,14 @@ impl PullService {
         self.serve(held, Vec::new()).await;
     }
 
+    async fn answer_due_pulls(self: &Arc<Self>) {
+        while self.answer_due_batch().await {
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// Answers a batch of due pulls. Returns true if the batch was full, so that more may be due.
-    async fn answer_due_pulls(self: &Arc<Self>) -> bool {
+    async fn answer_due_batch(self: &Arc<Self>) -> bool {
         let _step = self.validator.replica.tasks().begin(Task::HeldPulls);
         let (mut arrived, mut expired) = (Vec::new(), Vec::new());
         {

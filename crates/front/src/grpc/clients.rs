@@ -280,11 +280,8 @@ impl OpenReceive {
 
     /// Tells all members that the client gets no message, although a leader may have leased some to it.
     pub(super) fn report_dropped(self, context: &GroupContext, group: &str) {
-        let answer = self.id.to_string();
-        let fields = ANSWER_FIELDS.into_iter().zip([group, self.client.client_id.as_str(), answer.as_str()]);
-        let report = Command::request(ANSWER_DROPPED, fields.collect());
+        let report = broadcast_answer(context, &self.client, ANSWER_DROPPED, group, Some(self.id));
         accept_drop(context, &report);
-        context.mux_sessions.broadcast(&ClientConnection::Grpc(self.client.clone()), report);
     }
 }
 
@@ -293,12 +290,24 @@ impl OpenReceive {
 pub(super) fn confirm_only_answer(context: &GroupContext, client: &Arc<GrpcClient>) {
     let state = client.state.lock();
     let Some((group, ConsumeType::Passively)) = state.consumer.clone() else { return };
-    let answer = state.receives.only_answer().map(|id| id.to_string()).unwrap_or_default();
+    let answer = state.receives.only_answer();
     drop(state);
-    let fields = ANSWER_FIELDS.into_iter().zip([&*group, &client.client_id, &answer]);
-    let report = Command::request(ANSWER_ARRIVED, fields.collect());
-    accept_arrival(context, &report);
-    context.mux_sessions.broadcast(&ClientConnection::Grpc(client.clone()), report);
+    accept_arrival(context, &broadcast_answer(context, client, ANSWER_ARRIVED, &group, answer));
+}
+
+/// Reports the fate of an answer to the other members, and returns the report.
+fn broadcast_answer(
+    context: &GroupContext,
+    client: &Arc<GrpcClient>,
+    code: i32,
+    group: &str,
+    answer: Option<u32>,
+) -> Command {
+    let answer = answer.map(|id| id.to_string()).unwrap_or_default();
+    let fields = ANSWER_FIELDS.into_iter().zip([group, &client.client_id, &answer]);
+    let report = Command::request(code, fields.collect());
+    context.mux_sessions.broadcast(&ClientConnection::Grpc(client.clone()), report.clone());
+    report
 }
 
 /// Applies a member's report with the code [`ANSWER_ARRIVED`].
