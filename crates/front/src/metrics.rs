@@ -169,7 +169,7 @@ fn count_clients<'a>(
 }
 
 fn topic_metrics(context: &GroupContext) -> Vec<TopicMetrics> {
-    const MESSAGE_TYPES: [&str; 3] = ["fifo", "delay", "transaction"];
+    const MESSAGE_TYPES: [&str; 4] = ["fifo", "delay", "transaction", "priority"];
     let with_labels = |traffic: TopicTraffic| {
         let topic = context.state.topics.get(&traffic.topic);
         let is_system = context.broker.config_manager.is_system_topic(&traffic.topic);

@@ -5,10 +5,12 @@
 //! | module | content |
 //! |---|---|
 //! | `encoder` | records of a request's messages |
+//! | `priority` | queue of a message with a priority |
 //! | `property_scan` | properties that decide how a message is stored |
 //! | `topic_cache` | topic and settings of a connection's last send |
 
 mod encoder;
+mod priority;
 mod property_scan;
 #[cfg(test)]
 mod tests;
@@ -55,10 +57,12 @@ pub(super) fn encode_send(
         return Err(Error::Forbidden("sending").into());
     }
     check_body(settings, config, body)?;
-    if config.checks_message_types && group_of_retry_topic(name).is_none() {
+    let by_priority =
+        priority::queue_by_priority(topic, send).map_err(|reason| illegal_message(settings, reason))?;
+    if config.checks_message_types && by_priority.is_none() && group_of_retry_topic(name).is_none() {
         topic.check_message_type(property_scan::PropertyScan::new(send.properties, name)?.message_type()?)?;
     }
-    let queue_id = choose_queue(settings, topic, send.queue_id)?;
+    let queue_id = choose_queue(settings, topic, by_priority.unwrap_or(send.queue_id))?;
     let dead_letter_group = match group_of_retry_topic(name) {
         Some(group) => {
             let reconsume_count =

@@ -88,6 +88,11 @@ impl SubscriptionGroup {
             subscriptions: Vec::new(),
         }
     }
+
+    /// Returns the percentage of pops that begin at the highest priority.
+    pub fn priority_factor(&self) -> u64 {
+        self.attributes.get(PRIORITY_FACTOR).and_then(|percent| percent.parse().ok()).unwrap_or(100)
+    }
 }
 
 impl Named for SubscriptionGroup {
@@ -98,6 +103,9 @@ impl Named for SubscriptionGroup {
         &self.name
     }
 }
+
+/// Attribute with the group's [`SubscriptionGroup::priority_factor`].
+pub const PRIORITY_FACTOR: &str = "priority.factor";
 
 /// A command that changes the table of subscription groups.
 pub type GroupCommand = NamedCommand<SubscriptionGroup>;

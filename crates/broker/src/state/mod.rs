@@ -64,7 +64,7 @@ pub use carried::{CARRY_FEATURE_LEVEL, Carried, CarryCommand, Parcel, QueueName}
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
-pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
+pub use groups::{GroupCommand, GroupSubscription, Groups, PRIORITY_FACTOR, RetryPolicy, SubscriptionGroup};
 pub use kv::{KvCommand, KvConfigTable};
 pub use leases::{
     Lease, LeaseTerms, POP_FEATURE_LEVEL, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id,
@@ -79,7 +79,8 @@ pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
 pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
 pub use topics::{
-    DEDUP_WINDOW_MS, FilterType, MESSAGE_TYPE, MessageType, RETENTION_MS, Topic, TopicCommand, Topics,
+    DEDUP_WINDOW_MS, FilterType, MESSAGE_TYPE, MessageType, PRIORITY_FEATURE_LEVEL, RETENTION_MS, Topic,
+    TopicCommand, Topics,
 };
 pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
 pub use users::{UserCommand, Users};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -29,10 +30,11 @@ pub enum MessageType {
     Fifo,
     Delay,
     Transaction,
+    Priority,
 }
 
 impl MessageType {
-    pub const ALL: [Self; 4] = [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction];
+    pub const ALL: [Self; 5] = [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction, Self::Priority];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -40,6 +42,7 @@ impl MessageType {
             Self::Fifo => "FIFO",
             Self::Delay => "DELAY",
             Self::Transaction => "TRANSACTION",
+            Self::Priority => "PRIORITY",
         }
     }
 }
@@ -111,10 +114,24 @@ impl Topic {
         self.duration_attribute(RETENTION_MS)
     }
 
-    /// Checks a message's type against the topic's. A topic that is `MIXED` or has no type takes every message.
+    /// Returns true if each queue holds the messages of one priority.
+    pub fn has_priorities(&self) -> bool {
+        self.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == MessageType::Priority.name())
+    }
+
+    /// Returns the queue for a priority. The last queue also takes all higher ones.
+    pub(crate) fn queue_of_priority(&self, priority: u32) -> u32 {
+        priority.min(self.write_queues.saturating_sub(1))
+    }
+
+    /// Checks a message's type against the topic's. A topic that is `MIXED` or has no type takes every
+    /// message that needs no special topic.
     pub fn check_message_type(&self, sent: MessageType) -> Result<(), Error> {
         let named = self.attributes.get(MESSAGE_TYPE);
         match MessageType::ALL.into_iter().find(|kind| named.is_some_and(|name| name == kind.name())) {
+            _ if sent == MessageType::Priority && !self.has_priorities() => {
+                Err(Error::Unsupported("a message with a priority needs a topic with message.type=PRIORITY"))
+            }
             Some(own) if own != sent => {
                 Err(Error::WrongMessageType { topic: self.name.clone(), own: own.name(), sent: sent.name() })
             }
@@ -147,6 +164,9 @@ pub const RETENTION_MS: &str = "retention.ms";
 
 /// Attribute with the name of the topic's [`MessageType`], or `MIXED`.
 pub const MESSAGE_TYPE: &str = "message.type";
+
+/// A leader below this level ignores priorities, and reads only the first queue of a pair's retries.
+pub const PRIORITY_FEATURE_LEVEL: FeatureLevel = 8;
 
 /// A command that changes the table of topics.
 pub type TopicCommand = NamedCommand<Topic>;

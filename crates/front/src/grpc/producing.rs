@@ -19,7 +19,8 @@ use super::failure::Failure;
 use crate::group::group_context::GroupContext;
 use crate::remoting::handlers::recall::recall_message;
 
-/// Stores no message unless all are valid. Those of one request go into one queue, in their order.
+/// Stores no message unless all are valid. Those of one request go into one queue, in their order,
+/// unless a message group or a priority chooses another.
 pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallResult {
     let context = &call.context;
     let first = request

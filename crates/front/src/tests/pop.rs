@@ -338,16 +338,14 @@ async fn topic_with_a_type_takes_only_such_messages() {
         Command::request(request::UPDATE_AND_CREATE_TOPIC, fields.into_iter().chain(more).collect())
     };
     let sends = [("NORMAL", ""), ("FIFO", "__SHARDINGKEY=k;"), ("DELAY", "DELAY=1;")];
-    for kind in ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"] {
+    for kind in ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"] {
         client.call_ok(put_topic(&format!("+message.type={kind}"))).await;
         for (sent, properties) in sends {
             let is_stored = client.call_for_code(send_with(properties, "x")).await == response::SUCCESS;
             assert_eq!(is_stored, kind == sent || kind == "MIXED", "{sent} to {kind}");
         }
     }
-    for (kind, name) in [("LITE", "lite"), ("PRIORITY", "priorit")] {
-        let remark = client.call(put_topic(&format!("+message.type={kind}"))).await.remark.unwrap();
-        assert!(remark.to_lowercase().contains(name), "{remark}");
-    }
+    let remark = client.call(put_topic("+message.type=LITE")).await.remark.unwrap();
+    assert!(remark.to_lowercase().contains("lite"), "{remark}");
     f.stop().await;
 }

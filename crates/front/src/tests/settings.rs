@@ -54,7 +54,7 @@ async fn settings_without_an_effect_are_refused() {
         let body = format!(r#"{{"groupName":"G","attributes":{attributes}}}"#);
         Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, Ext::new()).with_body(body)
     };
-    for bad in [r#"{"+foo":"1"}"#, r#"{"priority.factor":"100"}"#, r#"{"+priority.factor":"50"}"#] {
+    for bad in [r#"{"+foo":"1"}"#, r#"{"priority.factor":"100"}"#, r#"{"+priority.factor":"101"}"#] {
         assert_ne!(client.call(group(bad)).await.code, response::SUCCESS, "{bad}");
     }
     client.call_ok(group(r#"{"+priority.factor":"100"}"#)).await;

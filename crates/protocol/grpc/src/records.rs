@@ -72,6 +72,9 @@ impl<'a> SentRecord<'a> {
         if let Some(group) = message_group {
             list.add_name(names::SHARDING_KEY, group, (Code::IllegalMessageGroup, "the message group"))?;
         }
+        if let Some(priority) = system.priority {
+            list.add_priority(priority, message_type)?;
+        }
         list.add(BORN_HOST, &system.born_host)?;
         list.add(TRACE_CONTEXT, system.trace_context.as_deref().unwrap_or_default())?;
         if let Some(time) = system.delivery_timestamp {
@@ -104,12 +107,10 @@ fn type_of(system: &pb::SystemProperties) -> Result<MessageType, Status> {
         _ if system.lite_topic.as_ref().is_some_and(|name| !name.is_empty()) => {
             return Err(Status::new(Code::Unsupported, "lite topics are not supported"));
         }
-        _ if system.priority.is_some() => {
-            return Err(Status::new(Code::Unsupported, "messages with a priority are not supported"));
-        }
         MessageType::Transaction => MessageType::Transaction,
         _ if system.delivery_timestamp.is_some() => MessageType::Delay,
         _ if system.message_group.as_ref().is_some_and(|group| !group.is_empty()) => MessageType::Fifo,
+        _ if system.priority.is_some() => MessageType::Priority,
         _ => MessageType::Normal,
     })
 }
@@ -126,6 +127,17 @@ impl PropertyList {
             ));
         }
         self.add(name, value)
+    }
+
+    fn add_priority(&mut self, priority: i32, message_type: MessageType) -> Result<(), Status> {
+        if message_type != MessageType::Priority {
+            let kind = message_type.as_str_name();
+            let reason = format!("a message of the type {kind} cannot have a priority: leave it out");
+            return Err(Status::new(Code::Unsupported, reason));
+        } else if priority < 0 {
+            return Err(Status::new(Code::BadRequest, format!("the priority is {priority}: use 0 or more")));
+        }
+        self.add(names::PRIORITY, &priority.to_string())
     }
 
     /// Leaves out a property without a value, as records cannot hold one.
@@ -183,6 +195,7 @@ pub fn message_of(stored: &Bytes, record: &RecordView<'_>, topic: &str, md5: &[u
             names::TAGS => system.tag = Some(value.to_owned()),
             names::KEYS => system.keys = split_keys(value).map(str::to_owned).collect(),
             names::SHARDING_KEY => system.message_group = Some(value.to_owned()),
+            names::PRIORITY => system.priority = value.parse::<i32>().ok().filter(|own| *own >= 0),
             names::DLQ_ORIGIN_TOPIC => origin.topic = value.to_owned(),
             names::DLQ_ORIGIN_MESSAGE_ID => origin.message_id = value.to_owned(),
             names::TRAN_MSG => is_transaction = value.eq_ignore_ascii_case("true"),
@@ -208,6 +221,7 @@ pub fn message_of(stored: &Bytes, record: &RecordView<'_>, topic: &str, md5: &[u
         () if is_transaction => MessageType::Transaction,
         () if is_delayed || system.delivery_timestamp.is_some() => MessageType::Delay,
         () if system.message_group.is_some() => MessageType::Fifo,
+        () if system.priority.is_some() => MessageType::Priority,
         () => MessageType::Normal,
     });
     pb::Message {

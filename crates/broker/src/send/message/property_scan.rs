@@ -55,7 +55,7 @@ impl<'a> PropertyScan<'a> {
             _ if self.is_transactional => MessageType::Transaction,
             _ if self.timing.is_delayed() => MessageType::Delay,
             [Some(_), ..] => MessageType::Fifo,
-            [_, Some(_), _] => return Err(Error::Unsupported("messages with a priority are not supported")),
+            [_, Some(_), _] => MessageType::Priority,
             [.., Some(_)] => return Err(Error::Unsupported("lite topics are not supported")),
             _ => MessageType::Normal,
         })

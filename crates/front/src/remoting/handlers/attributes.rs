@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftmq_broker::state::{DEDUP_WINDOW_MS, MESSAGE_TYPE, RETENTION_MS};
+use raftmq_broker::state::{DEDUP_WINDOW_MS, MESSAGE_TYPE, PRIORITY_FACTOR, RETENTION_MS};
 
 use crate::reply::Refusal;
 
@@ -34,8 +34,8 @@ pub(crate) const TOPIC_ATTRIBUTES: &[Attribute] = &[
         name: MESSAGE_TYPE,
         is_changeable: true,
         values: AllowedValues::Words {
-            supported: &["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"],
-            unsupported: &["PRIORITY", "LITE"],
+            supported: &["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"],
+            unsupported: &["LITE"],
         },
     },
     Attribute {
@@ -67,9 +67,9 @@ pub(crate) const TOPIC_ATTRIBUTES: &[Attribute] = &[
 
 /// The attributes that a consumer group can have.
 pub(crate) const GROUP_ATTRIBUTES: &[Attribute] = &[Attribute {
-    name: "priority.factor",
+    name: PRIORITY_FACTOR,
     is_changeable: true,
-    values: AllowedValues::Number { min: 0, max: 100, supported: Some("100") },
+    values: AllowedValues::Number { min: 0, max: 100, supported: None },
 }];
 
 /// Parses attribute changes in the form `+key=value,-key`, as sent in request 17 (create or update a topic). The keys of the
@@ -239,7 +239,7 @@ mod tests {
         ] {
             assert_eq!(new_topic_attributes(text), expected, "{text}");
         }
-        for kind in ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"] {
+        for kind in ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"] {
             assert!(new_topic_attributes(&format!("+message.type={kind}")).is_ok(), "{kind}");
         }
         let defaults = "+queue.type=SimpleCQ,+cleanup.policy=DELETE,+reserve.time=-1";
@@ -251,16 +251,14 @@ mod tests {
         for (known, text) in [
             (TOPIC_ATTRIBUTES, "+queue.type=BatchCQ"),
             (TOPIC_ATTRIBUTES, "+cleanup.policy=COMPACTION"),
-            (TOPIC_ATTRIBUTES, "+message.type=PRIORITY"),
             (TOPIC_ATTRIBUTES, "+reserve.time=3600"),
-            (GROUP_ATTRIBUTES, "+priority.factor=50"),
         ] {
             let refusal = apply_changes(known, None, &parse(text).unwrap()).unwrap_err();
             let (name, value) = text[1..].split_once('=').unwrap();
             assert_eq!(refusal.code, INVALID_PARAMETER, "{text}");
             assert!(refusal.remark.contains(name) && refusal.remark.contains(value), "{refusal:?}");
         }
-        assert!(apply(GROUP_ATTRIBUTES, None, "+priority.factor=100").is_ok());
+        assert!(apply(GROUP_ATTRIBUTES, None, "+priority.factor=50").is_ok());
         assert_eq!(apply(GROUP_ATTRIBUTES, None, "+priority.factor=101"), Err(SYSTEM_ERROR));
     }
 
