@@ -12,7 +12,7 @@ use crate::limits::{Limits, REGISTRATION_BYTES_MAX, TableLimits};
 use crate::names::check_group_name;
 use crate::perm;
 use crate::replica::Replica;
-use crate::retry_queues::{is_for_pops_only, is_retry_queue};
+use crate::retry_queues::{is_for_pops_only, is_retry_queue, queues_for_priorities};
 use crate::state::{
     AddOutcome, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand, OffsetCommit, Offsets,
     POP_FEATURE_LEVEL, PRIORITY_FEATURE_LEVEL, PopCommand, Pops, Removal, Removals, RequestMode,
@@ -149,25 +149,32 @@ impl ConfigManager {
     }
 
     pub async fn create_dead_letter_topic(&self, group: &str) -> Result<(), Error> {
-        self.create_topic_for_copies(&dlq_topic(group), None).await
+        self.create_topic_for_copies(&dlq_topic(group), 1, None).await
     }
 
-    /// Creates a topic with one queue for the dead letters or the retries of a group, unless it exists.
+    /// Creates a topic for the dead letters or the retries of a group, or lets it grow to `queues`.
     /// `start` is stored in the same change.
     pub(crate) async fn create_topic_for_copies(
         &self,
         name: &str,
+        queues: u32,
         start: Option<PopCommand>,
     ) -> Result<(), Error> {
         let topics = &self.replica.state().topics;
-        if topics.has(name) && start.is_none() {
+        let too_small = topics.get(name).filter(|present| present.read_queues.max(1) < queues);
+        if topics.has(name) && too_small.is_none() && start.is_none() {
             return Ok(());
         }
-        let value = Topic::new(name, 1, READ_WRITE);
+        let value = Topic::new(name, queues, READ_WRITE);
         self.check_topic(&value)?;
         let max = self.limits().topics.saturating_mul(TOPICS_FOR_COPIES_FACTOR);
         if topics.has(name) || topics.count() < max {
-            let add = TopicCommand::Add { value, max: max.try_into().unwrap_or(u32::MAX) };
+            let add = match too_small {
+                Some(old) => {
+                    TopicCommand::Put(Topic { read_queues: queues, write_queues: queues, ..(*old).clone() })
+                }
+                None => TopicCommand::Add { value, max: max.try_into().unwrap_or(u32::MAX) },
+            };
             let change = start.iter().try_fold(Change::new::<Topics>(&add)?, Change::with_command::<Pops>)?;
             self.replica.propose_for(Purpose::Delivery, self.replica.leader_term()?, change).await?;
         }
@@ -243,7 +250,9 @@ impl ConfigManager {
     /// Gives a new group's retry topic the default settings, if a pair has used that name and changed them.
     async fn reset_inherited_retry_topic(&self, group: &str) -> Result<(), Error> {
         let state = self.replica.state();
-        let plain = Topic::new(retry_topic(group), 1, READ_WRITE);
+        let name = retry_topic(group);
+        let queues = queues_for_priorities(state, &name).unwrap_or(1);
+        let plain = Topic::new(name, queues, READ_WRITE);
         if is_for_pops_only(state, &plain.name) && state.topics.get(&plain.name).as_deref() != Some(&plain) {
             Box::pin(self.put_topic(plain)).await?;
         }
@@ -297,6 +306,13 @@ impl ConfigManager {
             self.replica.require_feature_level(PRIORITY_FEATURE_LEVEL, "a topic with priorities").await?;
         }
         self.check_topic(&topic)?;
+        let needed = queues_for_priorities(self.replica.state(), &topic.name);
+        if let Some(needed) = needed.filter(|needed| topic.read_queues < *needed) {
+            return Err(Error::ChangeRejected(format!(
+                "{} has a queue for each priority of its retries: keep at least {needed} read queues",
+                topic.name
+            )));
+        }
         self.put_entry(&self.replica.state().topics, topic, self.limits().topics, LimitReached::Topics).await
     }
 

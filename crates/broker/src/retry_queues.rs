@@ -4,6 +4,8 @@
 //! queue for each *pair* of a group and a topic, which clients call `%RETRY%GROUP_TOPIC`. That name may also
 //! be that of another pair or group, so it proves nothing. A pair owns a queue if its group has an offset
 //! there, and it gets a *spare name* if the usual one is not its alone.
+//!
+//! The retries of a topic with priorities have one queue id for each priority. Queue 0 decides who owns all.
 
 use raftmq_access::{Action, Actions, Need};
 use raftmq_message::topic::{group_of_retry_topic, pop_retry_origins};
@@ -30,6 +32,18 @@ impl<'a> Pair<'a> {
     pub fn needs(self, actions: Actions) -> [Need<'a>; 2] {
         [Need::group(self.group, actions.sub_for_pub()), Need::topic(self.topic, actions)]
     }
+}
+
+/// Returns the number of queue ids that a group's pair uses under this name. Only priorities make it more
+/// than 1.
+pub fn retry_queue_count(state: &State, group: &str, name: &str) -> u32 {
+    (0..u32::MAX).take_while(|queue_id| state.offsets.get(group, name, *queue_id).is_some()).count() as u32
+}
+
+/// Returns the number of queues that a topic needs for the priorities of pop retries, if it has such.
+pub(crate) fn queues_for_priorities(state: &State, name: &str) -> Option<u32> {
+    let owners = popping_owners(state, name);
+    owners.iter().map(|group| retry_queue_count(state, group, name)).max().filter(|count| *count > 1)
 }
 
 /// Returns the groups whose pairs own a queue.

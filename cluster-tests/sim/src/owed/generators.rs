@@ -32,13 +32,16 @@ const OTHER_SETTINGS: &[(&str, &[&str])] = &[
     ("timer_max_delay_seconds", &["10", "259200"]),
 ];
 const TOPIC_ATTRIBUTES: &[(&str, &[&str])] = &[
-    ("message.type", &["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"]),
+    ("message.type", &["NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"]),
     ("dedup.window.ms", &["60000", "4294967295"]),
     ("retention.ms", &["4000", "20000", "9223372036854775807"]),
 ];
 
 /// The seeds below this number give short sequences, so that every test run can afford many.
 const SHORT_SEEDS: u64 = 1000;
+
+/// One sequence in this many has priorities from its start.
+const PRIORITIES_ONE_IN: u64 = 7;
 
 const DAY_S: u32 = 24 * 3600;
 
@@ -108,7 +111,31 @@ const GLOBAL_GENERATORS: &[Generator] = &[
 impl Sequence {
     pub fn of_seed(seed: u64) -> Self {
         let length = if seed < SHORT_SEEDS { 18 } else { 20 + seed as usize % 50 };
-        Self::draw(seed, &[LOCAL_GENERATORS, GLOBAL_GENERATORS].concat(), length)
+        let drawn = Self::draw(seed, &[LOCAL_GENERATORS, GLOBAL_GENERATORS].concat(), length);
+        if seed.is_multiple_of(PRIORITIES_ONE_IN) { drawn.with_priorities() } else { drawn }
+    }
+
+    /// Gives the first topic priorities, so that all other steps meet retries in several queues.
+    fn with_priorities(mut self) -> Self {
+        let dice = Dice { random: Random::seeded(self.seed), second_one_in: 2 };
+        for step in &mut self.steps {
+            if let Step::Send { topic: 0, queue, kind: kind @ SendKind::Plain, count: ..=4, .. } = step {
+                *kind = SendKind::Priority;
+                *queue = dice.pick(&[0, 1, QUEUES_MAX - 1]);
+            }
+        }
+        let value = json!(dice.pick(&["0", "50", "100"]));
+        let first = vec![
+            Step::SetTopicAttribute { topic: 0, name: "message.type".into(), value: "PRIORITY".into() },
+            Step::SetGroupField {
+                group: dice.group(),
+                name: "priority.factor".into(),
+                value,
+                via: dice.via(),
+            },
+        ];
+        self.steps = [first, self.steps].concat();
+        self
     }
 
     /// Draws a sequence that can run beside other programs.

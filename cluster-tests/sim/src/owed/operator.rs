@@ -150,7 +150,13 @@ pub(super) async fn set_group_field(
     via: Via,
 ) -> Result<()> {
     let mut config = group_config(session, group).await?;
-    config[&name] = value;
+    // A request has changes of attributes, whose names have a dot, and not their present values.
+    config["attributes"] = json!({});
+    if name.contains('.') {
+        config["attributes"][format!("+{name}")] = value;
+    } else {
+        config[&name] = value;
+    }
     let request = match via {
         Via::Variant => command(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST, &[])
             .with_body(json!({"groupConfigList": [config]}).to_string()),

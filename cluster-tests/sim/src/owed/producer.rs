@@ -97,6 +97,7 @@ impl Draft {
         let own = match self.kind {
             SendKind::Plain | SendKind::Repeated => String::new(),
             SendKind::Fifo => "__SHARDINGKEY\u{1}key\u{2}".to_owned(),
+            SendKind::Priority => format!("_SYS_MSG_PRIORITY_\u{1}{}\u{2}", self.queue),
             SendKind::DelayLevel => "DELAY\u{1}2\u{2}".to_owned(),
             SendKind::Timer { seconds } => format!("TIMER_DELAY_SEC\u{1}{seconds}\u{2}"),
             SendKind::Transaction => format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{TOOL}\u{2}"),
@@ -124,6 +125,7 @@ impl Draft {
         let kind = match self.kind {
             SendKind::Plain | SendKind::Repeated => pb::MessageType::Normal,
             SendKind::Fifo => pb::MessageType::Fifo,
+            SendKind::Priority => pb::MessageType::Priority,
             SendKind::DelayLevel | SendKind::Timer { .. } => pb::MessageType::Delay,
             SendKind::Transaction => pb::MessageType::Transaction,
         };
@@ -134,6 +136,7 @@ impl Draft {
             born_timestamp: Some(timestamp_of(self.born_ms)),
             message_type: kind.into(),
             message_group: (kind == pb::MessageType::Fifo).then(|| "key".to_owned()),
+            priority: (kind == pb::MessageType::Priority).then_some(self.queue.cast_signed()),
             delivery_timestamp: self.due_ms.filter(|_| kind == pb::MessageType::Delay).map(timestamp_of),
             ..Default::default()
         };

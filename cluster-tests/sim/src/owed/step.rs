@@ -203,6 +203,8 @@ pub enum Via {
 pub enum SendKind {
     Plain,
     Fifo,
+    /// The step's queue is the message's priority.
+    Priority,
     /// The producer sends the message twice, as after a lost answer.
     Repeated,
     DelayLevel,

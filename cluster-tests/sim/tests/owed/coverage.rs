@@ -21,7 +21,7 @@ const REASONS: &[(&str, &str)] = &[
     ("expiry_paused", "the model requires that messages expire"),
     ("busy_after_ms", "it needs concurrent sends to a slow disk"),
     ("store_replies trace", "they concern only system topics"),
-    ("queue.type cleanup.policy reserve.time priority.factor", "the broker accepts only the default"),
+    ("queue.type cleanup.policy reserve.time", "the broker accepts only the default"),
     ("topicName groupName attributes", "they hold names, and the attributes that have rows of their own"),
     ("topicFilterType topicSysFlag groupSysFlag", "the broker only stores them for clients"),
     ("brokerId whichBrokerWhenConsumeSlowly", "they suggest a member, and the consumers here ask any"),

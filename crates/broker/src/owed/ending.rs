@@ -10,7 +10,9 @@ use raftmq_raft::Change;
 use super::backlog::{Backlog, topics_of};
 use super::retries::{Destination, Retries, consumed_topic};
 use crate::error::Error;
-use crate::retry_queues::{Pair, is_retry_queue_of, is_shared, popped_topic, popping_owners};
+use crate::retry_queues::{
+    Pair, is_retry_queue_of, is_shared, popped_topic, popping_owners, retry_queue_count,
+};
 use crate::state::{
     Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, RetryCutoff,
     RetryCutoffs,
@@ -54,7 +56,8 @@ impl Retries {
     fn check_nothing_owed(&self, name: &str) -> Result<(), Error> {
         let state = self.replica.state();
         for group in popping_owners(state, name).iter().filter(|group| state.groups.has(group)) {
-            let count = Backlog::replicated(&self.replica, (group, name, 0)).lag();
+            let lag_of = |queue_id| Backlog::replicated(&self.replica, (group, name, queue_id)).lag();
+            let count: u64 = (0..retry_queue_count(state, group, name)).map(lag_of).sum();
             if count > 0 {
                 let topic = popped_topic(group, name);
                 return Err(Error::ChangeRejected(format!(

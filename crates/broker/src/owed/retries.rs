@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::limits::{LEASE_END_BYTES_MAX, SUBMIT_BATCH_BYTES};
 use crate::offsets::PendingOffsets;
 use crate::replica::{Replica, TermEntry};
-use crate::retry_queues::{Pair, addressee, is_retry_queue};
+use crate::retry_queues::{Pair, addressee, is_retry_queue, retry_queue_count};
 use crate::send::{FailedDelivery, SendEncoder};
 use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
 use crate::whole_queue::WholeQueue;
@@ -55,7 +55,7 @@ pub(super) struct Copies {
     pub(super) entry: TermEntry,
     /// The offset after the last message that was looked at.
     pub(super) end: u64,
-    topics: BTreeSet<String>,
+    queues: BTreeSet<(String, u32)>,
 }
 
 impl Retries {
@@ -97,21 +97,21 @@ impl Retries {
         if has_leftovers { pair.spare_name() } else { pair.unshared_queue(state) }
     }
 
-    /// Creates a topic for a group's retries or dead letters. A pair gets its offset in the same change and
-    /// whatever `max_offsets` says, because that offset is the proof that it is owed these messages.
-    pub(crate) async fn open(&self, group: &str, name: &str) -> Result<(), Error> {
+    /// Creates a topic for a group's retries or dead letters, with all queues up to `queue_id`. A pair gets
+    /// its offsets in the same change and whatever `max_offsets` says, because they are the proof that it is
+    /// owed these messages.
+    pub(crate) async fn open(&self, group: &str, name: &str, queue_id: u32) -> Result<(), Error> {
         let is_new = Pair::of_queue(group, name).is_some()
-            && self.replica.state().offsets.get(group, name, 0).is_none();
-        let start = is_new.then(|| start_command((group, name, 0), 0));
-        self.config_manager.create_topic_for_copies(name, start).await
+            && retry_queue_count(self.replica.state(), group, name) <= queue_id;
+        let start = is_new.then(|| start_command(group, name, (0..=queue_id).map(|id| (id, 0)).collect()));
+        self.config_manager.create_topic_for_copies(name, queue_id + 1, start).await
     }
 
     /// Gives a group an offset in a queue, unless it has one.
     pub(super) async fn start(&self, term: u64, queue: (&str, &str, u32), offset: u64) -> Result<(), Error> {
         if self.replica.state().offsets.get(queue.0, queue.1, queue.2).is_none() {
-            self.replica
-                .change_table_in_term::<Pops>(Purpose::Consumption, term, &start_command(queue, offset))
-                .await?;
+            let start = start_command(queue.0, queue.1, vec![(queue.2, offset)]);
+            self.replica.change_table_in_term::<Pops>(Purpose::Consumption, term, &start).await?;
         }
         Ok(())
     }
@@ -148,8 +148,8 @@ impl Retries {
     ) -> Result<Copies, Error> {
         let source = queue.clone();
         let copies = self.on_thread(move |own| own.encode(&source, offsets, &destination)).await?;
-        for topic in &copies.topics {
-            self.open(&queue.group, topic).await?;
+        for (topic, queue_id) in &copies.queues {
+            self.open(&queue.group, topic, *queue_id).await?;
         }
         Ok(copies)
     }
@@ -168,7 +168,7 @@ impl Retries {
                 }
                 copies.entry.records.extend_from_slice(&copy.record);
                 copies.entry.count += 1;
-                copies.topics.insert(copy.topic);
+                copies.queues.insert((copy.topic, copy.queue_id));
             }
             copies.end = offset + 1;
         }
@@ -225,6 +225,6 @@ pub(super) fn consumed_topic(state: &State, group: &str, retry: &RecordView<'_>)
     Some(dead_letters.unwrap_or_else(|| named.to_owned()))
 }
 
-fn start_command((group, topic, queue_id): (&str, &str, u32), offset: u64) -> PopCommand {
-    PopCommand::Start { group: group.to_owned(), topic: topic.to_owned(), offsets: vec![(queue_id, offset)] }
+fn start_command(group: &str, topic: &str, offsets: Vec<(u32, u64)>) -> PopCommand {
+    PopCommand::Start { group: group.to_owned(), topic: topic.to_owned(), offsets }
 }

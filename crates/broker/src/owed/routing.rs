@@ -86,7 +86,7 @@ impl Retries {
         let state = self.replica.state();
         let name = retry_topic(group);
         let is_lost = !state.topics.has(&name) && self.replica.store().queue(&name, 0).is_some();
-        if is_lost && state.groups.has(group) { self.open(group, &name).await } else { Ok(()) }
+        if is_lost && state.groups.has(group) { self.open(group, &name, 0).await } else { Ok(()) }
     }
 
     /// Returns a group's queues with retries that its consumers would not get there.

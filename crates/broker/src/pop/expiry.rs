@@ -284,7 +284,7 @@ impl<'a> Expiry<'a> {
                 Ok(Some(copy)) => self
                     .rounds
                     .retries
-                    .open(&ended.queue.group, &copy.topic)
+                    .open(&ended.queue.group, &copy.topic, copy.queue_id)
                     .await
                     .map(|()| Some(copy))
                     .map_err(|error| error.to_string()),

@@ -9,6 +9,7 @@
 //! | `rounds` | the leader's task that proposes all gathered requests as one change |
 //! | `waiting` | receives that have found no message yet |
 //! | `plan` | finds the messages for receives, and the commands that lease them |
+//! | `queue_order` | the order in which a receive reads queues: in turn, or by priority |
 //! | `expiry` | the leader's task that ends leases |
 //! | `expiry_scan` | finds the leases that have ended, and copies their messages |
 //! | `confirmations` | knows which answers have reached their push consumers |
@@ -22,6 +23,7 @@ mod expiry_scan;
 mod inbox;
 mod parts;
 mod plan;
+mod queue_order;
 mod request;
 mod rounds;
 mod service;

@@ -11,6 +11,7 @@ use raftmq_world::Mutation;
 use raftmq_world::hash::{HashMap, HashSet};
 
 use super::confirmations::Confirmations;
+use super::queue_order::{QueueOrder, Source, follows_priorities};
 use super::request::{FREE_INTERRUPTIONS_MAX, Popped, PoppedBatch, Receive, StartAt};
 use crate::dynamic_config::DynamicConfigStore;
 use crate::error::{Error, LimitReached};
@@ -24,12 +25,10 @@ use crate::pull::{PullStatus, QueueSearch, ScanResult, UnreadableReason, find, r
 use crate::queues::QueueLookup;
 use crate::readers::Protocol;
 use crate::replica::Replica;
-use crate::retry_queues::Pair;
+use crate::retry_queues::{Pair, retry_queue_count};
 use crate::send::FailedDelivery;
 use crate::state::{LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt, Topic, short_id};
 
-/// One receive in this many reads the retry topic first, as in RocketMQ. The others read it last.
-const RETRY_FIRST_ONE_IN: u64 = 5;
 /// The searches of one round stop at this cost, so that other tasks get their turn.
 pub(super) const ROUND_COST_MAX: usize = 2 * PULL_COST_MAX;
 /// The cost of looking at one queue, in the units of [`PULL_COST_MAX`].
@@ -98,9 +97,6 @@ pub(super) struct ColdSearch {
     pub(super) filter: Filter,
 }
 
-/// A queue of a subscription: true for the retry topic, and the queue's id.
-pub(super) type Source = (bool, u32);
-
 /// The messages that a receive gets if the round is committed, and the index of the command for each batch.
 pub(super) type Planned = (Popped, Vec<usize>);
 
@@ -111,6 +107,7 @@ pub(super) struct SubscriptionPlan<'a> {
     topic: &'a str,
     /// Empty if the subscription has no retry queue.
     retry_topic: String,
+    retry_queues: u32,
     cursors: HashMap<Source, u64>,
     /// The queue that may be read although it does not seem to be in memory, because a thread has just read it.
     loaded: Option<Source>,
@@ -144,6 +141,7 @@ impl<'a> SubscriptionPlan<'a> {
             round,
             group,
             topic,
+            retry_queues: retry_queue_count(sources.replica.state(), group, &retry_topic),
             retry_topic,
             cursors: HashMap::default(),
             loaded,
@@ -169,16 +167,19 @@ impl<'a> SubscriptionPlan<'a> {
         if state.pops.count() >= IN_FLIGHT_MESSAGES_MAX {
             return Err(LimitReached::InFlightMessages(IN_FLIGHT_MESSAGES_MAX).into());
         }
-        let first = (turn % u64::from(queues.max(1))) as u32;
-        let own = receive.queue_id.map_or(first..first + queues, |queue_id| queue_id..queue_id + 1);
-        let own = own.map(|queue_id| (&topic, (false, queue_id % queues)));
         let retries = state.topics.get(&self.retry_topic);
-        let is_retry_first = (turn >> 16).is_multiple_of(RETRY_FIRST_ONE_IN);
-        let retry = |is_now: bool| retries.as_ref().filter(|_| is_now).map(|topic| (topic, (true, 0)));
+        let order = QueueOrder {
+            queues,
+            retry_queues: self.retry_queues,
+            queue_id: receive.queue_id,
+            is_by_priority: !receive.is_orderly && follows_priorities(&topic, &group, turn),
+        };
         let mut collection = self.begin(receive, group.retry_max_times);
         let mut refusal = Ok(None);
         let first_command = self.round.commands.len();
-        for (topic, source) in retry(is_retry_first).into_iter().chain(own).chain(retry(!is_retry_first)) {
+        for source in order.sources(Some(turn)) {
+            let topic = if source.0 { retries.as_ref() } else { Some(&topic) };
+            let Some(topic) = topic else { continue };
             if receive.is_probe() && self.has_message(&collection, source) {
                 return Ok(Some(collection.planned));
             } else if !receive.is_probe() {
@@ -187,7 +188,8 @@ impl<'a> SubscriptionPlan<'a> {
                 if !is_refused && let Err(error) = self.collect(&mut collection, topic, source) {
                     refusal = Err(error);
                 }
-                if collection.messages_left == 0 || collection.bytes_left == 0 {
+                let is_full = collection.messages_left == 0 || collection.bytes_left == 0;
+                if is_full || order.is_by_priority && self.holds_up_lower(&collection, source) {
                     break;
                 }
             }
@@ -203,6 +205,24 @@ impl<'a> SubscriptionPlan<'a> {
             return Ok(None);
         }
         refusal.inspect_err(|_| self.restore_cursors(first_command))
+    }
+
+    /// Returns true if a queue has further messages that lower priorities must not overtake: they are being
+    /// loaded or searched, or the answer has others already. A queue at a limit causes no empty answer.
+    fn holds_up_lower(&mut self, collection: &Collection<'_>, source: Source) -> bool {
+        if !self.has_more && self.cold.is_none() && collection.planned.0.batches.is_empty() {
+            return false;
+        }
+        let (min, max) = self.sources.queues.offset_bounds(self.topic_of(source), source.1);
+        self.look_at(source).1.is_some_and(|cursor| cursor.max(min) < max)
+    }
+
+    /// Returns true if a push consumer has a retry of any priority in flight.
+    fn has_retry(&self, owner: Option<u32>) -> bool {
+        let pops = &self.sources.replica.state().pops;
+        let is_own = |terms: LeaseTerms| terms.ends_with_owner && terms.owner == owner;
+        let mut queues = (0..self.retry_queues).filter_map(|id| pops.get(self.group, &self.retry_topic, id));
+        queues.any(|leases| leases.leases().any(|lease| is_own(lease.terms)))
     }
 
     /// Takes back the commands from `first` on that move a cursor, as a refused receive filters nothing out.
@@ -322,7 +342,9 @@ impl<'a> SubscriptionPlan<'a> {
         let limits = (collection.messages_left, collection.bytes_left);
         let mut searched = self.search(source, from.max(min), limits, &filter);
         let found = searched.as_ref().filter(|_| source.0 && collection.terms.ends_with_owner);
-        if let Some(count) = found.and_then(|(_, runs)| collection.isolate(runs, leases.as_deref())) {
+        if let Some(count) =
+            found.and_then(|(_, runs)| collection.isolate(runs, |owner| self.has_retry(owner)))
+        {
             self.looks_again = true;
             // The search has just read these messages.
             self.loaded = (count > 0).then_some(source);
@@ -505,13 +527,11 @@ impl Collection<'_> {
 
     /// Returns how many of these retries the answer may have; `None` if all. A message whose last delivery
     /// was interrupted gets an answer of its own, so that one which a client cannot read takes no other along.
-    fn isolate(&mut self, runs: &[LogSlice], leases: Option<&QueueLeases>) -> Option<usize> {
+    fn isolate(&mut self, runs: &[LogSlice], has_retry: impl FnOnce(Option<u32>) -> bool) -> Option<usize> {
         let records = runs.iter().flat_map(|run| RecordIter::new(run).flatten());
         let counts = records.map(|own| FailedDelivery::of_retry(&self.receive.group, &own).interruptions);
         let (before, interruptions) = counts.enumerate().find(|(_, count)| *count > 0)?;
-        let is_own = |terms: LeaseTerms| terms.ends_with_owner && terms.owner == self.terms.owner;
-        let has_retry = || leases.into_iter().flat_map(QueueLeases::leases).any(|lease| is_own(lease.terms));
-        let has_to_wait = interruptions >= FREE_INTERRUPTIONS_MAX && has_retry();
+        let has_to_wait = interruptions >= FREE_INTERRUPTIONS_MAX && has_retry(self.terms.owner);
         if before > 0 || has_to_wait || !self.planned.0.batches.is_empty() {
             return Some(before);
         }

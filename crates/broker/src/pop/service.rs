@@ -13,6 +13,7 @@ use super::expiry::{Expiry, ExpirySchedule, MembersOf};
 use super::inbox::{Input, TermsChange};
 use super::parts::RoundParts;
 use super::plan::PlanSources;
+use super::queue_order::{QueueOrder, follows_priorities};
 use super::request::{Popped, Receive};
 use super::rounds::Rounds;
 use super::waiting::Waiter;
@@ -31,7 +32,7 @@ use crate::owed::Retries;
 use crate::pull::{QueueSearch, find, readable_topic};
 use crate::queues::QueueLookup;
 use crate::replica::{PROPOSE_TIMEOUT, Replica};
-use crate::retry_queues::{Pair, is_retry_queue, popped_topic};
+use crate::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
 use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, short_id};
 use crate::traffic::{Traffic, TrafficCounts, TrafficKind};
 
@@ -268,7 +269,8 @@ impl PopService {
         let (state, store) = (sources.replica.state(), sources.replica.store());
         check_request(topic, max_messages)?;
         let settings = state.groups.get(group).ok_or_else(|| Error::NoGroup(group.to_owned()))?;
-        let queues = readable_topic(state, &sources.dynamic_config, &settings, topic)?.read_queues;
+        let config = readable_topic(state, &sources.dynamic_config, &settings, topic)?;
+        let queues = config.read_queues;
         if let Some(queue_id) = queue_id.filter(|queue_id| *queue_id >= queues) {
             return Err(Error::NoReadQueue {
                 topic: topic.to_owned(),
@@ -276,14 +278,15 @@ impl PopService {
                 queues,
             });
         }
-        let retries = self.retry_queue(group, topic);
-        let retries = retries.as_deref().map(|name| (name, 0, Filter::All.for_reader(group, name)));
-        let own = queue_id
-            .map_or(0..queues, |queue_id| queue_id..queue_id + 1)
-            .map(|queue_id| (topic, queue_id, Filter::All));
+        let retries = self.retry_queue(group, topic).unwrap_or_default();
+        let retry_queues = retry_queue_count(state, group, &retries);
+        let is_by_priority = follows_priorities(&config, &settings, 0);
+        let order = QueueOrder { queues, retry_queues, queue_id, is_by_priority };
         let (mut records, mut rest, mut max_messages, mut max_bytes) =
             (Vec::new(), 0, max_messages, PULL_BYTES_MAX);
-        for (topic, queue_id, filter) in own.chain(retries) {
+        for (is_retry, queue_id) in order.sources(None) {
+            let topic = if is_retry { retries.as_str() } else { topic };
+            let filter = if is_retry { Filter::All.for_reader(group, topic) } else { Filter::All };
             let (min, max) = sources.queues.offset_bounds(topic, queue_id);
             let cursor = state.pops.cursor(&PopQueue { group: group.into(), topic: topic.into(), queue_id });
             let mut next = cursor.unwrap_or(0).max(min);

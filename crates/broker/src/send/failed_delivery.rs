@@ -9,6 +9,9 @@ use super::records::{RecordBuffer, SendSettings};
 use super::redirect::Redirect;
 use super::send_back::{append_message_copy, dead_letter_redirect, properties_with_origin};
 use crate::error::Error;
+use crate::replica::Replica;
+use crate::retry_queues::Pair;
+use crate::state::PRIORITY_FEATURE_LEVEL;
 
 /// The history of a message that a group has not consumed.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +27,7 @@ pub(crate) struct FailedDelivery<'a> {
 
 pub(crate) struct MessageCopy {
     pub(crate) topic: String,
+    pub(crate) queue_id: u32,
     pub(crate) record: BytesMut,
 }
 
@@ -40,19 +44,39 @@ impl<'a> FailedDelivery<'a> {
         }
     }
 
+    /// Returns the queue of `target` that keeps a message's priority; `None` if `target` has no priorities.
+    pub(super) fn priority_queue(
+        &self,
+        replica: &Replica,
+        target: &str,
+        record: &RecordView<'_>,
+    ) -> Option<u32> {
+        let popped = replica.state().topics.get(Pair::of_queue(self.group, target)?.topic)?;
+        // An early release stored any attribute, so the type alone does not prove the level.
+        if !popped.has_priorities() || replica.group().feature_level() < PRIORITY_FEATURE_LEVEL {
+            return None;
+        }
+        let stated = record.property(names::PRIORITY).and_then(|priority| priority.parse().ok());
+        Some(popped.queue_of_priority(stated.unwrap_or(record.queue_id().cast_unsigned())))
+    }
+
     /// Returns the copy for a retry queue or the dead-letter topic. A message that has no room for more
     /// properties becomes a dead letter with those that it has.
     pub(super) fn copy(
         &self,
         settings: &SendSettings,
-        topic: String,
+        (topic, queue_id): (String, u32),
         record: &RecordView<'_>,
     ) -> Result<MessageCopy, Error> {
         let dead_letters = dlq_topic(self.group);
         let redirect = if topic == dead_letters {
             dead_letter_redirect(self.group, record)
         } else {
-            Redirect { topic: topic.into(), queue_id: 0, properties: self.retry_properties(record) }
+            Redirect {
+                topic: topic.into(),
+                queue_id: queue_id.cast_signed(),
+                properties: self.retry_properties(record),
+            }
         };
         self.encode(settings, redirect, record).or_else(|_| {
             let properties = record.properties().to_owned();
@@ -77,6 +101,10 @@ impl<'a> FailedDelivery<'a> {
     ) -> Result<MessageCopy, Error> {
         let mut out = RecordBuffer::default();
         append_message_copy(settings, &redirect, (record, self.attempts), &mut out)?;
-        Ok(MessageCopy { topic: redirect.topic.into(), record: out.bytes })
+        Ok(MessageCopy {
+            topic: redirect.topic.into(),
+            queue_id: redirect.queue_id.cast_unsigned(),
+            record: out.bytes,
+        })
     }
 }

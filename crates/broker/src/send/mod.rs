@@ -130,7 +130,8 @@ impl SendEncoder {
                 "a message that needs a retry is dropped: {error}"
             );
         };
-        delivery.copy(&self.settings, topic, record).inspect_err(log).ok()
+        let queue_id = delivery.priority_queue(&self.replica, &topic, record).unwrap_or(0);
+        delivery.copy(&self.settings, (topic, queue_id), record).inspect_err(log).ok()
     }
 
     /// Returns true if a message is in this member's log but not yet dispatched to its ConsumeQueue. A consumer may have

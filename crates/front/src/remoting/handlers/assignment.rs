@@ -79,7 +79,9 @@ fn share_of(
             queues.iter().map(|queue| MessageQueue { queue_id: -1, ..queue.clone() }).collect();
         Vec::from_iter(brokers)
     };
-    if mode.is_pop && mode.shared_with <= 0 {
+    // A consumer with a part of the queues would get only some priorities.
+    let has_priorities = context.state.topics.get(&query.topic).is_some_and(|topic| topic.has_priorities());
+    if mode.is_pop && (mode.shared_with <= 0 || has_priorities) {
         return Ok(Some(whole_brokers()));
     }
     let unknown = || {

@@ -2,7 +2,7 @@
 
 use raftmq_broker::clients::MessageModel;
 pub(super) use raftmq_broker::owed::Backlog;
-use raftmq_broker::retry_queues::Pair;
+use raftmq_broker::retry_queues::{Pair, retry_queue_count};
 use raftmq_broker::state::Topic;
 use raftmq_store::Unit;
 
@@ -28,7 +28,11 @@ impl LocalMember {
 
     /// Returns the number of a group's retries of a topic that it pops.
     pub(super) fn pop_retry_count(&self, group: &str, topic: &str) -> u64 {
-        Pair { group, topic }.queues(self.state()).map(|name| self.backlog(group, &name, 0).lag()).sum()
+        let lag_in = |name: String| {
+            let queue_ids = 0..retry_queue_count(self.state(), group, &name);
+            queue_ids.map(|queue_id| self.backlog(group, &name, queue_id).lag()).sum::<u64>()
+        };
+        Pair { group, topic }.queues(self.state()).map(lag_in).sum()
     }
 
     /// Returns the age of a message, or 0 if it cannot be read.
