@@ -49,6 +49,13 @@ impl Message {
         self.with_property(names::DELAY, &level)
     }
 
+    /// Sets the priority in a topic of the type `PRIORITY`, where higher ones are popped first. Java's
+    /// `setPriority` of 5.x.
+    #[must_use]
+    pub fn with_priority(self, priority: u32) -> Self {
+        self.with_property(names::PRIORITY, &priority.to_string())
+    }
+
     /// Sets a delay in milliseconds, counted from the message's arrival at the broker. Java's `setDelayTimeMs` of 5.x.
     #[must_use]
     pub fn with_delay_time_ms(self, delay_ms: u64) -> Self {

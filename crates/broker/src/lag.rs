@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use crate::owed::{self, Backlog};
 use crate::replica::Replica;
+use crate::retry_queues::popped_topic;
 use crate::whole_queue::record_at;
 
 /// One report looks for the oldest unconsumed message in at most this many queues, because each look may read from the disk. The
@@ -19,6 +20,8 @@ pub struct TopicLag {
     pub messages: u64,
     /// The number of these that are popped and not acknowledged.
     pub in_flight: u64,
+    /// The number of messages of each priority from 0 on. It is empty for a topic without priorities.
+    pub by_priority: Vec<u64>,
     /// The age of the oldest of these messages in ms, and 0 if there is none. `None` if it was not looked up or cannot be read.
     pub age_ms: Option<u64>,
 }
@@ -30,6 +33,9 @@ pub fn consumer_lags(replica: &Replica) -> Vec<TopicLag> {
         let readable = replica.state().topics.get(topic).map_or(0, |topic| topic.read_queues);
         // Messages stay in flight when their queue is removed.
         let in_flight = backlogs.iter().map(Backlog::in_flight).sum();
+        let popped = replica.state().topics.get(popped_topic(group, topic));
+        let priorities = if popped.is_some_and(|popped| popped.has_priorities()) { readable } else { 0 };
+        let by_priority = backlogs.iter().take(priorities as usize).map(Backlog::lag).collect();
         backlogs.retain(|backlog| backlog.queue_id < readable && backlog.lag() > 0);
         backlogs.shrink_to_fit();
         let lag = TopicLag {
@@ -37,6 +43,7 @@ pub fn consumer_lags(replica: &Replica) -> Vec<TopicLag> {
             topic: topic.to_owned(),
             messages: backlogs.iter().map(Backlog::lag).sum(),
             in_flight,
+            by_priority,
             age_ms: backlogs.is_empty().then_some(0),
         };
         lags.push((lag, backlogs));

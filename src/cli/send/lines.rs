@@ -42,6 +42,7 @@ pub(super) struct Line {
     pub(super) keys: Option<String>,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) delay: Option<String>,
+    pub(super) priority: Option<u32>,
 }
 
 /// Gets each line with its place, such as `orders.txt:7`.
@@ -134,6 +135,10 @@ fn parse_json(json: &[u8]) -> anyhow::Result<Line> {
             "body" => line.body = text_of(value).into_bytes(),
             "tag" => line.tag = Some(text_of(value)),
             "delay" => line.delay = Some(text_of(value)),
+            "priority" => {
+                let priority = text_of(value).parse::<u32>();
+                line.priority = Some(priority.context("priority has to be a whole number from 0 on")?);
+            }
             "keys" | "key" => {
                 let keys = serde_json::from_str::<Vec<&RawValue>>(value.get()).unwrap_or(vec![value]);
                 line.keys = Some(keys.into_iter().map(text_of).collect::<Vec<_>>().join(" "));
@@ -190,6 +195,8 @@ mod tests {
         assert_eq!(line.unwrap(), Line { body, keys: Some("a 7".into()), properties, ..Line::default() });
         assert_eq!(parse_json(br#"{"body": "/wA=", "is_base64": true}"#).unwrap().body, [255, 0]);
         assert!(parse_json(br#"{"bdy": "x"}"#).unwrap_err().to_string().contains("no field \"bdy\""));
+        assert_eq!(parse_json(br#"{"body": "x", "priority": 2}"#).unwrap().priority, Some(2));
+        assert!(parse_json(br#"{"body": "x", "priority": -1}"#).is_err());
         assert!(parse_json(b"[1]").is_err());
     }
 }

@@ -42,7 +42,8 @@ pub(crate) struct SendArgs {
     /// Send one message for each line of this file that is not empty; `-` is standard input
     #[arg(long, conflicts_with = "body")]
     file: Option<PathBuf>,
-    /// The form of a line: the body itself, or JSON with body, and optionally tag, keys, properties, delay and is_base64
+    /// The form of a line: the body itself, or JSON with body, and optionally tag, keys, properties, delay,
+    /// priority and is_base64
     #[arg(long, value_enum, default_value = "text", conflicts_with = "body")]
     format: Format,
     /// A tag for consumers to filter by
@@ -57,6 +58,10 @@ pub(crate) struct SendArgs {
     /// Deliver the message after this time, such as 30s or 2h
     #[arg(long)]
     delay: Option<String>,
+    /// The priority, from 0 on; higher ones are popped first. It counts only in a topic with
+    /// message.type=PRIORITY
+    #[arg(long, conflicts_with = "queue")]
+    priority: Option<u32>,
     /// Send to this queue, one message at a time, so that consumers get them in order. A number alone means
     /// that queue of the first broker. Default: all queues in turn
     #[arg(long, value_name = "BROKER/QUEUE", value_parser = parse_queue)]
@@ -171,6 +176,9 @@ impl SendArgs {
             line.properties.iter().fold(message, |message, (name, value)| message.with_property(name, value));
         if let Some(delay) = line.delay.as_ref().or(self.delay.as_ref()) {
             message = message.with_delay_time_ms(parse_duration(delay)?);
+        }
+        if let Some(priority) = line.priority.or(self.priority) {
+            message = message.with_priority(priority);
         }
         let either = |own: Option<String>, flag: &Option<String>| own.or(flag.clone()).unwrap_or_default();
         Ok(message.with_tags(&either(line.tag, &self.tag)).with_keys(&either(line.keys, &self.key)))

@@ -182,6 +182,8 @@ pub(super) static FAMILIES: &[Family] = &[
         |m, out| out.number(&[], m.broker.is_retention_held.into())),
     member(("raftmq_expired_unconsumed_messages", Counter, &["topic", "consumer_group"]), "Messages that expired before a group consumed them",
         |m, out| m.broker.unconsumed_losses.iter().try_for_each(|loss| out.number(&[&loss.topic, &loss.group], loss.messages))),
+    member(("raftmq_priority_lag_messages", Gauge, &["topic", "consumer_group", "priority"]),
+        "A group's lag in each priority of a topic, or of its retry topic. Leader only", write_priority_lags),
     member(("raftmq_disk_size_bytes", Gauge, &[]), "Size of the data directory's disk",
         |m, out| write_disk(m, out, |disk| disk.total_bytes)),
     member(("raftmq_disk_free_bytes", Gauge, &[]), "Free space on that disk",
@@ -247,6 +249,15 @@ fn write_lags(
 ) -> fmt::Result {
     let mut known = member.broker.lags.iter().filter_map(|lag| Some((lag, value(lag)?)));
     known.try_for_each(|(lag, value)| out.number(&consumer_labels(&lag.topic, &lag.group), value))
+}
+
+fn write_priority_lags(member: &MemberFigures, out: &mut Samples<'_, '_>) -> fmt::Result {
+    for lag in &member.broker.lags {
+        for (priority, messages) in lag.by_priority.iter().enumerate() {
+            out.number(&[&lag.topic, &lag.group, &priority.to_string()], *messages)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the values of [`CONSUMER_LABELS`].

@@ -65,6 +65,7 @@ impl Request {
                         .may_broadcast
                         .map(|on| format!("it may {}broadcast", if on { "" } else { "not " })),
                     change.max_retries.map(|retries| format!("at most {retries} retries")),
+                    change.priority_factor.map(|percent| format!("priority factor {percent}")),
                     change.orderly.map(|on| format!(
                         "gRPC consumers get its messages in {}order",
                         if on { "" } else { "any " }

@@ -48,6 +48,10 @@ pub struct CreateGroup {
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
+    /// The percentage of pops that begin at a topic's highest priority. Default: 100
+    #[arg(long, value_name = "PERCENT")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority_factor: Option<u32>,
     /// Only on this broker. Default: on all
     #[arg(long)]
     pub broker: Option<String>,
@@ -71,6 +75,10 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
+    /// The percentage of pops that begin at a topic's highest priority
+    #[arg(long, value_name = "PERCENT")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority_factor: Option<u32>,
     /// Only on this broker. Default: on all that have the consumer group
     #[arg(long)]
     pub broker: Option<String>,
@@ -154,6 +162,8 @@ pub struct Group {
     /// True if gRPC consumers get the messages of each queue in order.
     #[serde(default)]
     pub orderly: bool,
+    /// The percentage of pops that begin at a topic's highest priority; null from an earlier release.
+    pub priority_factor: Option<u64>,
     /// The messages a second that the group's topics get, as the average of the last minute.
     pub stored_per_second: f64,
     /// The messages a second that the consumers get, likewise; null if a leader has not answered.

@@ -103,6 +103,9 @@ pub struct SendMessage {
     pub properties: Vec<String>,
     /// Deliver the message after this time, such as 30s or 2h
     pub delay: Option<String>,
+    /// The priority, from 0 on, in a topic with message.type=PRIORITY. Higher ones are popped first
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u32>,
 }
 
 /// List the dead letters of a consumer group, the newest first

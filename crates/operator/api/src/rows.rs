@@ -189,6 +189,7 @@ rows! {
         "In flight": Count(group.in_flight),
         "Max retries": Cell::text(group.max_retries),
         "Orderly": yes_no(group.orderly),
+        "Priority factor": group.priority_factor.map_or(unknown(), Count),
         "Brokers": joined(&group.summary.brokers),
     }
     Subscription, subscription {

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use raftmq_api::text::quoted;
 use raftmq_api::time::parse_duration;
 use raftmq_api::{GetTopic, Problem, ProblemKind, SendMessage, Sent, Topic, TopicPermission};
+use raftmq_broker::state::{MESSAGE_TYPE, MessageType};
 use raftmq_client::{Client, ClientConfig, ClientError, Message, Producer, SendError, SendOutcome};
 use raftmq_remoting::codes::response;
 
@@ -39,6 +40,13 @@ impl Sender {
                 ProblemKind::Refused.with("the topic's permission does not allow writing: change it first")
             );
         }
+        let has_priorities = topics.iter().flat_map(|(_, topic)| &topic.configs).all(|config| {
+            config.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == MessageType::Priority.name())
+        });
+        if send.priority.is_some() && !has_priorities {
+            let detail = "a message with a priority needs a topic with message.type=PRIORITY";
+            return Err(ProblemKind::Refused.with(detail));
+        }
         let producer = Producer::new(self.client(&fan_out.brokers.members.node), PRODUCER_GROUP);
         let sent = producer
             .map_err(|error| ProblemKind::Failed.with(error))?
@@ -70,6 +78,9 @@ fn message_of(send: &SendMessage) -> Result<Message, Problem> {
         };
         let (name, value) = property.split_once('=').ok_or_else(invalid)?;
         message = message.with_property(name, value);
+    }
+    if let Some(priority) = send.priority {
+        message = message.with_priority(priority);
     }
     if let Some(delay) = &send.delay {
         message = message.with_delay_time_ms(parse_duration(delay)?);

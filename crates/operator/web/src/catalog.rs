@@ -139,7 +139,7 @@ mod tests {
             "broker": "B", "topic": "T", "group": "G", "source": "S", "name": "N", "key": "K", "value": "V",
             "body": "X", "node": 1, "queue": 0, "offset": 7, "to": "last", "mode": "pop", "all": true,
             "read_queues": 2, "permission": "read", "enabled": false, "max_retries": 3, "delay": "5",
-            "plain_acl": "X",
+            "plain_acl": "X", "priority_factor": 80,
         });
         let mut actions = 0;
         for spec in OPERATIONS {

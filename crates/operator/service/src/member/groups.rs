@@ -7,7 +7,7 @@ use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::perm;
-use raftmq_broker::state::{SubscriptionGroup, short_id};
+use raftmq_broker::state::{PRIORITY_FACTOR, SubscriptionGroup, short_id};
 use raftmq_broker::traffic::TrafficKind;
 use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
 
@@ -165,6 +165,7 @@ impl LocalMember {
             max_retries: group.retry_max_times,
             may_broadcast: group.consume_broadcast_enable,
             orderly: group.consume_message_orderly,
+            priority_factor: Some(group.priority_factor()),
             stored_per_second: topics
                 .iter()
                 .map(|topic| broker.traffic.messages_per_second(&topic.name, TrafficKind::Put))
@@ -195,8 +196,12 @@ impl LocalMember {
             return Err(ProblemKind::Exists.with(detail));
         }
         check_group_name(&new.group).map_err(|error| ProblemKind::Invalid.with(error))?;
-        let change =
-            ChangeGroup { max_retries: new.max_retries, orderly: new.orderly, ..ChangeGroup::default() };
+        let change = ChangeGroup {
+            max_retries: new.max_retries,
+            orderly: new.orderly,
+            priority_factor: new.priority_factor,
+            ..ChangeGroup::default()
+        };
         self.put_group(SubscriptionGroup::new(&new.group), &change).await
     }
 
@@ -205,7 +210,7 @@ impl LocalMember {
     }
 
     async fn put_group(&self, before: SubscriptionGroup, change: &ChangeGroup) -> Result<(), Problem> {
-        let group = SubscriptionGroup {
+        let mut group = SubscriptionGroup {
             consume_enable: change.enabled.unwrap_or(before.consume_enable),
             consume_broadcast_enable: change.may_broadcast.unwrap_or(before.consume_broadcast_enable),
             consume_message_orderly: change.orderly.unwrap_or(before.consume_message_orderly),
@@ -214,6 +219,13 @@ impl LocalMember {
                 .map_or(before.retry_max_times, |times| times.try_into().unwrap_or(i32::MAX)),
             ..before
         };
+        if let Some(percent) = change.priority_factor {
+            if percent > 100 {
+                let detail = format!("the priority factor is {percent}: use a percentage from 0 to 100");
+                return Err(ProblemKind::Invalid.with(detail));
+            }
+            group.attributes.insert(PRIORITY_FACTOR.to_owned(), percent.to_string());
+        }
         tracing::info!(group = group.name, "creating or changing a subscription group");
         self.broker().config_manager.put_group(group).await.map_err(problem_of)
     }

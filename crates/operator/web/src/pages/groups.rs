@@ -120,6 +120,7 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             (switch("May broadcast", "may_broadcast", group.may_broadcast))
             (input("Max retries", "max_retries").number().hint("Empty for unchanged"))
             (switch("Orderly (gRPC)", "orderly", group.orderly))
+            (input("Priority factor", "priority_factor").number().hint("Empty for unchanged"))
         }))
         (visit.form("Choose pull or pop", SetRequestMode { group: name(), ..Default::default() }, &["group"], html! {
             (input("Topic", "topic").required())

@@ -51,6 +51,7 @@ pub(super) fn send_form(visit: &Visit, topic: &str) -> Markup {
         (input("Tag", "tag"))
         (input("Keys", "keys").hint("Separated by spaces"))
         (input("Delay", "delay").hint("Such as 30s or 2h"))
+        (input("Priority", "priority").number().hint("Only in a topic with priorities"))
         (input("Properties", "properties").lines().hint("One NAME=VALUE on each line"))
     };
     visit.form(
