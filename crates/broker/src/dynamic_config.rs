@@ -34,6 +34,8 @@ pub struct DynamicConfig {
     pub rejects_transactions: bool,
     /// If true, a send is refused if its topic has another message type.
     pub checks_message_types: bool,
+    /// If true, RocketMQ's limits apply where they are narrower.
+    pub has_rocketmq_limits: bool,
     /// If true, consumers that let the broker assign their queues pop, unless their group has another mode for the topic.
     pub pops_by_default: bool,
     /// If true, the replies of RocketMQ's request-reply messaging are also stored as messages.
@@ -64,6 +66,7 @@ impl Default for DynamicConfig {
             timer_delay_max: TIMER_DELAY_MAX,
             rejects_transactions: false,
             checks_message_types: false,
+            has_rocketmq_limits: false,
             pops_by_default: false,
             stores_replies: true,
             trace_on: true,
@@ -278,6 +281,9 @@ pub static SETTINGS: &[GroupSetting] = &[
         "Refuse transactional messages"),
     setting!("check_message_types", "enableTopicMessageTypeCheck", checks_message_types, SWITCH,
         "Refuse a message if its topic's attribute `message.type` names another type"),
+    setting!("rocketmq_limits", "rocketmqLimits", has_rocketmq_limits, SWITCH,
+        "Apply RocketMQ's narrower limits to properties, delays, invisible times and pulls, so that \
+         applications stay able to run on it"),
     setting!("request_mode", "defaultMessageRequestMode", pops_by_default, REQUEST_MODE,
         "The way in which consumers read if they let the broker assign their queues, unless `raftmq group \
          mode` has set another"),

@@ -34,6 +34,7 @@
 //! | `group_clock` | the Raft group's time, which decides when delayed messages are due |
 //! | [`mod@env`] | clock, threads and process id for the broker |
 //! | [`error`], [`limits`], [`names`], [`perm`] | errors, limits, checks of group names, topic permissions |
+//! | [`rocketmq_limits`] | RocketMQ's narrower limits, which a setting applies |
 //!
 //! *Invariant*: this crate does not deal with request codes, headers or sockets. It identifies a client by its connection id.
 
@@ -74,6 +75,7 @@ pub mod resets;
 pub mod retention;
 mod retry_names;
 pub mod retry_queues;
+pub mod rocketmq_limits;
 pub mod send;
 pub mod setting_format;
 pub mod state;

@@ -77,6 +77,10 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
     if new.is_on(TYPE_CHECK) && !old.is_on(TYPE_CHECK) {
         differ(TYPE_CHECK, "messages of another type than their topic's will be refused");
     }
+    const LIMITS: &str = "rocketmqLimits";
+    if new.is_on(LIMITS) && old.is_raftmq() && !old.is_on(LIMITS) {
+        differ(LIMITS, "calls beyond RocketMQ's limits will be refused");
+    }
     for (name, value, effect) in RELIED_ON {
         let [before, after] = [old, new].map(|side| side.settings.get(name).map(|actual| actual == value));
         // A broker without the setting lacks the feature.

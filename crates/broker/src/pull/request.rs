@@ -16,7 +16,7 @@ use crate::dynamic_config::DynamicConfigStore;
 use crate::error::Error;
 use crate::filter::{Filter, FilterError};
 use crate::filter_cache::FilterCache;
-use crate::limits::{PULL_BYTES_MAX, PULL_MESSAGES_MAX};
+use crate::limits::PULL_BYTES_MAX;
 use crate::perm;
 use crate::replica::{ReadRole, Replica};
 use crate::state::{State, SubscriptionGroup, Topic};
@@ -174,12 +174,13 @@ impl PullValidator {
         self.traffic.record_pull((&group.name, pull.topic, queue_id), pull.connection);
         let max_bytes =
             pull.max_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
+        let messages_max = self.dynamic_config.current().pull_messages_max();
         Ok(ValidPull {
             group,
             topic,
             queue_id,
             offset: pull.offset,
-            max_messages: usize::try_from(pull.max_messages).unwrap_or(0).clamp(1, PULL_MESSAGES_MAX),
+            max_messages: usize::try_from(pull.max_messages).unwrap_or(0).clamp(1, messages_max),
             max_bytes: max_bytes.map_or(PULL_BYTES_MAX, |bytes| bytes.min(PULL_BYTES_MAX)),
             filter,
             version: match pull.filter {

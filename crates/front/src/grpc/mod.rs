@@ -17,6 +17,7 @@
 //! | `producing` | sends, ends of transactions and recalls |
 //! | `receiving` | receives and their acknowledgements |
 //! | `pulling` | pulls and offsets |
+//! | `proxy_limits` | the checks of RocketMQ's proxy, which a setting turns on |
 
 mod authorization;
 mod call;
@@ -29,6 +30,7 @@ mod input;
 mod methods;
 mod output;
 mod producing;
+mod proxy_limits;
 mod pulling;
 mod receiving;
 mod routes;

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use super::call::{Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
+use super::proxy_limits;
 use crate::group::group_context::GroupContext;
 use crate::remoting::handlers::recall::recall_message;
 
@@ -66,7 +67,9 @@ fn check<'a>(
     topic: &Topic,
     message: &'a pb::Message,
 ) -> Result<SentRecord<'a>, Failure> {
-    let (bytes, bytes_max) = (message.body.len(), context.broker.dynamic_config.current().message_bytes);
+    let config = context.broker.dynamic_config.current();
+    let bytes = message.body.len();
+    let bytes_max = config.message_bytes;
     // Only the first topic was checked against the caller's rights.
     if name_of(&message.topic) != topic.name {
         return Err(Failure::new(
@@ -80,6 +83,9 @@ fn check<'a>(
             Code::MessageBodyTooLarge,
             format!("the body has {bytes} bytes, and max_message_size is {bytes_max}"),
         ));
+    }
+    if config.has_rocketmq_limits {
+        proxy_limits::check_message(message, context.message_time_ms())?;
     }
     let record = SentRecord::of(message)?;
     let kind = MessageType::ALL.into_iter().find(|kind| kind.name() == record.message_type.as_str_name());

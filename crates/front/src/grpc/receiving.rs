@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use raftmq_broker::Error;
 use raftmq_broker::pop::{Popped, Receive, StartAt, attempts_of};
 use raftmq_broker::retry_queues::Pair;
+use raftmq_broker::rocketmq_limits::proxy;
 use raftmq_broker::state::{PUSH_LEASE_TIME, PopQueue, Receipt, attempt_number};
 use raftmq_grpc::pb::receive_message_response::Content;
 use raftmq_grpc::pb::{self, Code};
@@ -16,6 +17,7 @@ use raftmq_message::RecordIter;
 use super::call::{Answer, Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use super::output::message_response;
+use super::proxy_limits;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX};
 use crate::network::pieces::Piece;
 use crate::remoting::handlers::pop::receive_within_share;
@@ -26,8 +28,11 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
     let max_messages = usize::try_from(request.batch_size).ok().filter(|count| *count > 0);
     let max_messages =
         max_messages.ok_or_else(|| Failure::new(Code::BadRequest, "batch_size has to be above 0"))?;
-    let invisible =
-        if request.auto_renew { PUSH_LEASE_TIME } else { invisible_time(request.invisible_duration)? };
+    let invisible = if request.auto_renew {
+        PUSH_LEASE_TIME
+    } else {
+        invisible_time(call, request.invisible_duration, proxy::INVISIBLE_TIME_MIN)?
+    };
     if invisible.is_zero() {
         return Err(Failure::new(
             Code::IllegalInvisibleTime,
@@ -102,11 +107,19 @@ fn responses_with(call: &Call, topic: &str, Popped { popped_ms, batches, .. }: P
     responses
 }
 
-fn invisible_time(time: Option<ProtoDuration>) -> Result<Duration, Failure> {
+/// `proxy_min` is the shortest time that RocketMQ's proxy takes in this call.
+fn invisible_time(
+    call: &Call,
+    time: Option<ProtoDuration>,
+    proxy_min: Duration,
+) -> Result<Duration, Failure> {
+    let time = duration_from(time);
+    if call.context.broker.dynamic_config.current().has_rocketmq_limits {
+        proxy_limits::check_invisible_time(time, proxy_min)?;
+    }
     let reason =
         || format!("the invisible time has to be from 0 to {} hours", INVISIBLE_TIME_MAX.as_secs() / 3600);
-    duration_from(time)
-        .filter(|time| *time <= INVISIBLE_TIME_MAX)
+    time.filter(|time| *time <= INVISIBLE_TIME_MAX)
         .ok_or_else(|| Failure::new(Code::IllegalInvisibleTime, reason()))
 }
 
@@ -175,7 +188,8 @@ pub(super) async fn change_invisible_time(
     request: &pb::ChangeInvisibleDurationRequest,
 ) -> CallResult {
     let (queue, receipt) = receipt_of(call, (&request.group, &request.topic), &request.receipt_handle)?;
-    let (invisible, is_attempt) = (invisible_time(request.invisible_duration)?, !request.suspend());
+    let invisible = invisible_time(call, request.invisible_duration, Duration::ZERO)?;
+    let is_attempt = !request.suspend();
     require_in_flight(
         call.context
             .broker

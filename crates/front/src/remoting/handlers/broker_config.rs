@@ -75,7 +75,7 @@ fn all_settings(context: &GroupContext) -> BTreeMap<&'static str, String> {
     ];
     let fixed = FIXED_SETTINGS.map(|(name, value)| (name, value.to_owned()));
     let dynamic_config = context.broker.dynamic_config.current();
-    let delay_max = context.broker.waiting_room.delay_max(dynamic_config.timer_delay_max);
+    let delay_max = context.broker.waiting_room.delay_max(dynamic_config.allowed_timer_delay());
     let in_force = [("timerMaxDelaySec", delay_max.as_secs().to_string())];
     fixed.into_iter().chain(own).chain(dynamic_config.values()).chain(in_force).collect()
 }

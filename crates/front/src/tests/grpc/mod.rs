@@ -17,6 +17,7 @@ mod consuming;
 mod failover;
 mod health;
 mod producing;
+mod rocketmq_limits;
 mod shares;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -106,9 +107,13 @@ impl GrpcClient {
     }
 
     async fn code_of(&self, method: Method, request: &impl ProtoMessage) -> Code {
+        self.status_of(method, request).await.code()
+    }
+
+    async fn status_of(&self, method: Method, request: &impl ProtoMessage) -> pb::Status {
         let responses =
             timeout(TEST_TIMEOUT, self.0.call_for_all::<pb::StatusResponse>(method, request)).await;
-        responses.unwrap().unwrap().remove(0).status.unwrap().code()
+        responses.unwrap().unwrap().remove(0).status.unwrap()
     }
 
     async fn send(&self, message: pb::Message) -> pb::SendResultEntry {
