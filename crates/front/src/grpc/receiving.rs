@@ -131,9 +131,8 @@ fn receipt_of(
 ) -> Result<(PopQueue, Receipt), Failure> {
     let handle =
         ReceiptHandle::parse(handle).filter(|handle| handle.broker_name == call.context.config.broker_name);
-    let ReceiptHandle { is_retry, queue_id, offset, popped_ms, .. } = handle.ok_or_else(|| {
-        Failure::new(Code::InvalidReceiptHandle, "this is not the handle of a message from this broker")
-    })?;
+    let ReceiptHandle { is_retry, queue_id, offset, popped_ms, .. } =
+        handle.ok_or_else(|| invalid_handle("this is not the handle of a message from this broker"))?;
     let (group, topic) = (name_of(group), name_of(topic));
     call.context.state.topics.existing_topic(topic)?;
     if !call.context.state.groups.has(group) {
@@ -145,9 +144,14 @@ fn receipt_of(
     Ok((call.context.broker.pop_service.accept_receipt(named, receipt), receipt))
 }
 
+/// The text names the code, because Java's exceptions show only its number and programs search for the name.
+fn invalid_handle(reason: &str) -> Failure {
+    Failure::new(Code::InvalidReceiptHandle, format!("INVALID_RECEIPT_HANDLE: {reason}"))
+}
+
 fn require_in_flight(was_in_flight: bool) -> Result<(), Failure> {
     let reason = "the handle is not valid any more: the message was acknowledged before, or its invisible time was over";
-    if was_in_flight { Ok(()) } else { Err(Failure::new(Code::InvalidReceiptHandle, reason)) }
+    if was_in_flight { Ok(()) } else { Err(invalid_handle(reason)) }
 }
 
 pub(super) async fn acknowledge(call: &Call, request: &pb::AckMessageRequest) -> CallResult {

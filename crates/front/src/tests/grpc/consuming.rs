@@ -15,6 +15,7 @@ async fn old_and_new_handle_are_valid_until_the_acknowledgement() {
     assert_eq!(client.acknowledge(old).await, Code::Ok);
     assert_eq!(client.acknowledge(new.clone()).await, Code::InvalidReceiptHandle);
     let refused = client.change_invisible_time(new.clone(), HOUR).await;
+    assert!(refused.status.as_ref().unwrap().message.contains("INVALID_RECEIPT_HANDLE"));
     assert_eq!((refused.status.unwrap().code(), refused.receipt_handle), (Code::InvalidReceiptHandle, new));
     assert_eq!(client.acknowledge("no handle".into()).await, Code::InvalidReceiptHandle);
     fixture.stop().await;
