@@ -41,7 +41,8 @@ pub(super) fn client_of(call: &Call) -> Result<Arc<GrpcClient>, Failure> {
     }
     let connection = call.connection().filter(|connection| !connection.has_reached(ConnectionState::Closed));
     let connection = connection.ok_or_else(Failure::interrupted)?.clone();
-    let client = GrpcClient::new(context.process.next_connection_id(), &call.metadata, connection);
+    let id = context.process.next_connection_id();
+    let client = GrpcClient::new(id, &call.metadata, connection, context.process.epoch_ms());
     let added = context.grpc_clients.add(client, (limits.memberships_per_connection, limits.memberships));
     Ok(added.ok_or(Error::from(LimitReached::MembershipsPerConnection(limits.memberships_per_connection)))?)
 }

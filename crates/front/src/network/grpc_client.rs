@@ -51,6 +51,8 @@ pub(crate) struct GrpcClient {
     pub(crate) connection: Arc<GrpcConnection>,
     pub(crate) state: Mutex<ClientState>,
     pub(crate) has_ended: AtomicBool,
+    /// The time of the first call over this connection, in ms since the epoch.
+    started_ms: i64,
     ended: Notify,
     calls: PendingCalls,
 }
@@ -78,7 +80,12 @@ fn version_number(text: &str) -> i32 {
 }
 
 impl GrpcClient {
-    pub(crate) fn new(id: u64, metadata: &Metadata, connection: Arc<GrpcConnection>) -> Self {
+    pub(crate) fn new(
+        id: u64,
+        metadata: &Metadata,
+        connection: Arc<GrpcConnection>,
+        started_ms: i64,
+    ) -> Self {
         let language = match &*metadata.language {
             "HTTP" => "NODE_JS",
             "GOLANG" => "GO",
@@ -93,6 +100,7 @@ impl GrpcClient {
             connection,
             state: Mutex::default(),
             has_ended: AtomicBool::default(),
+            started_ms,
             ended: Notify::new(),
             calls: PendingCalls::new(CALLS_PER_CONNECTION_MAX),
         }
@@ -198,8 +206,13 @@ impl GrpcClient {
             sub_version: own.version,
             ..Default::default()
         };
+        // `mqadmin consumerStatus` fails without either of these.
+        let properties = [
+            ("PROP_CONSUME_TYPE".to_owned(), kind.rocketmq_name().to_owned()),
+            ("PROP_CONSUMER_START_TIMESTAMP".to_owned(), self.started_ms.to_string()),
+        ];
         let info = ConsumerRunningInfo {
-            properties: [("PROP_CONSUME_TYPE".to_owned(), kind.rocketmq_name().to_owned())].into(),
+            properties: properties.into(),
             subscription_set: state.subscriptions.values().map(subscription).collect(),
             ..Default::default()
         };

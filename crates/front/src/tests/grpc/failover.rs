@@ -211,7 +211,12 @@ async fn all_members_know_a_client_until_it_leaves() {
         operator.call_ok(Command::request(request::GET_CONSUMER_RUNNING_INFO, fields.into_iter().collect())),
         answering
     );
-    assert_eq!(serde_json::from_slice::<serde_json::Value>(&info.body).unwrap()["jstack"], "at main");
+    let info: serde_json::Value = serde_json::from_slice(&info.body).unwrap();
+    assert_eq!(info["jstack"], "at main");
+    assert_eq!(info["properties"]["PROP_CONSUME_TYPE"], "CONSUME_PASSIVELY");
+    let started = info["properties"]["PROP_CONSUMER_START_TIMESTAMP"].as_str().unwrap();
+    let age_ms = World::system().clock.now_ms() - started.parse::<i64>().unwrap();
+    assert!(age_ms.abs() < 3_600_000, "{started} is no recent time in ms since the epoch");
 
     client
         .code_of(Method::NotifyClientTermination, &pb::NotifyClientTerminationRequest { group: named("G") })
