@@ -25,6 +25,8 @@ pub(crate) struct NamesrvSettings {
 pub(crate) const TIMEOUT_MS_ALLOWED: RangeInclusive<u64> = 1_000..=600_000;
 
 const TIMEOUT_SETTING: &str = "brokerTimeoutMillis";
+/// This setting is always false, which tells brokers that a registration may omit unchanged topics.
+const DELETION_SETTING: &str = "deleteTopicWithBrokerRegistration";
 
 impl NamesrvSettings {
     /// Creates settings with the given timeout and port, and RocketMQ's defaults for everything else.
@@ -53,8 +55,7 @@ impl NamesrvSettings {
     pub(crate) fn to_properties(&self) -> String {
         let mut all = vec![
             (TIMEOUT_SETTING, self.broker_timeout_ms.to_string()),
-            // `false` tells brokers that a registration may omit unchanged topics.
-            ("deleteTopicWithBrokerRegistration", "false".to_owned()),
+            (DELETION_SETTING, "false".to_owned()),
             ("listenPort", self.port.to_string()),
         ];
         all.extend(self.clone().boolean_settings().map(|(name, is_on)| (name, is_on.to_string())));
@@ -91,6 +92,9 @@ impl NamesrvSettings {
             })?;
             return Ok(());
         }
+        if name == DELETION_SETTING && value == "false" {
+            return Ok(());
+        }
         let switch = self.boolean_settings().into_iter().find(|(switch, _)| *switch == name);
         let (_, is_on) =
             switch.ok_or_else(|| format!("{name} cannot be changed while the name server runs"))?;
@@ -118,7 +122,9 @@ mod tests {
         let overrides = settings
             .with_overrides(&overrides.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
         assert_eq!(overrides, NamesrvSettings { tells_topics_of_cluster: false, ..settings.clone() });
+        assert_eq!(settings.with_changes("deleteTopicWithBrokerRegistration=false").unwrap(), settings);
         for (wrong, why) in [
+            ("deleteTopicWithBrokerRegistration=true", "cannot be changed"),
             ("listenPort=1", "cannot be changed"),
             ("orderMessageEnable=1", "true or false"),
             ("brokerTimeoutMillis=5", "from 1000 to 600000"),

@@ -51,6 +51,8 @@ async fn settings_are_changed_all_or_none() {
         ("maxMessageSize=100\nautoCreateTopicEnable=maybe", "true or false"),
         ("maxMessageSize=100\nfoo=1", "is not a setting"),
         ("maxMessageSize=100\nlistenPort=1", "--listen"),
+        ("maxMessageSize=100\nenablePropertyFilter=false", "enablePropertyFilter is true"),
+        ("brokerRole=SYNC_MASTER", "describes one member"),
         ("maxMessageSize=0", "a number of bytes"),
         ("maxMessageSize=99999999999", "a number of bytes"),
         ("brokerPermission=7", "4 to read"),
@@ -63,7 +65,8 @@ async fn settings_are_changed_all_or_none() {
     assert_eq!(read_setting(&mut client, "maxMessageSize").await.as_deref(), Some("4194304"));
     let f = f.restart().await;
     let mut client = f.client().await;
-    client.call_ok(update_config_request("traceOn=false")).await;
+    client.call_ok(update_config_request("enablePropertyFilter=true\nrecallMessageEnable=TRUE")).await;
+    client.call_ok(update_config_request("aclEnable=false\ntraceOn=false")).await;
     assert_eq!(client.call_ok(send("T", "x")).await.ext.get("TRACE_ON").as_deref(), Some("false"));
     client.call_ok(update_config_request("rejectTransactionMessage=true")).await;
     let f = f.restart().await;

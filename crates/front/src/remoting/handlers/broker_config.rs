@@ -96,34 +96,80 @@ const START_ONLY_SETTINGS: [(&str, &str); 12] = [
     ("storePathRootDir", "--dir"),
 ];
 
+/// RocketMQ's switches that request 26 does not list, each with the value that describes this broker.
+const IMPLIED_SETTINGS: [(&str, &str); 12] = [
+    ("defaultPopShareQueueNum", "-1"),
+    ("disableConsumeIfConsumerReadSlowly", "false"),
+    ("enableCompaction", "false"),
+    ("enableControllerMode", "false"),
+    ("enableRetryTopicV2", "false"),
+    ("filterSupportRetry", "true"),
+    ("litePullMessageEnable", "true"),
+    ("messageIndexEnable", "true"),
+    ("notifyConsumerIdsChangedEnable", "true"),
+    ("recallMessageEnable", "true"),
+    ("rejectPullConsumerEnable", "false"),
+    ("serverLoadBalancerEnable", "true"),
+];
+
+/// Settings that differ between members. The leader's values say nothing about the member that was asked.
+const MEMBER_SETTINGS: [&str; 8] = [
+    "adminListen",
+    "brokerIP1",
+    "brokerId",
+    "brokerRole",
+    "clientCallbackExecutorThreads",
+    "listenPort",
+    "raftNodeId",
+    "storePathRootDir",
+];
+
 /// Handles request 25: changes settings for the whole Raft group. Either all of the changes take effect or none does.
 pub(crate) async fn update_broker_config(context: &GroupContext, command: &Command) -> HandlerResult {
     let text = std::str::from_utf8(&command.body)
         .map_err(|_| Refusal::invalid_parameter("the settings are not valid UTF-8"))?;
-    let changes = parse_changes(text)?;
+    let mut in_force = all_settings(context);
+    in_force.extend(IMPLIED_SETTINGS.map(|(name, value)| (name, value.to_owned())));
+    let changes = parse_changes(text, &in_force)?;
     let changes: Vec<_> = changes.iter().map(|(name, value)| (&**name, &**value)).collect();
-    context.change_settings(&changes).await?;
+    if !changes.is_empty() {
+        context.change_settings(&changes).await?;
+    }
     Reply::empty()
 }
 
-/// Parses settings in Java properties format. Returns an error if one of them cannot be changed at run time.
-fn parse_changes(text: &str) -> Result<Vec<(String, String)>, Refusal> {
-    let changes: Vec<_> = java_properties::read(text).collect();
-    for (name, _) in &changes {
-        let flag = START_ONLY_SETTINGS.iter().find(|(setting, _)| setting == name);
-        let reason = match flag {
-            _ if GroupSetting::find(name).is_some() => continue,
-            Some((_, flag)) => {
-                format!("{name} cannot be changed while the broker runs: start it with {flag}")
-            }
-            None => format!("{name} is not a setting of this broker"),
-        };
-        return Err(Refusal::unsupported(reason));
-    }
+/// Parses settings in Java properties format, and returns those that can be changed at run time.
+fn parse_changes(text: &str, in_force: &BTreeMap<&str, String>) -> Result<Vec<(String, String)>, Refusal> {
+    let mut changes: Vec<_> = java_properties::read(text).collect();
     if changes.is_empty() {
         return Err(Refusal::invalid_parameter("the request contains no settings"));
     }
+    for (name, value) in changes.iter().filter(|(name, _)| GroupSetting::find(name).is_none()) {
+        require_in_force(name, value.trim(), in_force.get(name.as_str()).map(String::as_str))?;
+    }
+    changes.retain(|(name, _)| GroupSetting::find(name).is_some());
     Ok(changes)
+}
+
+/// Fails unless a setting that cannot be changed has the wanted value anyway.
+fn require_in_force(name: &str, wanted: &str, actual: Option<&str>) -> Result<(), Refusal> {
+    let is_of_member = MEMBER_SETTINGS.contains(&name);
+    let is_wanted = |actual: &str| match actual {
+        "true" | "false" => actual.eq_ignore_ascii_case(wanted),
+        _ => actual == wanted,
+    };
+    if !is_of_member && actual.is_some_and(is_wanted) {
+        return Ok(());
+    }
+    let flag = START_ONLY_SETTINGS.iter().find(|(setting, _)| *setting == name);
+    Err(Refusal::unsupported(match (flag, actual) {
+        (Some((_, flag)), _) => {
+            format!("{name} cannot be changed while the broker runs: start it with {flag}")
+        }
+        (None, _) if is_of_member => format!("{name} describes one member and cannot be set: leave it out"),
+        (None, Some(actual)) => format!("{name} is {actual} and cannot be changed: leave it out"),
+        (None, None) => format!("{name} is not a setting of this broker"),
+    }))
 }
 
 #[cfg(test)]
@@ -132,12 +178,14 @@ mod tests {
 
     #[test]
     fn change_of_fixed_setting_is_refused_with_its_flag() {
-        let refused = |text| parse_changes(text).unwrap_err().remark.into_owned();
+        let in_force = BTreeMap::from([("flushDiskType", "SYNC_FLUSH".to_owned())]);
+        assert!(parse_changes("flushDiskType=SYNC_FLUSH", &in_force).unwrap().is_empty());
+        let refused = |text| parse_changes(text, &in_force).unwrap_err().remark.into_owned();
         assert!(refused("flushDiskType=ASYNC_FLUSH\n").ends_with("start it with --flush"));
         assert!(refused("traceOn=true\nfoo=2").contains("foo is not a setting"));
         assert!(refused("#x=1\n\n").contains("contains no settings"));
         assert_eq!(
-            parse_changes("traceOn = true\r\nmaxMessageSize=7").unwrap(),
+            parse_changes("traceOn = true\r\nmaxMessageSize=7", &in_force).unwrap(),
             [("traceOn", "true"), ("maxMessageSize", "7")].map(|(name, value)| (name.into(), value.into()))
         );
     }
