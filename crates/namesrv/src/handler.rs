@@ -164,9 +164,7 @@ impl RequestHandler {
             request::GET_KV_CONFIG => self.get_kv(request),
             request::GET_KVLIST_BY_NAMESPACE => self.list_kv(request),
             request::GET_NAMESRV_CONFIG => Ok(success(request).with_body(self.settings().to_properties())),
-            code => {
-                refuse(response::REQUEST_CODE_NOT_SUPPORTED, format!(" request type {code} not supported"))
-            }
+            code => refuse(response::REQUEST_CODE_NOT_SUPPORTED, request::unsupported_remark(code)),
         }
     }
 

@@ -99,7 +99,7 @@ pub(crate) fn check(
     };
     let Some(permission) = permission_of(request.code) else {
         let answer = Command::response_to(request, response::REQUEST_CODE_NOT_SUPPORTED);
-        let answer = answer.with_remark(format!(" request type {} not supported", request.code));
+        let answer = answer.with_remark(unsupported_remark(request.code));
         return Verdict::Refused { answer, is_authenticated: true };
     };
     let topic = request.ext.get("topic").unwrap_or_default();

@@ -66,6 +66,7 @@ impl Service {
     ) -> impl Future<Output = Response> + use<> {
         let method = Method::from_path(request.uri().path());
         let health_method = HealthMethod::from_path(request.uri().path());
+        let is_admin = request.uri().path().starts_with("/apache.rocketmq.v2.Admin/");
         let refusal = framing::refuse_format(request.headers()).map(Box::new);
         let metadata = Metadata::from_headers(request.headers());
         let body = request.into_body();
@@ -79,6 +80,9 @@ impl Service {
             let response = match (method, health_method) {
                 (Some(method), _) => self.respond(method, metadata, body, &mut open).await,
                 (_, Some(method)) => Box::pin(self.report_health(method, body, &mut open)).await,
+                _ if is_admin => Err(RpcStatus::unimplemented(
+                    "the service Admin is not supported: use the raftmq command or the HTTP API",
+                )),
                 _ => Err(RpcStatus::unimplemented(
                     "this port serves only apache.rocketmq.v2.MessagingService over HTTP/2",
                 )),

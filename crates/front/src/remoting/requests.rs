@@ -161,10 +161,10 @@ impl RequestSpec {
 
 /// Returns the entry of a request code, or a refusal if the code is unknown.
 pub(crate) fn find_spec(code: i32) -> Result<&'static RequestSpec, Refusal> {
-    REQUESTS.iter().find(|spec| spec.code == code).ok_or_else(|| {
-        let name = codes::name(code).map(|name| format!(" ({name})")).unwrap_or_default();
-        Refusal::unsupported(format!(" request type {code} not supported{name}"))
-    })
+    REQUESTS
+        .iter()
+        .find(|spec| spec.code == code)
+        .ok_or_else(|| Refusal::unsupported(unsupported_remark(code)))
 }
 
 /// Returns true if requests with this code store messages.

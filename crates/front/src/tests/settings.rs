@@ -30,6 +30,26 @@ fn put_topic<'a>(name: &'a str, more: impl IntoIterator<Item = (&'a str, &'a str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn missing_features_are_refused_by_name() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    let bare = |code: i32| Command::request(code, Ext::new());
+    for (command, words) in [
+        (put_topic("A", [("attributes", "+cleanup.policy=COMPACTION")]), "COMPACTION is not supported"),
+        (bare(request::UPDATE_AND_CREATE_STATIC_TOPIC), "static topics"),
+        (bare(request::CONTROLLER_GET_METADATA_INFO), "there is no controller"),
+        (bare(request::CONTROLLER_ELECT_MASTER), "raftmq member"),
+        (bare(request::GET_CONTROLLER_CONFIG), "there is no controller"),
+    ] {
+        let refused = client.call(command).await;
+        assert_ne!(refused.code, response::SUCCESS, "{words}");
+        assert!(refused.remark.as_ref().is_some_and(|remark| remark.contains(words)), "{refused:?}");
+    }
+    assert!(f.state.topics.get("A").is_none());
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_without_an_effect_are_refused() {
     let f = Fixture::start().await;
     let mut client = f.client().await;

@@ -308,6 +308,8 @@ fn unknown_code_and_missing_fields_are_refused() {
     let handler = handler();
     let answer = ask(&handler, 9999, &[]);
     assert_eq!((answer.code, answer.remark.as_deref()), (3, Some(" request type 9999 not supported")));
+    let answer = ask(&handler, request::CONTROLLER_GET_METADATA_INFO, &[]);
+    assert!(answer.remark.unwrap().contains("there is no controller"));
     assert_ne!(change_settings(&handler, "listenPort=2"), 0);
     assert_eq!(change_settings(&handler, "enableAllTopicList=false"), 0);
     assert_eq!(ask(&handler, request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER, &[]).code, response::SYSTEM_ERROR);

@@ -119,9 +119,23 @@ pub mod request {
         ADD_BROKER = 902;
         REMOVE_BROKER = 903;
         BROKER_HEARTBEAT = 904;
+        NOTIFY_MIN_BROKER_ID_CHANGE = 905;
+        EXCHANGE_BROKER_HA_INFO = 906;
         GET_BROKER_HA_STATUS = 907;
         RESET_MASTER_FLUSH_OFFSET = 908;
+        CONTROLLER_ALTER_SYNC_STATE_SET = 1001;
+        CONTROLLER_ELECT_MASTER = 1002;
+        CONTROLLER_REGISTER_BROKER = 1003;
+        CONTROLLER_GET_REPLICA_INFO = 1004;
+        CONTROLLER_GET_METADATA_INFO = 1005;
+        CONTROLLER_GET_SYNC_STATE_DATA = 1006;
         GET_BROKER_EPOCH_CACHE = 1007;
+        NOTIFY_BROKER_ROLE_CHANGED = 1008;
+        UPDATE_CONTROLLER_CONFIG = 1009;
+        GET_CONTROLLER_CONFIG = 1010;
+        CLEAN_BROKER_DATA = 1011;
+        CONTROLLER_GET_NEXT_BROKER_ID = 1012;
+        CONTROLLER_APPLY_BROKER_ID = 1013;
         UPDATE_COLD_DATA_FLOW_CTR_CONFIG = 2001;
         REMOVE_COLD_DATA_FLOW_CTR_CONFIG = 2002;
         GET_COLD_DATA_FLOW_CTR_INFO = 2003;
@@ -164,6 +178,18 @@ pub mod request {
     /// Registers with a name server a follower that shares its client address with other members. This is a RaftMQ extension: its
     /// number is far from any that RocketMQ uses, and RocketMQ's name servers refuse it.
     pub const REGISTER_FOLLOWER: i32 = 100_003;
+
+    /// Returns the remark with which a broker or a name server refuses a code that it does not serve.
+    pub fn unsupported_remark(code: i32) -> String {
+        let name = name(code).map(|name| format!(" ({name})")).unwrap_or_default();
+        let reason = match code {
+            CONTROLLER_ALTER_SYNC_STATE_SET..=CONTROLLER_APPLY_BROKER_ID => {
+                ": there is no controller, as each group elects its leader by Raft; use `raftmq member`"
+            }
+            _ => "",
+        };
+        format!(" request type {code} not supported{name}{reason}")
+    }
 }
 
 pub mod response {

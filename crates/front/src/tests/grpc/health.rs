@@ -15,11 +15,20 @@ async fn ask(
     headers: &[(&str, &str)],
     service: &str,
 ) -> http::Response<Incoming> {
+    post(broker, &format!("grpc.health.v1.Health/{method}"), headers, service).await
+}
+
+async fn post(
+    broker: &BrokerServer,
+    path: &str,
+    headers: &[(&str, &str)],
+    service: &str,
+) -> http::Response<Incoming> {
     let stream = World::system().network.connect(&broker.address.to_string()).await.unwrap();
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(Executor, TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
-    let request = http::Request::post(format!("http://node/grpc.health.v1.Health/{method}"));
+    let request = http::Request::post(format!("http://node/{path}"));
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     let len = service.len() as u8;
     let body = bytes::Bytes::from([&[0, 0, 0, 0, len + 2, 0x0a, len], service.as_bytes()].concat());
@@ -54,5 +63,8 @@ async fn other_services_formats_and_encodings_are_refused_as_specified() {
     let compressed = ask(&f.broker, "Check", &[GRPC, ("grpc-encoding", "gzip")], "").await;
     assert_eq!(compressed.headers()["grpc-status"], "12");
     assert_eq!(compressed.headers()["grpc-accept-encoding"], "identity");
+    let admin = post(&f.broker, "apache.rocketmq.v2.Admin/ChangeLogLevel", &[GRPC], "").await;
+    assert_eq!(admin.headers()["grpc-status"], "12");
+    assert!(admin.headers()["grpc-message"].to_str().unwrap().contains("Admin"));
     f.stop().await;
 }
