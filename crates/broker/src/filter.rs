@@ -127,6 +127,11 @@ pub fn is_tag_type(expression_type: Option<&str>) -> bool {
     matches!(expression_type, None | Some("" | "TAG"))
 }
 
+/// Returns the tags of an expression such as `A || B`.
+pub(crate) fn split_tags(expression: &str) -> impl Iterator<Item = &str> {
+    expression.split("||").map(str::trim).filter(|tag| !tag.is_empty())
+}
+
 impl Filter {
     /// Parses an expression. Tags are separated by `||`. An empty expression and `*` match all messages.
     pub fn parse(expression: &str, expression_type: Option<&str>) -> Result<Self, FilterError> {
@@ -144,7 +149,7 @@ impl Filter {
         if expression.is_empty() || expression == SUB_ALL {
             return Ok(Self::All);
         }
-        let tags: Vec<_> = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty()).collect();
+        let tags: Vec<_> = split_tags(expression).collect();
         if tags.is_empty() {
             return Err(FilterError::NoTag(expression.chars().take(64).collect()));
         }

@@ -5,7 +5,7 @@ use raftmq_world::hash::{HashMap, HashSet, hash_of};
 
 use super::data::{Connection, ConsumeSettings, ConsumerData, MessageModel, Subscription};
 use super::members::Members;
-use crate::filter::{Filter, FilterError};
+use crate::filter::{Filter, FilterError, SUB_ALL, is_tag_type, split_tags};
 use crate::limits::SQL_OPERATIONS_PER_GROUP_MAX;
 
 /// A consumer group's filter for one topic.
@@ -183,18 +183,25 @@ impl<C: Connection> ConsumerGroup<C> {
     }
 }
 
-/// Returns a hash of a member's settings and subscriptions. It does not depend on the order or the versions of the
-/// subscriptions.
+/// Returns a hash of a member's message model and subscriptions. It does not depend on the order or the
+/// versions of the subscriptions, nor on the kind of consumer: push and simple consumers can share a group.
 pub(super) fn subscription_fingerprint(data: &ConsumerData) -> u64 {
-    let mut subscriptions: Vec<_> = data
-        .subscriptions
-        .iter()
-        .map(|data| (&data.topic, &data.expression_type, &data.expression))
-        .collect();
+    let mut subscriptions: Vec<_> =
+        data.subscriptions.iter().map(|data| (&data.topic, expression_fingerprint(data))).collect();
     subscriptions.sort_unstable();
-    hash_of((
-        data.consume_settings.model.rocketmq_name(),
-        data.consume_settings.kind.rocketmq_name(),
-        subscriptions,
-    ))
+    hash_of((data.consume_settings.model.rocketmq_name(), subscriptions))
+}
+
+/// Returns a hash that is equal for all spellings of one set of tags.
+fn expression_fingerprint(data: &Subscription) -> u64 {
+    if !is_tag_type(Some(&data.expression_type)) {
+        return hash_of((&data.expression_type, data.expression.trim()));
+    }
+    if data.expression.is_empty() || data.expression == SUB_ALL {
+        return hash_of(SUB_ALL);
+    }
+    let mut tags: Vec<_> = split_tags(&data.expression).collect();
+    tags.sort_unstable();
+    tags.dedup();
+    hash_of(tags)
 }

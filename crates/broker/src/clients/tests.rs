@@ -190,6 +190,18 @@ fn newer_subscriptions_replace_older_ones_and_missing_ones_are_removed() {
 }
 
 #[test]
+fn kind_of_consumer_and_spelling_of_tags_are_no_conflict() {
+    let clients = ClientRegistry::new(&Limits::default());
+    let push = consumer_data("g", &[("t", 1, "*"), ("u", 1, "A||B")]);
+    let mut simple = consumer_data("g", &[("t", 2, ""), ("u", 2, "B || A || B")]);
+    simple.consume_settings.kind = ConsumeType::Actively;
+    simple.subscriptions[1].expression_type.clear();
+    clients.register_consumer(&push, false, &client("a", 1), 0).unwrap();
+    clients.register_consumer(&simple, false, &client("b", 2), 0).unwrap();
+    assert!(clients.subscription_conflicts("g").is_empty());
+}
+
+#[test]
 fn different_subscriptions_are_reported_as_conflicts() {
     let clients = ClientRegistry::new(&Limits::default());
     let named = |id: &str| client(id, id.as_bytes()[0].into());
