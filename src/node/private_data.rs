@@ -13,10 +13,11 @@ use rustix::fs::Mode;
 const SHARED_BITS: u32 = 0o077;
 /// The entries of a data directory that hold clients' data or the names of topics, groups and users.
 /// The directory itself keeps its mode, as it may be a volume of another owner, or have other content.
-const DATA_ENTRIES: [&str; 12] = [
+const DATA_ENTRIES: [&str; 13] = [
     "audit",
     "bases",
     "begin",
+    "children",
     "commitlog",
     "consumequeue",
     "dispatched",

@@ -63,6 +63,26 @@ pub enum StoreError {
     Illegal(String),
 }
 
+/// The reasons for which a message cannot be read now.
+#[derive(Debug, thiserror::Error)]
+pub enum UnreadableReason {
+    /// The message has to be read from the disk, but the caller must not block.
+    #[error("the message is not in memory")]
+    NotInMemory,
+    /// The message or its unit is corrupt.
+    #[error(transparent)]
+    Corrupt(#[from] StoreError),
+}
+
+impl From<UnreadableReason> for StoreError {
+    fn from(reason: UnreadableReason) -> Self {
+        match reason {
+            UnreadableReason::NotInMemory => Self::Illegal(reason.to_string()),
+            UnreadableReason::Corrupt(error) => error,
+        }
+    }
+}
+
 impl StoreError {
     /// Wraps an I/O error with the operation and the file.
     pub fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {

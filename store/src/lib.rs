@@ -37,7 +37,7 @@ mod worker;
 
 pub use dispatch::snapshot::SegmentSnapshot;
 pub use dispatch::snapshots::StateEncoder;
-pub use error::StoreError;
+pub use error::{StoreError, UnreadableReason};
 pub use files::directory::Identity;
 pub use files::mapped_file_queue::{MappedFileQueue, PositionedFile};
 pub use files::open_files::OpenFiles;
@@ -62,6 +62,9 @@ pub use scrub::ScrubThrottle;
 pub use stopped_store::StoppedStore;
 pub use store::{Failure, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Store, StoreOptions};
 pub use views::arrivals::{Arrival, ArrivalListener};
+pub use views::child_queues::{
+    ChildFunctions, ChildQueue, ChildQueues, ChildRemoval, ChildUnit, FIRST_CHILD_ID, NO_PARENT,
+};
 pub use views::consume_queue::{Boundary, ConsumeQueue, DEFAULT_UNITS_PER_FILE, RecordRun, UNIT_SIZE, Unit};
 pub use views::consume_queues::{ConsumeQueues, TOPIC_BYTES_MAX, TagsCodeFunction, check_topic};
 pub use views::index_file::IndexShape;

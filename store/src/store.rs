@@ -43,6 +43,7 @@ use crate::log::recovery::CorruptionPolicy;
 use crate::log::topic_changes;
 use crate::log::watermarks::{EntryId, Tail};
 use crate::scrub::ScrubThrottle;
+use crate::views::child_queues::ChildQueues;
 use crate::views::consume_queues::ConsumeQueues;
 use crate::worker::{Callback, StepHandle, StopMode};
 pub use failures::Failure;
@@ -93,6 +94,7 @@ pub struct Store {
     /// Set to end the two background steps that prepare disk space for the log and verify its checksums.
     stop: Arc<AtomicBool>,
     queues: Arc<ConsumeQueues>,
+    children: Arc<ChildQueues>,
     /// The commands that drop a topic and were not dispatched before the restart, as (physical offset of the command, topic).
     undispatched_drops: Mutex<Vec<(u64, String)>>,
     /// The startup work that remains to be done; `None` once startup has finished.

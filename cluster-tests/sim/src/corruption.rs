@@ -28,7 +28,7 @@ const BLOCK_BYTES: [usize; 2] = [512, 4096];
 /// This many bytes at the start of a file are treated as its header, which is corrupted more often than other parts.
 const FILE_HEADER_BYTES: usize = 64;
 /// The directories of the views.
-const VIEW_DIRS: [&str; 4] = ["consumequeue", "index", "timer", "producer-keys"];
+const VIEW_DIRS: [&str; 5] = ["consumequeue", "index", "timer", "producer-keys", "children"];
 /// The file that records the log position up to which the views were built.
 const DISPATCH_PROGRESS_FILE: &str = "dispatched";
 

@@ -20,6 +20,7 @@ use crate::error::{Error, NotServing};
 use crate::group_cleaner::GroupCleaner;
 use crate::group_clock::GroupClock;
 use crate::limits::{COPY_ROOM_BYTES, Limits, SUBMIT_BATCH_BYTES};
+use crate::lite::{LiteService, SubscriptionChange};
 use crate::locks::QueueLockManager;
 use crate::message_search::MessageSearch;
 use crate::offsets::{CommitOutcome, PendingOffsets};
@@ -31,7 +32,7 @@ use crate::replica::Replica;
 use crate::resets::OffsetResetter;
 use crate::retention::Retention;
 use crate::send::{SendEncoder, SendSettings};
-use crate::state::{State, Views};
+use crate::state::{Eviction, State, Subscriber, Views, is_child};
 use crate::table_usage::TableUsageMonitor;
 use crate::tasks::Task;
 use crate::traffic::Traffic;
@@ -71,6 +72,7 @@ pub struct Broker<C: Connection> {
     pub submit_bytes: usize,
     pub pull_service: Arc<PullService>,
     pub pop_service: Arc<PopService>,
+    pub lite: Arc<LiteService>,
     pub offsets: Arc<PendingOffsets>,
     pub resets: OffsetResetter,
     pub locks: Arc<QueueLockManager>,
@@ -168,6 +170,12 @@ impl<C: Connection> Broker<C> {
             (&limits, entry_bytes),
             env,
         ));
+        let lite = Arc::new(LiteService::new(
+            replica.clone(),
+            dynamic_config.clone(),
+            retries.clone(),
+            pop_service.clone(),
+        ));
         Self {
             config_manager,
             send_encoder,
@@ -222,6 +230,7 @@ impl<C: Connection> Broker<C> {
             replica,
             pull_service,
             pop_service,
+            lite,
             retries,
             offsets,
             locks,
@@ -283,6 +292,28 @@ impl<C: Connection> Broker<C> {
         self.transactions.messages_arrived(arrivals);
     }
 
+    /// Does the same for the messages of lite topics and light queues.
+    pub fn child_messages_arrived(&self, arrivals: &[Arrival]) {
+        self.pop_service.child_messages_arrived(arrivals);
+        let light: Vec<_> = arrivals.iter().filter(|own| !is_child(own.queue_id)).cloned().collect();
+        if !light.is_empty() {
+            self.pull_service.messages_arrived(&light);
+            self.pop_service.messages_arrived(&light);
+        }
+    }
+
+    /// Changes a client's subscriptions to lite topics. Returns those that clients have lost or were denied,
+    /// of which they have to be told.
+    pub async fn subscribe_lite(
+        &self,
+        subscriber: &Subscriber,
+        change: SubscriptionChange,
+        names: &[String],
+    ) -> Result<Vec<Eviction>, Error> {
+        let members_of = |group: &str| self.clients.consumer_ids(group);
+        Box::pin(self.lite.subscribe(subscriber, change, names, &members_of)).await
+    }
+
     /// Returns the background tasks of the broker. The caller runs each of them in a task of its own until the broker
     /// stops.
     pub fn tasks(self: &Arc<Self>) -> Vec<BrokerTask<'static>> {
@@ -298,6 +329,7 @@ impl<C: Connection> Broker<C> {
             broker_task(broker(), |broker| Box::pin(broker.drop_delivered_timers())),
             broker_task(broker(), |broker| Box::pin(broker.retention.run(&broker.transactions))),
             broker_task(broker(), |broker| Box::pin(broker.group_cleaner.run())),
+            broker_task(broker(), |broker| Box::pin(broker.clean_lite_topics())),
             broker_task(broker(), |broker| Box::pin(broker.table_usage.run())),
             broker_task(broker(), |broker| Box::pin(broker.watch_tasks())),
         ]
@@ -318,6 +350,10 @@ impl<C: Connection> Broker<C> {
             tasks.observe(Task::SegmentDeletion, store.min_physical_offset()..expired);
         };
         tasks.run(update).await;
+    }
+
+    async fn clean_lite_topics(&self) {
+        self.lite.run(&self.retention, &|group| self.clients.consumer_ids(group)).await;
     }
 
     async fn serve_pops(&self) {

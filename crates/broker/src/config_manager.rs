@@ -14,9 +14,10 @@ use crate::perm;
 use crate::replica::Replica;
 use crate::retry_queues::{is_for_pops_only, is_retry_queue, queues_for_priorities};
 use crate::state::{
-    AddOutcome, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand, OffsetCommit, Offsets,
-    POP_FEATURE_LEVEL, PRIORITY_FEATURE_LEVEL, PopCommand, Pops, Removal, Removals, RequestMode,
-    RequestModes, SubscriptionGroup, Topic, TopicCommand, Topics, UnusedGroupCommand, UnusedGroups,
+    AddOutcome, CHILDREN_FEATURE_LEVEL, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand,
+    OffsetCommit, Offsets, POP_FEATURE_LEVEL, PRIORITY_FEATURE_LEVEL, PopCommand, Pops, Removal, Removals,
+    RequestMode, RequestModes, SubscriptionGroup, Topic, TopicCommand, Topics, UnusedGroupCommand,
+    UnusedGroups,
 };
 
 /// Topics for retries and dead letters are created until there are this many times `max_topics`, because
@@ -261,6 +262,9 @@ impl ConfigManager {
 
     /// Creates a subscription group or replaces its configuration.
     pub async fn put_group(&self, group: SubscriptionGroup) -> Result<(), Error> {
+        if group.lite().is_some() {
+            self.replica.require_feature_level(CHILDREN_FEATURE_LEVEL, "a group for lite topics").await?;
+        }
         self.reset_inherited_retry_topic(&group.name).await?;
         self.put_entry(&self.replica.state().groups, group, self.limits().groups, LimitReached::Groups).await
     }
@@ -304,6 +308,8 @@ impl ConfigManager {
     pub async fn put_topic(&self, topic: Topic) -> Result<(), Error> {
         if topic.has_priorities() {
             self.replica.require_feature_level(PRIORITY_FEATURE_LEVEL, "a topic with priorities").await?;
+        } else if topic.is_parent() {
+            self.replica.require_feature_level(CHILDREN_FEATURE_LEVEL, "a topic with lite topics").await?;
         }
         self.check_topic(&topic)?;
         let needed = queues_for_priorities(self.replica.state(), &topic.name);

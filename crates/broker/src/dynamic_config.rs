@@ -298,6 +298,10 @@ pub static SETTINGS: &[GroupSetting] = &[
     setting!("max_offsets", "maxConsumerOffsetCount", tables.offsets, COUNT,
         "The largest number of committed offsets, of which each consumer group has one for each of its \
          queues"),
+    setting!("max_children", "maxLmqConsumeQueueNum", tables.children, COUNT,
+        "The largest number of lite topics and light queues together"),
+    setting!("max_lite_subscriptions", "maxLiteSubscriptionCount", tables.lite_subscriptions, COUNT,
+        "The largest number of subscriptions to lite topics, of all clients together"),
     setting!("unused_group_hours", "unusedGroupReservedTime", unused_group_retention, HOURS,
         "The time after which an unused consumer group is deleted, if its offsets precede all kept \
          messages; 0 for never"),

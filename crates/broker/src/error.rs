@@ -1,7 +1,9 @@
 //! Errors of broker operations.
 
+use raftmq_message::child::LITE_NAME_RULE;
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, NameError};
 use raftmq_raft::{ChangeError, ProposeError};
+use raftmq_store::UnreadableReason;
 
 use crate::filter::FilterError;
 
@@ -54,6 +56,10 @@ pub enum LimitReached {
     /// Too many committed offsets. There is one for each queue of each consumer group.
     #[error("there are {0} consumer offsets, as many as maxConsumerOffsetCount allows")]
     Offsets(usize),
+    #[error(
+        "there are {0} offsets in lite topics, as many as allowed: delete groups, or let children expire"
+    )]
+    ChildOffsets(usize),
     /// Too many consumer offsets are waiting to be proposed to the log.
     #[error("{0} consumer offsets wait to be committed, as many as allowed")]
     PendingOffsets(usize),
@@ -107,6 +113,41 @@ pub enum LimitReached {
     Disk(String),
 }
 
+/// The reasons for which a request about lite topics or light queues is refused. It has changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChildError {
+    #[error("{LITE_NAME_RULE}")]
+    IllegalName,
+    #[error("the group {0} consumes no lite topics: set its attribute lite.bind.topic to their parent")]
+    Unbound(String),
+    #[error("the group {0} has the attribute lite.bind.topic: use a lite consumer, or another group")]
+    Bound(String),
+    #[error("the group {group} is bound to the topic {parent}: use that topic, or another group")]
+    OtherParent { group: String, parent: String },
+    #[error("the topic {0} has no lite topics: set its attribute message.type to LITE")]
+    NoParent(String),
+    #[error(
+        "the group {0} has the attribute lite.sub.wildcard, so it gets all lite topics without subscribing"
+    )]
+    Wildcard(String),
+    #[error(
+        "max_children (maxLmqConsumeQueueNum) allows {0} lite topics and light queues: raise it, set \
+         lite.topic.expiration, or delete light queues"
+    )]
+    TooManyChildren(usize),
+    #[error(
+        "the names of all lite topics and light queues may have {0} bytes: set lite.topic.expiration, or \
+         delete light queues"
+    )]
+    NameBytes(usize),
+    #[error(
+        "a client may subscribe to {0} lite topics: unsubscribe, or raise the group's lite.sub.client.quota"
+    )]
+    ClientQuota(usize),
+    #[error("max_lite_subscriptions allows {0} subscriptions of all clients: unsubscribe, or raise it")]
+    TooManySubscriptions(usize),
+}
+
 /// The reasons for which a broker operation fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -138,6 +179,8 @@ pub enum Error {
     },
     #[error(transparent)]
     LimitReached(#[from] LimitReached),
+    #[error(transparent)]
+    Child(#[from] ChildError),
     #[error("topic[{0}] not exist, apply first please!")]
     NoTopic(String),
     /// The topic was deleted after the send was accepted. The message was not stored.
@@ -277,6 +320,12 @@ pub enum Error {
     /// Reading from the store failed.
     #[error("{0}")]
     Store(String),
+}
+
+impl From<UnreadableReason> for Error {
+    fn from(reason: UnreadableReason) -> Self {
+        NotServing::Corrupt(reason.to_string()).into()
+    }
 }
 
 impl From<ChangeError> for Error {

@@ -23,6 +23,7 @@
 //! | [`delay`] | delivery of delayed messages |
 //! | [`transactions`] | half messages, and their commit or rollback |
 //! | `term_entry` | log entries that must be appended in the Raft term in which they were prepared |
+//! | [`lite`] | subscriptions, offsets and expiry of lite topics |
 //! | [`retention`] | deletion of expired messages |
 //! | `parcel`, [`whole_queue`] | the layout of carried messages, and reads that find them |
 //! | [`waiting_timers`], [`waiting_room`] | timer messages by due time; limits on messages that wait |
@@ -57,6 +58,7 @@ mod group_cleaner;
 mod group_clock;
 pub mod lag;
 pub mod limits;
+pub mod lite;
 pub mod locks;
 pub mod message_search;
 pub mod names;
@@ -92,6 +94,6 @@ pub mod waiting_timers;
 pub mod whole_queue;
 
 pub use broker::{Broker, BrokerSettings, BrokerTask};
-pub use error::{Error, LimitReached, NotServing};
+pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;
 pub use replica::{ReadRole, Replica};

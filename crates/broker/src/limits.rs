@@ -77,12 +77,21 @@ pub struct TableLimits {
     /// The largest number of consumer offsets: one for each queue of each group. Above this limit the broker answers a
     /// group's first commit for a queue with "busy".
     pub offsets: usize,
+    /// The largest number of lite topics and light queues together.
+    pub children: usize,
+    pub lite_subscriptions: usize,
 }
 
 impl Default for TableLimits {
     /// The topic limit is higher than the group limit, because each group has a retry topic.
     fn default() -> Self {
-        Self { topics: 50_000, groups: 40_000, offsets: 1_000_000 }
+        Self {
+            topics: 50_000,
+            groups: 40_000,
+            offsets: 1_000_000,
+            children: 2_000_000,
+            lite_subscriptions: 1_000_000,
+        }
     }
 }
 
@@ -137,6 +146,13 @@ pub const RECEIVES_PER_LINE_MAX: usize = 16 * 1024;
 pub const IN_FLIGHT_MESSAGES_MAX: usize = 4_000_000;
 /// A queue yields no more messages to a group that has this many of them in flight, so one group hardly reaches the limit of all.
 pub const IN_FLIGHT_PER_QUEUE_MAX: usize = 100_000;
+/// These two keep a segment's snapshot small enough for another member to receive it.
+pub const CHILD_NAME_BYTES_MAX: usize = 256 << 20;
+pub const CHILD_OFFSETS_MAX: usize = 16_000_000;
+/// A message enters at most this many light queues.
+pub const LIGHT_QUEUES_PER_MESSAGE_MAX: usize = 1024;
+/// One command names at most this many lite topics. With the longest names it fits the smallest segment.
+pub const CHILDREN_PER_COMMAND_MAX: usize = 512;
 /// One command acknowledges at most this many messages.
 pub const RECEIPTS_PER_COMMAND_MAX: usize = 1024;
 /// The command that ends a lease has at most this many bytes, with the names of a group and a retry topic.

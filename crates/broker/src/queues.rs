@@ -11,6 +11,7 @@ use crate::offsets::NewGroupQueue;
 use crate::replica::Replica;
 use crate::retry_queues::is_retry_queue;
 use crate::state::OffsetCommit;
+use crate::whole_queue::WholeQueue;
 
 /// Looks up queues, offsets and records in this member's store.
 pub struct QueueLookup {
@@ -39,8 +40,8 @@ impl QueueLookup {
     /// Returns the offset of a queue's first message and the offset after its last. Both are 0 if the queue never had a
     /// message.
     pub fn offset_bounds(&self, topic: &str, queue_id: u32) -> (u64, u64) {
-        let queue = self.store().queue(topic, queue_id);
-        queue.map_or((0, 0), |queue| (queue.min_offset(), queue.max_offset()))
+        let offsets = WholeQueue::new(&self.replica, topic, queue_id).unexpired();
+        (offsets.start, offsets.end)
     }
 
     /// Returns the store time of the message at an offset, in ms since the epoch.

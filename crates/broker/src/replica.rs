@@ -197,6 +197,10 @@ impl Replica {
         if self.group.feature_level() < level {
             Box::pin(self.group.wait_for_first_feature_level()).await;
         }
+        self.check_feature_level(level, feature)
+    }
+
+    pub(crate) fn check_feature_level(&self, level: FeatureLevel, feature: &str) -> Result<(), Error> {
         if self.group.feature_level() >= level {
             return Ok(());
         }

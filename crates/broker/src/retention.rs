@@ -424,7 +424,7 @@ impl Retention {
     }
 
     /// Logs messages that expired unconsumed, and adds them to the counts.
-    fn add_losses(&self, losses: Vec<UnconsumedLoss>) {
+    pub(crate) fn add_losses(&self, losses: Vec<UnconsumedLoss>) {
         let mut status = self.status.lock();
         for UnconsumedLoss { group, topic, messages } in losses {
             tracing::warn!(

@@ -7,12 +7,12 @@ use std::ops::Range;
 
 use raftmq_message::RecordView;
 use raftmq_message::topic::{PARCEL_TOPIC, WAITING_TOPICS};
-use raftmq_store::{LogSlice, Store, StoreError};
+use raftmq_store::{ChildQueue, LogSlice, Store, StoreError};
 
 pub use crate::parcel::Place;
 use crate::parcel::{self, PARCEL_MESSAGES_MAX};
 use crate::replica::Replica;
-use crate::state::{Carried, Parcel, State};
+use crate::state::{Carried, Parcel, State, is_child};
 
 #[derive(Clone, Copy)]
 pub struct WholeQueue<'a> {
@@ -31,10 +31,26 @@ impl<'a> WholeQueue<'a> {
         Self { store, carried: &state.carried, topic, queue_id }
     }
 
-    /// Returns the offsets of the messages that have not expired.
+    /// Returns the offsets of the messages that have not expired. In a child, the first ones may have.
     pub(crate) fn unexpired(&self) -> Range<u64> {
         let queue = self.store.queue(self.topic, self.queue_id);
-        queue.map_or(0..0, |queue| queue.min_offset()..queue.max_offset())
+        let of_child = || self.child().map_or(0..0, |child| child.offsets());
+        queue.map_or_else(of_child, |queue| queue.min_offset()..queue.max_offset())
+    }
+
+    fn child(&self) -> Option<ChildQueue<'a>> {
+        self.store.children().get(self.topic, self.queue_id)
+    }
+
+    /// Returns true if the message at an offset is known to have expired, or to be deleted.
+    pub(crate) fn has_lost(&self, offset: u64) -> bool {
+        match self.child() {
+            Some(child) if is_child(self.queue_id) => {
+                child.unexpired_from(offset, true).is_ok_and(|own| own != offset)
+            }
+            Some(_) => matches!(self.unexpired_message(offset), Ok(None)),
+            None => self.store.queue(self.topic, self.queue_id).is_none_or(|own| offset < own.min_offset()),
+        }
     }
 
     /// Returns up to `max` consecutive places; `None` if the offset `from` has expired.
@@ -47,6 +63,13 @@ impl<'a> WholeQueue<'a> {
 
     /// Returns the record at a queue offset; `None` if it has expired or does not exist.
     pub(crate) fn unexpired_message(&self, offset: u64) -> Result<Option<LogSlice>, StoreError> {
+        if let Some(child) = self.child() {
+            let Some(unit) = child.units(offset..offset + 1, true)?.pop() else { return Ok(None) };
+            let slice = self.store.indexed_record(unit.physical_offset)?;
+            let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
+            let is_kept = record.map_or(Ok(false), |record| self.store.is_in_queue(&record))?;
+            return Ok(slice.filter(|_| is_kept));
+        }
         let place = self.unexpired_places(offset, 1)?.and_then(|mut places| places.pop());
         let Some(place) = place else { return Ok(None) };
         self.store.read_message(self.topic, self.queue_id, offset, place.physical_offset)

@@ -18,6 +18,7 @@ use raftmq_message::kv::KvChange;
 use raftmq_raft::Group;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::{MessageRequestMode, TopicConfig};
+use raftmq_store::{Arrival, ArrivalListener};
 use raftmq_world::{Acceptor, Stream};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -30,6 +31,7 @@ use crate::group::stats::BrokerStats;
 use crate::group::users::{self, UserChangeError};
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
+use crate::network::client_connection::ClientConnection;
 use crate::network::grpc_connection::ConnectionState;
 use crate::network::in_flight::wait_until;
 use crate::remoting::handlers::admin;
@@ -89,15 +91,13 @@ pub fn start(
     }
     acceptors.push(acceptor(listener));
     let context = Arc::new(GroupContext::new(config, group, state, views, process));
-    context.replica.store().set_arrival_listener(Box::new({
+    let listener = |tell: fn(&Broker<ClientConnection>, &[Arrival])| -> ArrivalListener {
         // The store outlives the broker, so its callback holds only a weak reference to the broker.
         let broker = Arc::downgrade(&context.broker);
-        move |arrivals| {
-            if let Some(broker) = broker.upgrade() {
-                broker.messages_arrived(arrivals);
-            }
-        }
-    }));
+        Box::new(move |arrivals| broker.upgrade().iter().for_each(|broker| tell(broker, arrivals)))
+    };
+    context.replica.store().set_arrival_listener(listener(Broker::messages_arrived));
+    context.replica.store().children().set_arrival_listener(listener(Broker::child_messages_arrived));
     context.replica.group().set_stream_handler(Box::new({
         let context = Arc::downgrade(&context);
         move |member, stream| match context.upgrade() {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
-use raftmq_broker::{Error, LimitReached, NotServing};
+use raftmq_broker::{ChildError, Error, LimitReached, NotServing};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::encode::{encode_command, write_response};
 use raftmq_remoting::fastjson::{self, BodyError};
@@ -232,7 +232,14 @@ impl From<Error> for Refusal {
             Error::NoGroup(_) | Error::InvalidGroup(_) => {
                 Self::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark)
             }
+            Error::Child(ChildError::TooManyChildren(_) | ChildError::NameBytes(_)) => {
+                Self::new(response::LMQ_QUOTA_EXCEEDED, remark).because(RefusalReason::Busy)
+            }
+            Error::Child(ChildError::ClientQuota(_) | ChildError::TooManySubscriptions(_)) => {
+                Self::new(response::LITE_SUBSCRIPTION_QUOTA_EXCEEDED, remark).because(RefusalReason::Busy)
+            }
             Error::Setting { .. }
+            | Error::Child(_)
             | Error::NoQueue { .. }
             | Error::TopicTooLong(_)
             | Error::NoReadQueue { .. }

@@ -30,8 +30,8 @@ use crate::state::member_identity::MemberIdentity;
 use crate::state::state_machine::{AppliedState, RaftCore, reset_checkpoint};
 use crate::types::{entry_id, log_id};
 
-/// A larger snapshot is refused. This size suffices for more than a million queues.
-const SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
+/// A larger snapshot is refused. This size suffices for millions of queues, children and offsets.
+const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
 /// A member that has received a snapshot may take this long to restart with it. The leader purges nothing meanwhile,
 /// because the snapshot would otherwise be outdated again.

@@ -80,11 +80,7 @@ impl Checkpoint {
     /// Builds a checkpoint from the values that `number` looks up by key. `self` only supplies the names of the counters. Returns
     /// `None` if a value is missing.
     fn with_numbers(&self, number: impl Fn(&str) -> Option<u64>) -> Option<Self> {
-        let counters_of = |names: &ViewCounters| {
-            let numbers = names.iter().map(|(name, _)| Some((name, number(name)?)));
-            numbers.collect::<Option<Vec<_>>>().map(ViewCounters::new)
-        };
-        let counters = self.counters.iter().map(counters_of).collect::<Option<_>>()?;
+        let counters = self.counters.iter().map(|names| names.read(&number)).collect::<Option<_>>()?;
         Some(Self { end: parse_log_end(number)?, counters, entry_hints: EntryPositionHints::empty() })
     }
 

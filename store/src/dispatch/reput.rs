@@ -222,6 +222,9 @@ impl Reput {
             };
             self.schedule_snapshot(&frame, before, end)?;
             self.change_topics(&frame, before, end)?;
+            if !frame.command().is_empty() {
+                self.views.iter().for_each(|view| view.put_command(frame.command()));
+            }
             if frame.header.kind == FrameKind::Messages {
                 let records_at = frame.header.physical_offset + frame.header.records_at() as u64;
                 end.last_ms = self.dispatch_records(frame.records(), records_at)?.unwrap_or(end.last_ms);
@@ -242,8 +245,7 @@ impl Reput {
             self.publish(end)?;
         }
         let tail = Tail { chain: frame.header.chain, end: start, ..end.tail };
-        self.snapshots.create_snapshot(LogEnd { tail, ..end });
-        Ok(())
+        self.snapshots.create_snapshot(LogEnd { tail, ..end }, &self.views)
     }
 
     /// Applies the topic changes in the frame's command, if any. Deleted topics are removed from all views, after the preceding
@@ -261,7 +263,8 @@ impl Reput {
         }
         for topic in &dropped {
             let at = frame.header.physical_offset;
-            self.views.iter().try_for_each(|view| view.drop_topic(topic, at))?;
+            // The ConsumeQueues come last, as they end the hiding of the topic.
+            self.views.iter().rev().try_for_each(|view| view.drop_topic(topic, at))?;
         }
         self.log.with_queue_offsets(|offsets| offsets.commit_topic_changes(frame.header.end()));
         Ok(())

@@ -8,7 +8,7 @@
 //! | at | size | field (little-endian) |
 //! |---|---|---|
 //! | 0 | 4 | CRC-32C of the bytes that follow |
-//! | 4 | 4 | version, 1 |
+//! | 4 | 4 | version: 2 if there are children, or else 1 |
 //! | 8 | 8 | physical offset of the segment |
 //! | 16 | 16 | term and index of the last entry before it |
 //! | 32 | 8 | physical offset of that entry's frame |
@@ -16,6 +16,7 @@
 //! | 48 | 8 | store timestamp of the last message before it in ms |
 //! | 56 | 8 | number of queues |
 //! | 64 | | for each: length of the topic's name (2), the name, queue id (4), offset of the next message (8) |
+//! | | | only in version 2: length of the children (8), and the children |
 //! | | | the applied state of the layers above the store, up to the end of the file |
 
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use crate::log::watermarks::{EntryId, LogEnd, Tail};
 use crate::views::consume_queues::check_topic;
 
 const VERSION: u32 = 1;
+const VERSION_WITH_CHILDREN: u32 = 2;
 /// The length of all fields before the list of queues.
 const HEADER_BYTES: usize = 64;
 
@@ -38,6 +40,8 @@ pub struct SegmentSnapshot {
     pub(crate) log_end: LogEnd,
     /// Topic, queue id and next queue offset of every queue that has had a message.
     pub(crate) queues: Vec<(Arc<str>, u32, u64)>,
+    /// The [snapshot](crate::View::snapshot) of the children.
+    pub(crate) children: Bytes,
     /// The applied state of the layers above the store, as of the last entry before the segment.
     pub(crate) state: Bytes,
 }
@@ -63,7 +67,7 @@ impl SegmentSnapshot {
         let LogEnd { tail, last_ms } = self.log_end;
         let last = self.last_entry();
         let mut out = vec![0; 4];
-        out.put_u32_le(VERSION);
+        out.put_u32_le(if self.children.is_empty() { VERSION } else { VERSION_WITH_CHILDREN });
         for number in [tail.end, last.term, last.index, tail.at, tail.chain.into()] {
             out.put_u64_le(number);
         }
@@ -74,6 +78,10 @@ impl SegmentSnapshot {
             out.put_slice(topic.as_bytes());
             out.put_u32_le(*queue_id);
             out.put_u64_le(*next);
+        }
+        if !self.children.is_empty() {
+            out.put_u64_le(self.children.len() as u64);
+            out.put_slice(&self.children);
         }
         out.put_slice(&self.state);
         let checksum = crc32c::crc32c(&out[4..]);
@@ -94,8 +102,9 @@ impl SegmentSnapshot {
             return Err(wrong("its checksum is wrong"));
         }
         let version = bytes.get_u32_le();
-        if version != VERSION {
-            return Err(wrong(&format!("it has layout {version}, this release reads layout {VERSION}")));
+        if !(VERSION..=VERSION_WITH_CHILDREN).contains(&version) {
+            let newest = VERSION_WITH_CHILDREN;
+            return Err(wrong(&format!("it has layout {version}, this release reads up to layout {newest}")));
         }
         let [end, term, index, at] = std::array::from_fn(|_| bytes.get_u64_le());
         let chain =
@@ -108,8 +117,11 @@ impl SegmentSnapshot {
         for _ in 0..count {
             queues.push(decode_queue(&mut bytes).ok_or_else(|| wrong("its queues cannot be read"))?);
         }
+        let len = if version == VERSION { Some(0) } else { bytes.try_get_u64_le().ok() };
+        let len = len.filter(|len| *len <= bytes.len() as u64);
+        let children = bytes.split_to(len.ok_or_else(|| wrong("its children are cut short"))? as usize);
         let tail = Tail { last: Some(EntryId { term, index }), at, chain, end };
-        Ok(Self { log_end: LogEnd { tail, last_ms }, queues, state: bytes })
+        Ok(Self { log_end: LogEnd { tail, last_ms }, queues, children, state: bytes })
     }
 }
 
@@ -133,6 +145,7 @@ mod tests {
         let snapshot = SegmentSnapshot {
             log_end: LogEnd { tail, last_ms: 1234 },
             queues,
+            children: Bytes::new(),
             state: Bytes::from_static(b"state"),
         };
         let bytes = snapshot.encode();
@@ -152,7 +165,10 @@ mod tests {
             bytes[..4].copy_from_slice(&checksum.to_le_bytes());
             SegmentSnapshot::decode(bytes.into()).unwrap_err().to_string()
         };
-        assert!(decode_error(&|bytes| bytes[4] = 2).contains("layout 2"));
+        let parent = SegmentSnapshot { children: Bytes::from_static(b"children"), ..snapshot };
+        assert_eq!(SegmentSnapshot::decode(parent.encode()).unwrap(), parent);
+        assert!(decode_error(&|bytes| bytes[4] = 2).contains("children"));
+        assert!(decode_error(&|bytes| bytes[4] = 3).contains("layout 3"));
         assert!(decode_error(&|bytes| bytes[56..64].fill(0x7f)).contains("queues"));
         assert!(decode_error(&|bytes| bytes[66] = b'/').contains("queues"));
         assert!(decode_error(&|bytes| bytes[8..16].fill(0)).contains("before a segment at 0"));

@@ -19,6 +19,7 @@ use crate::files::mapped_file_queue::{offset_name, parse_offset};
 use crate::files::space_need::{DISK_BLOCK_BYTES, SpaceNeed};
 use crate::log::watermarks::LogEnd;
 use crate::views::consume_queues::ConsumeQueues;
+use crate::views::view::View;
 
 /// The name of the snapshots' directory in the data directory.
 pub(crate) const DIRECTORY: &str = "bases";
@@ -214,18 +215,21 @@ impl SegmentSnapshots {
 
     /// Creates the snapshot of the segment that begins at `end`, if a state encoder was registered for it. All earlier messages
     /// must already be readable in the views.
-    pub(crate) fn create_snapshot(&self, end: LogEnd) {
+    pub(crate) fn create_snapshot(&self, end: LogEnd, views: &[Arc<dyn View>]) -> Result<(), StoreError> {
         let mut locked = self.state.lock();
         let behind = locked.state_encoders.split_off(&(end.tail.end + 1));
         let before = std::mem::replace(&mut locked.state_encoders, behind);
         let Some((_, state)) = before.into_iter().next_back().filter(|(start, _)| *start == end.tail.end)
         else {
-            return;
+            return Ok(());
         };
+        drop(locked);
         let queues = self.queues.max_offsets().filter(|(_, _, next)| *next > 0).collect();
-        locked
-            .pending
-            .push((SegmentSnapshot { log_end: end, queues, state: Vec::new().into() }, Some(state)));
+        let parts = views.iter().map(|view| view.snapshot()).collect::<Result<Vec<_>, _>>()?;
+        let children = parts.into_iter().find(|part| !part.is_empty()).unwrap_or_default().into();
+        let snapshot = SegmentSnapshot { log_end: end, queues, children, state: Vec::new().into() };
+        self.state.lock().pending.push((snapshot, Some(state)));
+        Ok(())
     }
 
     /// Writes the snapshots that were created since the last checkpoint.

@@ -10,6 +10,7 @@ use crate::error::StoreError;
 use crate::log::queue_offsets::NO_QUEUE_OFFSET;
 use crate::log::segment::LogSlice;
 use crate::views::arrivals::ArrivalListener;
+use crate::views::child_queues::ChildQueues;
 use crate::views::consume_queue::{ConsumeQueue, RecordRun};
 
 /// This many bytes are loaded into the page cache before a record is parsed. They cover its header, and all of a small record.
@@ -19,6 +20,10 @@ impl Store {
     /// Returns a queue; `None` if no message was ever dispatched to it.
     pub fn queue(&self, topic: &str, queue_id: u32) -> Option<Arc<ConsumeQueue>> {
         self.queues.get(topic, queue_id)
+    }
+
+    pub fn children(&self) -> &ChildQueues {
+        &self.children
     }
 
     /// Returns the record that a ConsumeQueue unit points to; `None` if the log does not reach that far.

@@ -52,7 +52,7 @@ impl Store {
             CorruptionPolicy::Repair if is_truncation_scheduled => CorruptionPolicy::RepairCommitted,
             other => other,
         };
-        let ViewSet { queues, views, topic_changes } = view_set;
+        let ViewSet { queues, children, views, topic_changes } = view_set;
         let view_dirs: Vec<_> = views.iter().map(|view| view.dir().to_owned()).collect();
         restore::restore_if_scheduled(&*disk, &dir, &log_dir, &view_dirs)?;
         let (mut watermarks_file, mut watermarks) = open_watermarks(&*disk, &dir, &log_dir)?;
@@ -95,6 +95,7 @@ impl Store {
         let (needs_rebuild, reported_to) = (needs_view_rebuild.clone(), failures.clone());
         let on_unrecoverable =
             move |error: &StoreError| schedule_view_rebuild(&needs_rebuild, &reported_to, error);
+        children.on_corruption.get_or_init(|| Box::new(on_unrecoverable.clone()));
         queues.set_repair_log(Box::new(UnitRebuilder::new(
             log.clone(),
             &snapshots,
@@ -108,6 +109,7 @@ impl Store {
         snapshots.record_checkpoint(dispatched.tail.end);
         if dispatched == before {
             queues.restore_offsets(snapshot.as_ref().map_or(&[], |snapshot| &snapshot.queues))?;
+            children.restore(snapshot.as_ref().map_or(&[], |snapshot| &snapshot.children))?;
         }
         let pending_start = PendingStart { dispatched: dispatched.tail.end, committed: watermarks.committed };
         let reput = Arc::new(Reput::new(log.clone(), snapshots.clone(), views.clone(), dispatched));
@@ -150,6 +152,7 @@ impl Store {
             scrub: Arc::default(),
             stop,
             queues,
+            children,
             undispatched_drops: Mutex::default(),
             pending_start: Mutex::new(Some(pending_start)),
             dir,

@@ -240,10 +240,16 @@ impl ConsumeQueues {
 
     /// Returns a queue; `None` if it does not exist or is hidden.
     pub fn get(&self, topic: &str, queue_id: u32) -> Option<Arc<ConsumeQueue>> {
+        if self.is_hidden(topic) { None } else { self.find(topic, queue_id) }
+    }
+
+    pub(crate) fn is_hidden(&self, topic: &str) -> bool {
         // Acquire ordering: a thread that knows of the drop also sees that the topic is hidden.
-        let is_hidden =
-            self.hidden_count.load(Ordering::Acquire) > 0 && self.hidden_topics.read().contains_key(topic);
-        if is_hidden { None } else { self.find(topic, queue_id) }
+        self.hidden_count.load(Ordering::Acquire) > 0 && self.hidden_topics.read().contains_key(topic)
+    }
+
+    pub(crate) fn files(&self) -> &Arc<OpenFiles> {
+        &self.files
     }
 
     /// Returns a queue even if its topic is hidden.
@@ -337,6 +343,10 @@ impl ConsumeQueues {
     /// The physical offset below which all messages have expired.
     pub fn expired_end(&self) -> u64 {
         self.expired.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn expired_end_of(&self, topic: &str) -> u64 {
+        self.expired_by_topic.read().get(topic).copied().unwrap_or(0).max(self.expired_end())
     }
 
     /// Marks the messages of one topic below a physical offset as expired.

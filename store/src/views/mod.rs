@@ -11,10 +11,12 @@
 //! | `unit_rebuilder` | rebuilds corrupt units of queues from the log |
 //! | `index_file`, `index_files` | positions of messages by key: one file; all files |
 //! | `timer_index` | messages that are delivered at a set time, by that time |
+//! | `child_queues` | further queues over the same messages, which share their files |
 //! | `lookup` | search for a message in the log itself, if a view is corrupt |
 //! | `queued_record` | the message at a position that a client names |
 
 pub(crate) mod arrivals;
+pub(crate) mod child_queues;
 pub(crate) mod consume_queue;
 pub(crate) mod consume_queues;
 pub(crate) mod dropped_topics;

@@ -36,6 +36,14 @@ pub trait View: fmt::Debug + Send + Sync {
     /// latest.
     fn put(&self, committed: &CommittedRecord<'_>) -> Result<(), StoreError>;
 
+    /// Takes the command of an entry, before the entry's records.
+    fn put_command(&self, _command: &[u8]) {}
+
+    /// Returns the state from which a log without the published records has to go on. Only one view has any.
+    fn snapshot(&self) -> Result<Vec<u8>, StoreError> {
+        Ok(Vec::new())
+    }
+
     /// Makes all records added with [`put`](Self::put) readable.
     fn publish(&self) -> Result<(), StoreError> {
         Ok(())
@@ -200,17 +208,33 @@ fn bit_of(byte: u8) -> u64 {
 
 /// Numbers that describe the content of a view. Their names are unique among all views.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ViewCounters(Vec<(&'static str, u64)>);
+pub struct ViewCounters {
+    numbers: Vec<(&'static str, u64)>,
+    is_optional: bool,
+}
 
 impl ViewCounters {
     /// Each number has a name, under which the checkpoint records it.
     pub fn new(numbers: impl IntoIterator<Item = (&'static str, u64)>) -> Self {
-        Self(numbers.into_iter().collect())
+        Self { numbers: numbers.into_iter().collect(), is_optional: false }
+    }
+
+    /// These numbers are 0 in a checkpoint that lacks them. That spares a rebuild for a view of records
+    /// which earlier releases cannot have stored.
+    pub(crate) fn optional(numbers: impl IntoIterator<Item = (&'static str, u64)>) -> Self {
+        Self { is_optional: true, ..Self::new(numbers) }
+    }
+
+    /// Returns the same counters with the values of a checkpoint; `None` if it lacks one.
+    pub(crate) fn read(&self, number: impl Fn(&str) -> Option<u64>) -> Option<Self> {
+        let missing = self.is_optional.then_some(0);
+        let numbers = self.iter().map(|(name, _)| Some((name, number(name).or(missing)?)));
+        Some(Self { numbers: numbers.collect::<Option<_>>()?, ..*self })
     }
 
     /// Returns the counters of an empty view: the same names with zeros.
     pub(crate) fn zeros(&self) -> Self {
-        Self::new(self.iter().map(|(name, _)| (name, 0)))
+        Self { numbers: self.iter().map(|(name, _)| (name, 0)).collect(), ..*self }
     }
 
     /// Returns the number with this name; 0 if there is none.
@@ -220,7 +244,7 @@ impl ViewCounters {
 
     /// Returns the name and value of each counter.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        self.0.iter().copied()
+        self.numbers.iter().copied()
     }
 }
 

@@ -21,6 +21,7 @@ const REASONS: &[(&str, &str)] = &[
     ("expiry_paused", "the model requires that messages expire"),
     ("busy_after_ms", "it needs concurrent sends to a slow disk"),
     ("store_replies trace", "they concern only system topics"),
+    ("rocketmq_limits", "it only refuses calls and shortens pulls, which the front's tests cover"),
     ("queue.type cleanup.policy reserve.time", "the broker accepts only the default"),
     ("topicName groupName attributes", "they hold names, and the attributes that have rows of their own"),
     ("topicFilterType topicSysFlag groupSysFlag", "the broker only stores them for clients"),

@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `backlog` | the topics of a group, and its unconsumed messages in one queue |
+//! | `children` | the same for lite topics |
 //! | `fate` | the state of one message for one group |
 //! | `retries` | opens retry queues, and copies messages between them |
 //! | `routing` | the leader's task that moves retries to where their group reads |
@@ -12,6 +13,7 @@
 
 mod adoption;
 mod backlog;
+mod children;
 mod ending;
 mod fate;
 mod retries;
@@ -19,5 +21,6 @@ mod routing;
 
 pub use backlog::Backlog;
 pub(crate) use backlog::{for_each_topic, topics_of};
+pub use children::{ChildBacklog, LiteLag, child_backlogs, is_owed};
 pub use fate::{Fate, fate_of};
 pub use retries::Retries;

@@ -116,12 +116,12 @@ impl Retries {
         Ok(())
     }
 
-    pub(super) async fn on_thread<T: Send + 'static>(
+    pub(crate) async fn on_thread<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let own = self.clone();
-        let failed = || Error::Store("the thread that reads retries has failed".to_owned());
+        let failed = || Error::Store("the thread that reads messages has failed".to_owned());
         self.threads.run(move || work(&own)).await.ok_or_else(failed)?
     }
 

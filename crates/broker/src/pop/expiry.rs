@@ -4,7 +4,6 @@
 //! appended between two rounds, so no acknowledgement can come between the check of a lease and its end.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
@@ -124,7 +123,7 @@ impl<'a> Expiry<'a> {
                 .await
                 .unwrap_or_default();
             self.schedule.scan_by(scan.next_ms.unwrap_or(i64::MAX));
-            self.rounds.inbox.wake(|| scan.unblocked.into_iter().map(Arc::from).collect());
+            self.rounds.inbox.unblock(scan.unblocked);
             // The next scan finds the proofs again that cannot be stored now.
             join_all(scan.proven.iter().map(|group| self.store_proofs(group))).await;
             self.release_absent_owners(scan.owners).await;
@@ -316,13 +315,15 @@ impl<'a> Expiry<'a> {
     async fn append(&mut self, ready: Vec<(Ended, Option<MessageCopy>)>) -> Option<usize> {
         let replica = &self.rounds.sources.replica;
         let _alone = self.rounds.retries.turn.lock().await;
-        let (mut entry, mut commands, mut topics) = (TermEntry::default(), Vec::new(), BTreeSet::new());
+        let mut entry = TermEntry::default();
+        let mut commands = Vec::new();
+        let mut queues = Vec::new();
         for (ended, copy) in ready {
             if self.is_unchanged(&ended) {
                 let Ended { queue, offset, .. } = ended;
                 entry.count += u32::from(copy.is_some());
                 entry.records.extend_from_slice(copy.as_ref().map_or(&[], |copy| &copy.record));
-                topics.insert(queue.topic.clone());
+                queues.push(queue.clone());
                 commands.push(PopCommand::Expire { queue, offset });
             }
         }
@@ -338,7 +339,7 @@ impl<'a> Expiry<'a> {
         match outcome {
             TermEntryOutcome::Done => {
                 // An orderly queue goes on with its next message, and there may be more to end.
-                self.rounds.inbox.wake(|| topics.into_iter().map(Arc::from).collect());
+                self.rounds.inbox.unblock(queues);
                 self.schedule.scan_by(0);
                 return Some(count);
             }
@@ -361,6 +362,10 @@ fn copy_limit(replica: &Replica) -> Option<u64> {
 
 /// Returns true if a message is known to be at or after a physical offset. May block on the disk.
 fn is_stored_from(replica: &Replica, ended: &Ended, physical_offset: u64) -> bool {
+    if let Some(child) = replica.store().children().get(&ended.queue.topic, ended.queue.queue_id) {
+        let first = child.offset_from(ended.offset, physical_offset, true);
+        return ended.terms.is_some() && first.is_ok_and(|first| first == ended.offset);
+    }
     let queue = replica.store().queue(&ended.queue.topic, ended.queue.queue_id);
     let unit = queue.and_then(|queue| queue.get(ended.offset));
     unit.is_some_and(|unit| unit.physical_offset >= physical_offset)

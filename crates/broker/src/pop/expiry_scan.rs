@@ -38,8 +38,8 @@ pub(super) struct Ended {
 #[derive(Default)]
 pub(super) struct Scan {
     pub(super) ended: Vec<Ended>,
-    /// The topics with an orderly queue that can be delivered again.
-    pub(super) unblocked: BTreeSet<String>,
+    /// The orderly queues that can be delivered again.
+    pub(super) unblocked: Vec<PopQueue>,
     /// By group, the clients with whom leases end, each with the number of its messages.
     pub(super) owners: BTreeMap<String, BTreeMap<u32, usize>>,
     /// The groups with a lease whose answer has arrived, and that does not say so yet.
@@ -102,15 +102,12 @@ impl Scan {
         }
         if let Some((offset, head)) = leases.messages_from(0).next().filter(|_| is_orderly && have_all_ended)
         {
-            let is_deleted = replica
-                .store()
-                .queue(&queue.topic, queue.queue_id)
-                .is_none_or(|stored| offset < stored.min_offset());
+            let is_deleted = WholeQueue::new(replica, &queue.topic, queue.queue_id).has_lost(offset);
             let is_exhausted = i64::from(head.deliveries) > retries_max(replica, &queue.group);
             if is_deleted || is_exhausted && !confirmations.may_pardon(&queue, (offset, head)) {
                 self.ended.push(ended(offset, head));
             } else {
-                self.unblocked.insert(queue.topic.clone());
+                self.unblocked.push(queue.clone());
             }
         }
         self.proven.extend(has_proof.then_some(queue.group));

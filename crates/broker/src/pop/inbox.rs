@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::waiting::{Subscription, Waiter};
 use crate::error::{Error, LimitReached, NotServing};
-use crate::state::{LeaseTerms, PopCommand, PopQueue, Receipt};
+use crate::state::{LeaseTerms, PopCommand, PopQueue, Receipt, is_child};
 
 /// Builds a command from the group's time in ms since the epoch.
 pub(super) type TimedCommand = Box<dyn FnOnce(i64) -> PopCommand + Send + Sync>;
@@ -38,6 +38,12 @@ pub(super) enum Input {
     Intervene(Settlement),
     /// These topics may have messages for waiting receives.
     Arrived(Vec<Arc<str>>),
+    /// The lite topics with these queue ids have new messages.
+    ChildrenGrown(Arc<str>, Vec<u32>),
+    /// These queues may have messages for one group, as its leases or offsets there have changed.
+    Unblocked(Vec<PopQueue>),
+    /// A client has subscribed to more lite topics.
+    Subscribed(Subscription),
     /// A thread has loaded the next messages of a queue of the subscription: of its retry topic if the flag is set.
     Loaded(Subscription, Option<(bool, u32)>),
     /// Ends the receives of a push consumer for a queue, or for all queues.
@@ -54,6 +60,8 @@ struct InboxState {
     sender: Option<mpsc::UnboundedSender<Input>>,
     dead_letters: Option<mpsc::UnboundedSender<DeadLetterRequest>>,
     open_receives: usize,
+    /// True from the first receive for lite topics on. Their lists need every event, even between receives.
+    has_lite_receives: bool,
 }
 
 /// Counts a receive as open until it is dropped.
@@ -114,12 +122,13 @@ impl Inbox {
         outcome.await.unwrap_or(Err(NotServing::NoLeader.into()))
     }
 
-    pub(super) fn begin_receive(&self, max: usize) -> Result<OpenReceive<'_>, LimitReached> {
+    pub(super) fn begin_receive(&self, max: usize, is_lite: bool) -> Result<OpenReceive<'_>, LimitReached> {
         let mut state = self.0.lock();
         if state.open_receives >= max {
             return Err(LimitReached::WaitingReceives(max));
         }
         state.open_receives += 1;
+        state.has_lite_receives |= is_lite;
         Ok(OpenReceive(self))
     }
 
@@ -129,6 +138,25 @@ impl Inbox {
         if let Some(sender) = state.sender.as_ref().filter(|_| state.open_receives > 0) {
             // No receive waits after the end of the term.
             let _ = sender.send(Input::Arrived(topics()));
+        }
+    }
+
+    pub(super) fn unblock(&self, queues: Vec<PopQueue>) {
+        if !queues.is_empty() {
+            // No receive waits after the end of the term.
+            let _ = self.send(Input::Unblocked(queues));
+        }
+    }
+
+    pub(super) fn child_messages_arrived(&self, arrivals: &[Arrival]) {
+        if self.0.lock().has_lite_receives {
+            for same in arrivals
+                .chunk_by(|one, other| one.topic == other.topic)
+                .filter(|same| is_child(same[0].queue_id))
+            {
+                let queue_ids = same.iter().map(|arrival| arrival.queue_id).collect();
+                let _ = self.send(Input::ChildrenGrown(same[0].topic.clone(), queue_ids));
+            }
         }
     }
 

@@ -10,6 +10,7 @@
 //! | `waiting` | receives that have found no message yet |
 //! | `plan` | finds the messages for receives, and the commands that lease them |
 //! | `queue_order` | the order in which a receive reads queues: in turn, or by priority |
+//! | `ready_children` | the lite topics that may have messages for a consumer |
 //! | `expiry` | the leader's task that ends leases |
 //! | `expiry_scan` | finds the leases that have ended, and copies their messages |
 //! | `confirmations` | knows which answers have reached their push consumers |
@@ -24,11 +25,13 @@ mod inbox;
 mod parts;
 mod plan;
 mod queue_order;
+mod ready_children;
 mod request;
 mod rounds;
 mod service;
 mod waiting;
 
 pub use confirmations::AnswerReport;
+pub(crate) use expiry::MembersOf;
 pub use request::{Popped, PoppedBatch, Receive, StartAt, attempts_of};
 pub use service::PopService;

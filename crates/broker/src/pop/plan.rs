@@ -3,6 +3,8 @@
 //! A plan is made from the applied tables, as no other round is in flight. The cursors that it has moved reserve their messages
 //! for the rest of the round.
 
+mod children;
+
 use std::sync::Arc;
 
 use raftmq_message::RecordIter;
@@ -12,9 +14,11 @@ use raftmq_world::hash::{HashMap, HashSet};
 
 use super::confirmations::Confirmations;
 use super::queue_order::{QueueOrder, Source, follows_priorities};
+use super::ready_children::ReadyChildren;
 use super::request::{FREE_INTERRUPTIONS_MAX, Popped, PoppedBatch, Receive, StartAt};
+use super::waiting::Subscription;
 use crate::dynamic_config::DynamicConfigStore;
-use crate::error::{Error, LimitReached};
+use crate::error::{ChildError, Error, LimitReached};
 use crate::filter::Filter;
 use crate::limits::{
     IN_FLIGHT_MESSAGES_MAX, IN_FLIGHT_PER_QUEUE_MAX, POP_MESSAGES_MAX, PULL_BYTES_MAX, PULL_COST_MAX,
@@ -72,7 +76,9 @@ impl RoundPlan {
     pub(super) fn push(&mut self, command: PopCommand) -> usize {
         let names = |queue: &PopQueue| queue.group.len() + queue.topic.len();
         let (names, numbers) = match &command {
-            PopCommand::Start { group, topic, offsets } => (group.len() + topic.len(), 2 * offsets.len()),
+            PopCommand::Start { group, topic, offsets } | PopCommand::Seek { group, topic, offsets } => {
+                (group.len() + topic.len(), 2 * offsets.len())
+            }
             PopCommand::Deliver { queue, offsets, .. } | PopCommand::Redeliver { queue, offsets, .. } => {
                 (names(queue), offsets.len())
             }
@@ -112,6 +118,8 @@ pub(super) struct SubscriptionPlan<'a> {
     /// The queue that may be read although it does not seem to be in memory, because a thread has just read it.
     loaded: Option<Source>,
     pub(super) cold: Option<ColdSearch>,
+    /// Set for lite topics.
+    pub(super) children: Option<ReadyChildren>,
     /// True if a queue may yield messages soon, without a new one arriving.
     pub(super) looks_again: bool,
     /// True if a search has stopped before the end of its queue without a message.
@@ -132,7 +140,7 @@ impl<'a> SubscriptionPlan<'a> {
     pub(super) fn new(
         sources: &'a PlanSources,
         round: &'a mut RoundPlan,
-        (topic, group): &'a (String, String),
+        Subscription { topic, group, .. }: &'a Subscription,
         loaded: Option<Source>,
     ) -> Self {
         let retry_topic = Pair { group, topic }.queues(sources.replica.state()).next().unwrap_or_default();
@@ -146,6 +154,7 @@ impl<'a> SubscriptionPlan<'a> {
             cursors: HashMap::default(),
             loaded,
             cold: None,
+            children: None,
             looks_again: false,
             has_more: false,
         }
@@ -166,6 +175,11 @@ impl<'a> SubscriptionPlan<'a> {
         }
         if state.pops.count() >= IN_FLIGHT_MESSAGES_MAX {
             return Err(LimitReached::InFlightMessages(IN_FLIGHT_MESSAGES_MAX).into());
+        }
+        if receive.is_lite {
+            return self.plan_children(receive, &group, &topic);
+        } else if group.lite().is_some() {
+            return Err(ChildError::Bound(group.name.clone()).into());
         }
         let retries = state.topics.get(&self.retry_topic);
         let order = QueueOrder {
@@ -353,7 +367,8 @@ impl<'a> SubscriptionPlan<'a> {
         }
         let Some((found, records)) = searched else { return Ok(()) };
         let parsed = records.iter().flat_map(|run| RecordIter::new(run).flatten());
-        let offsets: Vec<_> = parsed.map(|record| record.queue_offset().cast_unsigned()).collect();
+        let of_records = || parsed.map(|record| record.queue_offset().cast_unsigned()).collect();
+        let offsets = Some(found.child_offsets).filter(|own| !own.is_empty()).unwrap_or_else(of_records);
         let message_bytes = records.iter().map(|run| run.len()).sum::<usize>() / offsets.len().max(1);
         if leases.is_some_and(|leases| !self.may_hold_more(topic, &leases, message_bytes)) {
             self.looks_again = true;
@@ -448,8 +463,9 @@ impl<'a> SubscriptionPlan<'a> {
         // The offsets whose count of deliveries stays, and those whose count rises.
         let mut by_increase = [Vec::new(), Vec::new()];
         for (offset, terms) in leases.messages_from(0).take(count) {
-            let found =
-                self.search(source, offset, (1, 1), &Filter::All).filter(|(found, _)| found.messages == 1);
+            let found = self
+                .search(source, offset, (1, 1), &Filter::All)
+                .filter(|(found, _)| found.messages == 1 && found.next_offset.cast_unsigned() == offset + 1);
             let Some((_, records)) = found.filter(|_| batch.bytes() < collection.bytes_left) else { break };
             let earlier = terms.deliveries.saturating_sub((is_free || offset != first).into());
             by_increase[usize::from(earlier == terms.deliveries)].push(offset);

@@ -26,6 +26,8 @@ pub struct Receive {
     pub topic: String,
     /// `None` reads all queues.
     pub queue_id: Option<u32>,
+    /// If true, this reads the lite topics of `client_id` instead of queues, and each in order.
+    pub is_lite: bool,
     pub filter: Filter,
     /// 0 leases nothing, and only asks whether there is a message.
     pub max_messages: usize,

@@ -18,8 +18,8 @@ use super::waiting::{OVERTAKING_MAX, Receivers, Subscription, Waiter, Waiting};
 use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, PULL_BYTES_MAX, RECEIVES_PER_LINE_MAX};
 use crate::pull::{QueueSearch, find};
-use crate::retry_queues::{is_retry_queue, popped_topic};
-use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases};
+use crate::retry_queues::is_retry_queue;
+use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, is_child};
 use crate::tasks::Task;
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
@@ -104,21 +104,27 @@ impl<'a> Rounds<'a> {
     }
 
     fn accept(&mut self, input: Input) {
-        let state = self.parts.sources.replica.state();
+        let replica = &self.parts.sources.replica;
+        let state = replica.state();
         match input {
             Input::Revise(revision) => self.revisions.push(revision),
-            Input::Receive(waiter) => self.waiting.add(waiter),
+            Input::Receive(waiter) => self.waiting.add(state, waiter),
             Input::Settle(settlement) => self.settlements.push_back(settlement),
             Input::Intervene(settlement) => self.interventions.push_back(settlement),
             Input::Arrived(topics) => {
                 topics.iter().for_each(|topic| self.waiting.mark_topic_due(state, topic))
             }
+            Input::ChildrenGrown(parent, ids) => self.waiting.mark_children_due(replica, &parent, &ids),
+            Input::Unblocked(queues) => {
+                queues.iter().for_each(|queue| self.waiting.mark_queue_due(replica, queue))
+            }
+            Input::Subscribed(subscription) => self.waiting.mark_due(&subscription),
             Input::Loaded(subscription, loaded) => {
                 if let Some(receivers) = self.waiting.get_mut(&subscription) {
                     (receivers.is_loading, receivers.loaded, receivers.looks_again) = (false, loaded, true);
                 }
-                if loaded.is_some() {
-                    self.waiting.mark_due(&subscription);
+                if let Some((_, queue_id)) = loaded {
+                    self.waiting.mark_child_due(&subscription, |ready| ready.add_first(queue_id));
                 }
             }
             Input::Supersede(subscription, queue_id, client_id) => {
@@ -182,18 +188,21 @@ impl<'a> Rounds<'a> {
             unfinished.extend(self.plan_next_subscription(&mut round, &mut participants));
         }
         let outcomes = self.propose(purpose, std::mem::take(&mut round.commands)).await;
+        // A lite topic has left its list when it was planned, so it returns there even if the round has failed.
+        for queue in round.changed.iter().filter(|queue| outcomes.is_ok() || is_child(queue.queue_id)) {
+            self.waiting.mark_queue_due(&self.parts.sources.replica, queue);
+        }
         match outcomes {
             Ok(outcomes) => {
-                let unblocked = round
-                    .changed
-                    .into_iter()
-                    .map(|queue| (popped_topic(&queue.group, &queue.topic).to_owned(), queue.group));
-                unblocked.chain(unfinished).for_each(|subscription| self.waiting.mark_due(&subscription));
+                unfinished.iter().for_each(|subscription| self.waiting.mark_due(subscription));
                 self.answer(participants, &outcomes, now_ms);
             }
             Err(error) => {
                 participants.subscriptions.extend(unfinished);
                 self.refuse(participants, &error);
+                if round.changed.iter().any(|queue| is_child(queue.queue_id)) {
+                    sleep(NOT_READY_PAUSE).await;
+                }
             }
         }
     }
@@ -254,6 +263,7 @@ impl<'a> Rounds<'a> {
         let commands_before = round.commands.len();
         let mut plan =
             SubscriptionPlan::new(&self.parts.sources, round, &subscription, receivers.loaded.take());
+        plan.children = receivers.children.take();
         // Returns the receive if it has to go on waiting.
         let mut serve = |plan: &mut SubscriptionPlan<'_>, waiter: Waiter| {
             self.turn += 1;
@@ -280,7 +290,8 @@ impl<'a> Rounds<'a> {
                 keep_waiting(receivers, unserved, plan.cold.is_some() || plan.has_more);
             }
         }
-        let SubscriptionPlan { cold, looks_again, has_more, .. } = plan;
+        let SubscriptionPlan { cold, looks_again, has_more, children, .. } = plan;
+        receivers.children = children;
         receivers.looks_again |= looks_again;
         receivers.is_costly = round.cost - cost_before >= ROUND_COST_MAX / OVERTAKING_MAX;
         if let Some(search) = cold.filter(|_| !receivers.is_loading) {
@@ -323,7 +334,11 @@ impl<'a> Rounds<'a> {
         for (waiter, (mut popped, commands)) in participants.receives {
             let mut have_effect = commands.iter().map(|command| outcomes.get(*command) == Some(&true));
             popped.batches.retain(|_| have_effect.next() == Some(true));
-            if popped.batches.is_empty() { self.waiting.add(waiter) } else { waiter.answer(Ok(Some(popped))) }
+            if popped.batches.is_empty() {
+                self.waiting.add(self.parts.sources.replica.state(), waiter)
+            } else {
+                waiter.answer(Ok(Some(popped)))
+            }
         }
     }
 
@@ -364,6 +379,7 @@ fn visible_ms(command: &PopCommand) -> Option<i64> {
         PopCommand::Start { .. }
         | PopCommand::Acknowledge { .. }
         | PopCommand::Expire { .. }
+        | PopCommand::Seek { .. }
         | PopCommand::Commit(_) => None,
     }
 }

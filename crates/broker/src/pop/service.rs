@@ -16,7 +16,7 @@ use super::plan::PlanSources;
 use super::queue_order::{QueueOrder, follows_priorities};
 use super::request::{Popped, Receive};
 use super::rounds::Rounds;
-use super::waiting::Waiter;
+use super::waiting::{Scope, Subscription, Waiter};
 use crate::dynamic_config::DynamicConfigStore;
 use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
@@ -33,7 +33,9 @@ use crate::pull::{QueueSearch, find, readable_topic};
 use crate::queues::QueueLookup;
 use crate::replica::{PROPOSE_TIMEOUT, Replica};
 use crate::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
-use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, short_id};
+use crate::state::{
+    LiteGroup, POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, Subscriber, is_child, short_id,
+};
 use crate::traffic::{Traffic, TrafficCounts, TrafficKind};
 
 /// Even a receive that does not wait for new messages waits this long for those on the disk.
@@ -78,11 +80,12 @@ impl PopService {
     ///
     /// # Errors
     /// The receive is invalid or not permitted, or this member does not lead or has ceased to.
-    pub async fn receive(&self, receive: Receive) -> Result<Option<Popped>, Error> {
+    pub async fn receive(&self, mut receive: Receive) -> Result<Option<Popped>, Error> {
+        receive.is_orderly |= receive.is_lite;
         check_request(&receive.topic, receive.max_messages)?;
         check_invisible_time(receive.invisible)?;
         self.parts.sources.replica.require_feature_level(POP_FEATURE_LEVEL, "pop consumption").await?;
-        let _open = self.parts.inbox.begin_receive(self.receives_max)?;
+        let _open = self.parts.inbox.begin_receive(self.receives_max, receive.is_lite)?;
         let (group, topic, wait) =
             (receive.group.clone(), receive.topic.clone(), receive.wait.min(POP_WAIT_MAX));
         let ((reply, answer), now) = (oneshot::channel(), Instant::now());
@@ -104,7 +107,8 @@ impl PopService {
             };
             let retry_topic = batch.is_retry.then(|| self.retry_queue(&group, &topic)).flatten();
             let read = retry_topic.as_deref().unwrap_or(&topic);
-            self.traffic.add((read, batch.queue_id), TrafficKind::Got(&group), got);
+            let queue_id = if is_child(batch.queue_id) { 0 } else { batch.queue_id };
+            self.traffic.add((read, queue_id), TrafficKind::Got(&group), got);
             batch.records.iter().take(1).for_each(|first| self.traffic.record_delivery(read, first));
         }
         Ok(popped)
@@ -205,7 +209,8 @@ impl PopService {
         confirmations.set_state((group, owner), answer, AnswerState::Unknown);
         // An earlier receive may still wait. It must lease nothing after the revision.
         let inbox = &self.parts.inbox;
-        inbox.send(Input::Supersede((topic.clone(), group.clone()), *queue_id, client_id.clone()))?;
+        let subscription = Subscription::of_receive(self.parts.sources.replica.state(), receive);
+        inbox.send(Input::Supersede(subscription, *queue_id, client_id.clone()))?;
         let topic = topic.clone();
         let queue_id = *queue_id;
         let is_assigned = move |queue: &PopQueue| {
@@ -252,7 +257,11 @@ impl PopService {
         queue_id: Option<u32>,
     ) -> Result<usize, Error> {
         let (reply, count) = oneshot::channel();
-        self.parts.inbox.send(Input::Count((topic.to_owned(), group.to_owned()), queue_id, reply))?;
+        self.parts.inbox.send(Input::Count(
+            Subscription::new(Scope::Queues, topic, group),
+            queue_id,
+            reply,
+        ))?;
         timeout(PROPOSE_TIMEOUT, count).await.ok().and_then(Result::ok).ok_or(NotServing::NoLeader.into())
     }
 
@@ -315,6 +324,21 @@ impl PopService {
     /// Makes the receives that wait for a topic look again, after a reset.
     pub(crate) fn wake(&self, topic: &str) {
         self.parts.inbox.wake(|| vec![topic.into()]);
+    }
+
+    /// Makes a group's receives look at these lite topics again.
+    pub fn wake_children(&self, group: LiteGroup<'_>, queue_ids: impl Iterator<Item = u32>) {
+        let queue = |queue_id| PopQueue { group: group.name.into(), topic: group.parent.into(), queue_id };
+        self.parts.inbox.unblock(queue_ids.map(queue).collect());
+    }
+
+    pub(crate) fn wake_subscriber(&self, subscriber: &Subscriber) {
+        // No receive waits after the end of the term.
+        let _ = self.parts.inbox.send(Input::Subscribed(Subscription::of_subscriber(subscriber)));
+    }
+
+    pub(crate) fn child_messages_arrived(&self, arrivals: &[Arrival]) {
+        self.parts.inbox.child_messages_arrived(arrivals);
     }
 
     /// The store's dispatching thread calls this.

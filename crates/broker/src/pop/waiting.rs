@@ -5,13 +5,54 @@ use std::collections::{BTreeMap, VecDeque};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::ready_children::ReadyChildren;
 use super::request::{Popped, Receive};
 use crate::error::Error;
+use crate::replica::Replica;
 use crate::retry_queues::{popped_topic, popping_owners};
-use crate::state::State;
+use crate::state::{PopQueue, State, Subscriber, is_child};
 
-/// A topic and a group, in this order so that the groups of a topic are neighbours.
-pub(super) type Subscription = (String, String);
+/// The fields are in this order so that the groups of a topic are neighbours.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Subscription {
+    pub(super) scope: Scope,
+    pub(super) topic: String,
+    pub(super) group: String,
+}
+
+/// The part of a topic that receives read.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Scope {
+    Queues,
+    AllChildren,
+    /// The lite topics to which the client with this id subscribes.
+    ChildrenOf(String),
+}
+
+impl Subscription {
+    pub(super) fn new(scope: Scope, topic: &str, group: &str) -> Self {
+        Self { scope, topic: topic.to_owned(), group: group.to_owned() }
+    }
+
+    pub(super) fn of_receive(state: &State, receive: &Receive) -> Self {
+        let is_wildcard = || {
+            state
+                .groups
+                .get(&receive.group)
+                .is_some_and(|own| own.lite().is_some_and(|lite| lite.is_wildcard))
+        };
+        let scope = match receive.is_lite {
+            false => Scope::Queues,
+            true if is_wildcard() => Scope::AllChildren,
+            true => Scope::ChildrenOf(receive.client_id.clone().unwrap_or_default()),
+        };
+        Self::new(scope, &receive.topic, &receive.group)
+    }
+
+    pub(super) fn of_subscriber(Subscriber { group, parent, client_id }: &Subscriber) -> Self {
+        Self::new(Scope::ChildrenOf(client_id.clone()), parent, group)
+    }
+}
 
 /// This many subscriptions with new receives may go before a costly one. They cannot fill a round, so the
 /// costly one is still served.
@@ -26,10 +67,6 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    pub(super) fn subscription(&self) -> Subscription {
-        (self.receive.topic.clone(), self.receive.group.clone())
-    }
-
     pub(super) fn is_abandoned(&self) -> bool {
         self.reply.is_closed() || (self.receive.is_abandoned)()
     }
@@ -55,6 +92,8 @@ pub(super) struct Receivers {
     pub(super) loaded: Option<(bool, u32)>,
     /// True if the last plan took a good part of a round, as it does with a costly filter.
     pub(super) is_costly: bool,
+    /// Set for lite topics.
+    pub(super) children: Option<ReadyChildren>,
     is_due: bool,
 }
 
@@ -74,10 +113,14 @@ impl Waiting {
         self.due.len()
     }
 
-    pub(super) fn add(&mut self, waiter: Waiter) {
-        let subscription = waiter.subscription();
+    pub(super) fn add(&mut self, state: &State, waiter: Waiter) {
+        let subscription = Subscription::of_receive(state, &waiter.receive);
         let receivers = self.subscriptions.entry(subscription.clone()).or_default();
         receivers.new.push_back(waiter);
+        if subscription.scope != Scope::Queues {
+            let new = || ReadyChildren::new(subscription.scope == Scope::AllChildren);
+            receivers.children.get_or_insert_with(new).used_at = Instant::now();
+        }
         let reach = if receivers.is_costly { 0 } else { OVERTAKING_MAX };
         let was_due = std::mem::replace(&mut receivers.is_due, true);
         let is_costly = |other| self.subscriptions.get(other).is_some_and(|other| other.is_costly);
@@ -116,17 +159,61 @@ impl Waiting {
     /// Marks the subscriptions that read `topic`, which may be a retry topic.
     pub(super) fn mark_topic_due(&mut self, state: &State, topic: &str) {
         for group in popping_owners(state, topic) {
-            self.mark_due(&(popped_topic(&group, topic).to_owned(), group));
+            self.mark_due(&Subscription::new(Scope::Queues, popped_topic(&group, topic), &group));
         }
-        let of_topic = self
-            .subscriptions
-            .range_mut((topic.to_owned(), String::new())..)
-            .take_while(|((name, _), _)| name == topic);
-        for (subscription, receivers) in of_topic {
+        self.mark_groups_due(Scope::Queues, topic, |_| {});
+    }
+
+    /// Changes and marks the subscriptions of all groups to one part of a topic.
+    fn mark_groups_due(&mut self, scope: Scope, topic: &str, change: impl Fn(&mut Receivers)) {
+        let later = self.subscriptions.range_mut(Subscription::new(scope.clone(), topic, "")..);
+        for (subscription, receivers) in later.take_while(|(own, _)| own.scope == scope && own.topic == topic)
+        {
+            change(receivers);
             if !std::mem::replace(&mut receivers.is_due, true) {
                 self.due.push_back(subscription.clone());
             }
         }
+    }
+
+    /// Marks the subscriptions of all groups that read these lite topics.
+    pub(super) fn mark_children_due(&mut self, replica: &Replica, parent: &str, queue_ids: &[u32]) {
+        self.mark_groups_due(Scope::AllChildren, parent, |receivers| {
+            if let Some(ready) = &mut receivers.children {
+                queue_ids.iter().for_each(|queue_id| ready.add(*queue_id));
+            }
+        });
+        for queue_id in queue_ids {
+            for subscription in subscriptions_to(replica, parent, *queue_id) {
+                self.mark_child_due(&subscription, |ready| ready.add(*queue_id));
+            }
+        }
+    }
+
+    /// Marks the subscriptions of one group that read a queue whose leases or offset have changed.
+    pub(super) fn mark_queue_due(&mut self, replica: &Replica, queue: &PopQueue) {
+        let (group, topic, queue_id) = queue.key();
+        if !is_child(queue_id) {
+            return self.mark_due(&Subscription::new(Scope::Queues, popped_topic(group, topic), group));
+        }
+        // A child with leases goes first, as a group at its limit of leases can get only such a one.
+        let has_leases = replica.state().pops.get(group, topic, queue_id).is_some();
+        let add = if has_leases { ReadyChildren::add_first } else { ReadyChildren::add };
+        let named = subscriptions_to(replica, topic, queue_id).filter(|own| own.group == group);
+        for subscription in named.chain([Subscription::new(Scope::AllChildren, topic, group)]) {
+            self.mark_child_due(&subscription, |ready| add(ready, queue_id));
+        }
+    }
+
+    pub(super) fn mark_child_due(
+        &mut self,
+        subscription: &Subscription,
+        add: impl FnOnce(&mut ReadyChildren),
+    ) {
+        if let Some(ready) = self.get_mut(subscription).and_then(|receivers| receivers.children.as_mut()) {
+            add(ready);
+        }
+        self.mark_due(subscription);
     }
 
     pub(super) fn take_due(&mut self) -> Option<(Subscription, &mut Receivers)> {
@@ -145,9 +232,28 @@ impl Waiting {
             if std::mem::take(&mut receivers.looks_again) && !std::mem::replace(&mut receivers.is_due, true) {
                 self.due.push_back(subscription.clone());
             }
-            receivers.is_due || receivers.is_loading || !receivers.lines.is_empty()
+            let has_children = receivers.children.as_ref().is_some_and(|ready| ready.is_in_use(now));
+            has_children || receivers.is_due || receivers.is_loading || !receivers.lines.is_empty()
         });
     }
+}
+
+/// Returns the subscriptions that name a lite topic. Its clients take turns at being the first.
+fn subscriptions_to(
+    replica: &Replica,
+    parent: &str,
+    queue_id: u32,
+) -> impl Iterator<Item = Subscription> + use<> {
+    let table = &replica.state().lite_subscriptions;
+    let mut subscribers = Vec::new();
+    if table.count() > 0
+        && let Some(child) = replica.store().children().get(parent, queue_id)
+    {
+        subscribers = table.subscribers_of(parent, &child.name);
+        let first = (child.offsets().end + u64::from(queue_id)) as usize % subscribers.len().max(1);
+        subscribers.rotate_left(first);
+    }
+    subscribers.into_iter().map(|subscriber| Subscription::of_subscriber(&subscriber))
 }
 
 fn end_waiters(line: &mut VecDeque<Waiter>, is_over: impl Fn(&Waiter) -> bool) {

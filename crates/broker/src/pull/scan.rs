@@ -1,10 +1,14 @@
 //! The search for the messages of a pull in its queue.
 
 use std::cell::Cell;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::time::Duration;
 
-use raftmq_store::{RecordRun, Store, StoreError, Unit};
+use raftmq_message::RecordView;
+use raftmq_message::hash::tags_code;
+use raftmq_message::properties::names::TAGS;
+pub(crate) use raftmq_store::UnreadableReason;
+use raftmq_store::{ChildQueue, RecordRun, Store, StoreError, Unit};
 
 use crate::filter::{Filter, TagsCodeMatch};
 use crate::limits::PULL_COST_MAX;
@@ -12,6 +16,8 @@ use crate::replica::ReadRole;
 
 /// The estimated CPU cost of reading one ConsumeQueue unit, in multiples of about 4 ns.
 const UNIT_READ_COST: usize = 4;
+/// The same for a message of a child, with its unit and its record.
+const CHILD_MESSAGE_COST: usize = 512;
 /// A search checks this many bytes of the log at a time for being in the page cache, so most pulls need only one check.
 const RESIDENT_CHECK_BYTES: u64 = 64 << 10;
 /// Each read from the disk loads this many bytes of the log, so that the next pulls find their messages in memory.
@@ -83,21 +89,6 @@ impl PullStatus {
     }
 }
 
-/// The reasons for which a message cannot be read now.
-#[derive(Debug)]
-pub(crate) enum UnreadableReason {
-    /// The message has to be read from the disk, but the caller must not block.
-    NotInMemory,
-    /// The message or its ConsumeQueue unit is corrupt.
-    Corrupt(StoreError),
-}
-
-impl From<StoreError> for UnreadableReason {
-    fn from(error: StoreError) -> Self {
-        Self::Corrupt(error)
-    }
-}
-
 /// The messages that a search has found, or the reason for finding none.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ScanResult {
@@ -109,6 +100,8 @@ pub(crate) struct ScanResult {
     /// The locations of the messages in the commit log. Adjacent records are merged into one run.
     pub(crate) runs: Vec<RecordRun>,
     pub(crate) messages: u64,
+    /// The offsets of the messages in a child. Those in other queues are in their records.
+    pub(crate) child_offsets: Vec<u64>,
     /// The estimated CPU cost of the search, in multiples of about 4 ns.
     pub(crate) work: usize,
     /// The duration of the search; zero until the caller sets it.
@@ -124,6 +117,7 @@ impl ScanResult {
             min_offset,
             max_offset,
             runs: Vec::new(),
+            child_offsets: Vec::new(),
             messages: 0,
             work: 0,
             elapsed: Duration::ZERO,
@@ -174,8 +168,20 @@ pub(super) fn scan_queue<R: Deref<Target = [u8]>>(
         impl Fn(&Unit) -> Result<(), UnreadableReason>,
     ),
 ) -> Result<ScanResult, UnreadableReason> {
+    scan_offsets(search.offset, min_offset..max_offset, |found| {
+        collect_messages(search, found, units, (record, check))
+    })
+}
+
+/// Checks an offset against those of its queue, and lets `collect` add the messages from there on.
+fn scan_offsets(
+    requested_offset: i64,
+    offsets: Range<u64>,
+    collect: impl FnOnce(&mut ScanResult) -> Result<(), UnreadableReason>,
+) -> Result<ScanResult, UnreadableReason> {
     // The casts cannot overflow, because queue offsets have at most 63 bits.
-    let (min, max, requested_offset) = (min_offset as i64, max_offset as i64, search.offset);
+    let min = offsets.start as i64;
+    let max = offsets.end as i64;
     let empty = |status, next| ScanResult::empty(status, next, min, max);
     if max == 0 {
         return Ok(empty(PullStatus::NoMessageInQueue, 0));
@@ -190,7 +196,7 @@ pub(super) fn scan_queue<R: Deref<Target = [u8]>>(
         return Ok(empty(PullStatus::OffsetOverflowBadly, max));
     }
     let mut found = empty(PullStatus::NoMatchedMessage, requested_offset);
-    if let Err(e) = collect_messages(search, &mut found, units, (record, check))
+    if let Err(e) = collect(&mut found)
         && found.next_offset == requested_offset
     {
         return Err(e);
@@ -262,25 +268,59 @@ fn collect_messages<R: Deref<Target = [u8]>>(
     Ok(())
 }
 
+/// Searches a child. It passes over messages that have expired, or whose topic was deleted.
+fn scan_child(
+    store: &Store,
+    search: &QueueSearch<'_>,
+    child: &ChildQueue<'_>,
+    may_block: bool,
+    make_resident: impl Fn(&Unit) -> Result<(), UnreadableReason>,
+) -> Result<ScanResult, UnreadableReason> {
+    let is_wanted = |unit: &Unit, work: &mut usize| {
+        make_resident(unit)?;
+        let slice = store.record(unit.physical_offset, unit.size)?;
+        let Some(slice) = slice else { return Ok(false) };
+        let Ok(record) = RecordView::parse(&slice) else { return Ok(false) };
+        let queue = store.queue(record.topic(), record.queue_id().cast_unsigned());
+        if !may_block && queue.is_some_and(|own| !own.is_in_memory(record.queue_offset().cast_unsigned(), 1))
+        {
+            return Err(UnreadableReason::NotInMemory);
+        }
+        let matches = match search.filter.match_tags_code(record.property(TAGS).map_or(0, tags_code)) {
+            TagsCodeMatch::Yes => true,
+            TagsCodeMatch::No => false,
+            TagsCodeMatch::Maybe => search.filter.matches(&slice, work),
+        };
+        Ok(matches && store.is_in_queue(&record)?)
+    };
+    scan_offsets(search.offset, child.offsets(), |found| {
+        let from = child.unexpired_from(search.offset.cast_unsigned(), may_block)?;
+        found.next_offset = from.cast_signed();
+        let mut bytes = 0;
+        for own in child.units(from..from + search.max_messages as u64, may_block)? {
+            let unit = Unit { physical_offset: own.physical_offset, size: own.size, tags_code: 0 };
+            if found.work >= PULL_COST_MAX || bytes > 0 && bytes + own.size as usize > search.max_bytes {
+                break;
+            }
+            if is_wanted(&unit, &mut found.work)? {
+                bytes += own.size as usize;
+                found.messages += 1;
+                found.child_offsets.push(own.offset);
+                found.runs.push(RecordRun::of(&unit));
+            }
+            found.next_offset = own.offset.cast_signed() + 1;
+            found.work += CHILD_MESSAGE_COST;
+        }
+        Ok(())
+    })
+}
+
 /// Searches for messages in the store. Blocks on the disk only if `may_block` is true.
 pub(crate) fn find(
     store: &Store,
     search: &QueueSearch<'_>,
     may_block: bool,
 ) -> Result<ScanResult, UnreadableReason> {
-    let Some(queue) = store.queue(search.topic, search.queue_id) else {
-        return Ok(ScanResult::empty(PullStatus::NoMatchedLogicQueue, 0, 0, 0));
-    };
-    let units = |from, max| {
-        if !may_block {
-            return queue.read_if_in_memory(from, max).ok_or(UnreadableReason::NotInMemory);
-        }
-        match queue.try_read(from, max) {
-            // The ConsumeQueue units have expired.
-            Err(StoreError::Illegal(_)) => Ok(Vec::new()),
-            other => Ok(other?),
-        }
-    };
     // The range of the commit log that is known to be in the page cache.
     let resident = Cell::new((0, 0));
     let make_resident = |unit: &Unit| -> Result<(), UnreadableReason> {
@@ -299,6 +339,22 @@ pub(crate) fn find(
         }
         resident.set((start, start + len));
         Ok(())
+    };
+    let Some(queue) = store.queue(search.topic, search.queue_id) else {
+        return match store.children().get(search.topic, search.queue_id) {
+            Some(child) => scan_child(store, search, &child, may_block, make_resident),
+            None => Ok(ScanResult::empty(PullStatus::NoMatchedLogicQueue, 0, 0, 0)),
+        };
+    };
+    let units = |from, max| {
+        if !may_block {
+            return queue.read_if_in_memory(from, max).ok_or(UnreadableReason::NotInMemory);
+        }
+        match queue.try_read(from, max) {
+            // The ConsumeQueue units have expired.
+            Err(StoreError::Illegal(_)) => Ok(Vec::new()),
+            other => Ok(other?),
+        }
     };
     scan_queue(
         search,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use raftmq_message::RecordView;
 use raftmq_store::{ConsumeQueue, Store, StoreError};
 
-use crate::owed::{self, Backlog};
+use crate::owed::{self, Backlog, LiteLag};
 use crate::replica::Replica;
 
 /// The reason for keeping a segment that would otherwise expire.
@@ -36,15 +36,21 @@ pub struct UnconsumedLoss {
 /// Returns a hold for the oldest message in the log that some consumer group has not consumed yet.
 pub(super) fn first_unconsumed(replica: &Replica) -> Result<Option<RetentionHold>, StoreError> {
     let mut first: Option<RetentionHold> = None;
-    for_each_backlog(replica, |(group, topic), queue, backlog| {
-        let oldest = backlog.oldest_offset().map(|offset| queue.physical_offset_from(offset)).transpose()?;
+    let mut hold = |group: &str, topic: &str, oldest: Option<u64>| {
         let is_first = |own: &u64| first.as_ref().is_none_or(|hold| *own < hold.physical_offset);
-        if let Some(physical_offset) = oldest.flatten().filter(is_first) {
+        if let Some(physical_offset) = oldest.filter(is_first) {
             let by = format!("messages of {topic} that group {group} has not consumed");
             first = Some(RetentionHold { physical_offset, by, until_leader_acts: false });
         }
+    };
+    for_each_backlog(replica, |(group, topic), queue, backlog| {
+        let oldest = backlog.oldest_offset().map(|offset| queue.physical_offset_from(offset)).transpose()?;
+        hold(group, topic, oldest.flatten());
         Ok(())
     })?;
+    for group in replica.state().groups.all().iter().filter_map(|group| group.lite()) {
+        hold(group.name, group.parent, LiteLag::of(replica, group)?.oldest.map(|unit| unit.physical_offset));
+    }
     Ok(first)
 }
 
@@ -62,7 +68,15 @@ pub(super) fn count_unconsumed(
         }
         Ok(())
     })?;
-    let losses = losses.into_iter();
+    for group in replica.state().groups.all().iter().filter_map(|group| group.lite()) {
+        let Some(below) = below(group.parent) else { continue };
+        let lost = losses.entry((group.name.to_owned(), group.parent.to_owned())).or_default();
+        for backlog in owed::child_backlogs(replica, group) {
+            let backlog = backlog?;
+            *lost += backlog.lag_below(backlog.child.offset_from(backlog.oldest_offset(), below, true)?);
+        }
+    }
+    let losses = losses.into_iter().filter(|(_, messages)| *messages > 0);
     Ok(losses.map(|((group, topic), messages)| UnconsumedLoss { group, topic, messages }).collect())
 }
 

@@ -17,6 +17,8 @@ pub(super) fn is_broker_property(name: &str, topic: &str) -> bool {
         names::ORIGIN_GROUP | names::INTERRUPTED_DELIVERIES => true,
         // A consumer would acknowledge with this receipt instead of the one that it gets.
         names::POP_CK => true,
+        // A reader of a light queue takes this for its offset there.
+        names::MULTI_QUEUE_OFFSET => true,
         // This marks a dead letter as resent, so that an operator's next resend skips it.
         names::RESENT_FROM => true,
         // These report what the broker has done with a half message or a reply.

@@ -4,11 +4,13 @@
 //!
 //! | module | content |
 //! |---|---|
+//! | `children` | lite topic and light queues of a message |
 //! | `encoder` | records of a request's messages |
 //! | `priority` | queue of a message with a priority |
 //! | `property_scan` | properties that decide how a message is stored |
 //! | `topic_cache` | topic and settings of a connection's last send |
 
+mod children;
 mod encoder;
 mod priority;
 mod property_scan;
@@ -60,9 +62,10 @@ pub(super) fn encode_send(
     let by_priority =
         priority::queue_by_priority(topic, send).map_err(|reason| illegal_message(settings, reason))?;
     if config.checks_message_types && by_priority.is_none() && group_of_retry_topic(name).is_none() {
-        topic.check_message_type(property_scan::PropertyScan::new(send.properties, name)?.message_type()?)?;
+        topic.check_message_type(property_scan::PropertyScan::new(send.properties, name)?.message_type())?;
     }
-    let queue_id = choose_queue(settings, topic, by_priority.unwrap_or(send.queue_id))?;
+    let own_queue = by_priority.or_else(|| children::queue_of_lite_topic(topic, send));
+    let queue_id = choose_queue(settings, topic, own_queue.unwrap_or(send.queue_id))?;
     let dead_letter_group = match group_of_retry_topic(name) {
         Some(group) => {
             let reconsume_count =
@@ -71,7 +74,7 @@ pub(super) fn encode_send(
         }
         None => None,
     };
-    let encoder = MessageEncoder { settings, config, keys, send, queue_id, dead_letter_group };
+    let encoder = MessageEncoder { settings, config, keys, send, topic, queue_id, dead_letter_group };
     let start = out.end();
     let encoded = encoder.encode(out).and_then(|encoded| {
         let bytes = out.bytes.len() - start.bytes + encoded.growth;

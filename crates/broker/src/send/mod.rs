@@ -57,8 +57,11 @@ impl SendEncoder {
         settings: SendSettings,
         views: &Views,
     ) -> Self {
-        let settings =
-            SendSettings { group_clock: Some(GroupClock::new(replica.group().clone())), ..settings };
+        let settings = SendSettings {
+            group_clock: Some(GroupClock::new(replica.group().clone())),
+            replica: Some(replica.clone()),
+            ..settings
+        };
         Self { replica, locks, settings, keys: views.keys.clone(), index: views.index.clone() }
     }
 

@@ -14,6 +14,7 @@ use crate::dynamic_config::DynamicConfigStore;
 use crate::env::BrokerEnv;
 use crate::error::Error;
 use crate::group_clock::GroupClock;
+use crate::replica::Replica;
 use crate::traffic::Traffic;
 use crate::transactions::HalfMessageLimit;
 use crate::waiting_room::WaitingRoom;
@@ -33,8 +34,9 @@ pub struct SendSettings {
     pub(super) delay_levels: u32,
     /// Clock by which the due times of delayed messages are computed.
     pub(super) clock: Arc<dyn Clock>,
-    /// Set once the settings belong to a running member.
+    /// These two are set once the settings belong to a running member.
     pub(super) group_clock: Option<GroupClock>,
+    pub(super) replica: Option<Arc<Replica>>,
     pub(super) unique_keys: UniqueKeys,
     /// Limits pending half messages.
     pub(super) half_message_limit: Arc<HalfMessageLimit>,
@@ -70,6 +72,7 @@ impl SendSettings {
             delay_levels,
             clock: env.clock.clone(),
             group_clock: None,
+            replica: None,
             unique_keys: UniqueKeys::new(store_host.ip(), process_id, salt),
             half_message_limit,
             waiting_room,

@@ -23,6 +23,10 @@ impl<V: Clone> QueueMap<V> {
         self.0.get(group)?.get(topic)?.get(&queue_id)
     }
 
+    pub(crate) fn of_topic(&self, group: &str, topic: &str) -> Option<&BTreeMap<u32, V>> {
+        self.0.get(group)?.get(topic)
+    }
+
     pub(crate) fn has_topic(&self, group: &str, topic: &str) -> bool {
         self.0.get(group).is_some_and(|topics| topics.contains_key(topic))
     }

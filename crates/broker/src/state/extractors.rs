@@ -1,11 +1,12 @@
 //! Functions that extract keys, tags and due times from a message's record for the ConsumeQueues, the key index and the
 //! timer index.
 
+use raftmq_message::child::{LIGHT_QUEUE_NAME_LEN_MAX, is_lite_name, light_queues_in};
 use raftmq_message::properties::{names, split_keys};
 use raftmq_message::record::sys_flag;
-use raftmq_message::topic::TIMER_TOPIC;
+use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, TIMER_TOPIC, is_system_topic};
 use raftmq_message::{hash, timer};
-use raftmq_store::{CommittedRecord, DueTimeFunction, Extractor, KeyFunction, TagsCodeFunction};
+use raftmq_store::{CommittedRecord, DueTimeFunction, Extractor, KeyFunction, NO_PARENT, TagsCodeFunction};
 
 use crate::limits::INDEXED_DELAY_MAX;
 
@@ -45,6 +46,27 @@ fn keys(message: &CommittedRecord<'_>, add: &mut dyn FnMut(&str)) {
     }
     let sent_with = message.property(names::KEYS).into_iter().flat_map(split_keys);
     message.property(names::UNIQ_KEY).into_iter().chain(sent_with).for_each(add);
+}
+
+/// Passes the parent and the name of each child that a message enters to `add`. Its copies keep their flags,
+/// but enter no child while they wait, nor as retries or dead letters.
+pub(super) fn children(message: &CommittedRecord<'_>, add: &mut dyn FnMut(&str, &str)) {
+    let flags = message.record.sys_flag() & (sys_flag::IN_LITE_TOPIC | sys_flag::IN_LIGHT_QUEUES);
+    if flags == 0 || !may_enter_children(message.record.topic()) {
+        return;
+    }
+    let property = |flag: i32, name: &str| (flags & flag != 0).then(|| message.property(name)).flatten();
+    if let Some(name) = property(sys_flag::IN_LITE_TOPIC, names::LITE_TOPIC).filter(|name| is_lite_name(name))
+    {
+        add(message.record.topic(), name);
+    }
+    let listed =
+        property(sys_flag::IN_LIGHT_QUEUES, names::MULTI_DISPATCH).into_iter().flat_map(light_queues_in);
+    listed.filter(|name| name.len() <= LIGHT_QUEUE_NAME_LEN_MAX).for_each(|name| add(NO_PARENT, name));
+}
+
+pub(crate) fn may_enter_children(topic: &str) -> bool {
+    !topic.starts_with(RETRY_PREFIX) && !topic.starts_with(DLQ_PREFIX) && !is_system_topic(topic)
 }
 
 #[cfg(test)]

@@ -180,7 +180,47 @@ fn changes() -> Vec<(&'static str, Change)> {
             "recall forgotten",
             change::<Carried>(CarryCommand::ForgetRecalls(vec![Recall { due_ms: 1, offset: 2 }])),
         ),
+        (
+            "children sought",
+            change::<Pops>(PopCommand::Seek {
+                group: "p".into(),
+                topic: "t".into(),
+                offsets: vec![(CHILD, 5), (CHILD + 1, 6)],
+            }),
+        ),
+        (
+            "children removed",
+            change::<Removals>(Removal::LiteTopics { parent: "t".into(), ends: vec![(CHILD, 5)] }),
+        ),
+        ("light queue removed", change::<Removals>(Removal::LightQueue("%LMQ%q".into()))),
+        (
+            "subscribed",
+            change::<LiteSubscriptions>(LiteSubscriptionCommand::Add {
+                subscriber: subscriber("c"),
+                names: vec!["a".into(), "b".into()],
+                is_exclusive: true,
+                quota: 3,
+                max: 4,
+            }),
+        ),
+        (
+            "unsubscribed",
+            change::<LiteSubscriptions>(LiteSubscriptionCommand::Remove {
+                subscriber: subscriber("c"),
+                names: vec!["a".into()],
+            }),
+        ),
+        (
+            "subscriber removed",
+            change::<LiteSubscriptions>(LiteSubscriptionCommand::RemoveAll(subscriber("d"))),
+        ),
     ]
+}
+
+const CHILD: u32 = raftmq_store::FIRST_CHILD_ID;
+
+fn subscriber(client_id: &str) -> Subscriber {
+    Subscriber { group: "p".into(), parent: "t".into(), client_id: client_id.into() }
 }
 
 const PARCEL: Parcel = Parcel {
@@ -267,10 +307,11 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        12,
+        14,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();
+    seen.entry(ChildOffsets::ID).or_default();
     let with_images: Vec<_> = seen.into_keys().filter(|table| *table != Removals::ID).collect();
     assert_eq!(images(), with_images[..5], "what earlier releases do not know is left out until it is used");
     for (_, change) in changes() {

@@ -21,6 +21,8 @@
 //! | [`Recalls`] | 15 | recalled timer messages |
 //! | [`RetryCutoffs`] | 16 | skipped retries that still wait for their delay |
 //! | [`Carried`] | 17 | the places of pending messages whose segments have expired |
+//! | [`ChildOffsets`] | 18 | consumer offsets in lite topics |
+//! | [`LiteSubscriptions`] | 19 | the lite topics of each consumer |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -30,6 +32,7 @@
 
 mod by_queue;
 mod carried;
+mod child_offsets;
 mod config_overrides;
 mod delay;
 mod expiry_offsets;
@@ -39,6 +42,8 @@ mod golden;
 mod groups;
 mod kv;
 mod leases;
+pub mod lite_attributes;
+mod lite_subscriptions;
 mod locks;
 mod named;
 mod offsets;
@@ -57,18 +62,23 @@ use std::sync::Arc;
 
 use raftmq_raft::{FeatureLevel, Tables};
 use raftmq_store::{
-    ConsumeQueues, DEFAULT_UNITS_PER_FILE, IndexFiles, IndexShape, OpenFiles, TimerIndex, ViewSet,
+    ChildFunctions, ConsumeQueues, DEFAULT_UNITS_PER_FILE, IndexFiles, IndexShape, OpenFiles, TimerIndex,
+    ViewSet,
 };
 
 pub use carried::{CARRY_FEATURE_LEVEL, Carried, CarryCommand, Parcel, QueueName};
+pub use child_offsets::{CHILDREN_FEATURE_LEVEL, ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
+pub(crate) use extractors::may_enter_children;
 pub use groups::{GroupCommand, GroupSubscription, Groups, PRIORITY_FACTOR, RetryPolicy, SubscriptionGroup};
 pub use kv::{KvCommand, KvConfigTable};
 pub use leases::{
     Lease, LeaseTerms, POP_FEATURE_LEVEL, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id,
 };
+pub use lite_attributes::LiteGroup;
+pub use lite_subscriptions::{Eviction, LiteNames, LiteSubscriptionCommand, LiteSubscriptions, Subscriber};
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
 pub use offsets::{AppliedReset, OffsetCommand, OffsetCommit, Offsets, OffsetsImage, PendingReset};
@@ -118,6 +128,7 @@ pub struct State {
     pub recalls: Arc<Recalls>,
     pub retry_cutoffs: Arc<RetryCutoffs>,
     pub carried: Arc<Carried>,
+    pub lite_subscriptions: Arc<LiteSubscriptions>,
 }
 
 impl Default for State {
@@ -145,6 +156,7 @@ impl Default for State {
             kv: Arc::default(),
             unused_groups: Arc::default(),
             users: Arc::default(),
+            lite_subscriptions: Arc::default(),
         }
     }
 }
@@ -178,6 +190,8 @@ impl State {
             .with(self.recalls.clone())
             .with(self.retry_cutoffs.clone())
             .with(self.carried.clone())
+            .with(self.offsets.children.clone())
+            .with(self.lite_subscriptions.clone())
     }
 }
 
@@ -204,6 +218,7 @@ impl Views {
         let index = derived.add(index);
         let timers = derived.add(TimerIndex::new(files.clone(), dir, extractors::DUE_MS));
         let keys = derived.add(ProducerKeys::new(window, files.disk().clone(), dir));
+        derived.add_children(ChildFunctions { names: extractors::children, removals: removals::of_children });
         Self { derived, index, timers, keys }
     }
 }

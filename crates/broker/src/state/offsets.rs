@@ -13,6 +13,7 @@ use raftmq_store::StoreError;
 use serde::{Deserialize, Serialize};
 
 use super::by_queue::QueueMap;
+use super::child_offsets::{ChildOffsets, is_child};
 use super::topics::Topics;
 
 /// The offset of a consumer group in one queue.
@@ -70,6 +71,8 @@ pub enum OffsetCommand {
 pub struct Offsets {
     topics: Arc<Topics>,
     committed: RwLock<QueueMap<u64>>,
+    /// `get` finds these too, but no list has them.
+    pub children: Arc<ChildOffsets>,
     resets: RwLock<PendingResets>,
     /// Number of pending resets. It lets readers skip the lock when there are none.
     reset_count: AtomicUsize,
@@ -98,6 +101,7 @@ impl Offsets {
         Self {
             topics,
             committed: RwLock::default(),
+            children: Arc::default(),
             resets: RwLock::default(),
             reset_count: AtomicUsize::new(0),
         }
@@ -105,6 +109,9 @@ impl Offsets {
 
     /// Returns the offset that `group` has committed for a queue.
     pub fn get(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+        if is_child(queue_id) {
+            return self.children.get(group, topic, queue_id);
+        }
         self.committed.read().get(group, topic, queue_id).copied()
     }
 
@@ -195,7 +202,12 @@ impl Offsets {
 
     /// Stores an offset, unless its topic has been deleted.
     pub(super) fn set(&self, group: &str, topic: &str, queue_id: u32, offset: u64) {
-        if self.topics.has(topic) {
+        if !self.topics.has(topic) {
+            return;
+        }
+        if is_child(queue_id) {
+            self.children.set(group, topic, queue_id, offset);
+        } else {
             self.committed.write().insert(group, topic, queue_id, offset);
         }
     }
@@ -211,6 +223,7 @@ impl Offsets {
 
     pub(super) fn forget_topic(&self, topic: &str) {
         self.committed.write().remove_topic(topic);
+        self.children.forget_topic(topic);
         self.change_resets(|resets| resets.pending.remove_topic(topic));
     }
 
@@ -245,6 +258,7 @@ impl Table for Offsets {
             OffsetCommand::ClearResets(applied) => self.clear_resets(&applied),
             OffsetCommand::ForgetGroup(group) => {
                 self.committed.write().remove_group(&group);
+                self.children.forget_group(&group);
                 self.change_resets(|resets| resets.pending.remove_group(&group));
             }
         }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::by_queue::QueueMap;
 use super::carried::Carried;
+use super::child_offsets::{CHILDREN_FEATURE_LEVEL, is_child};
 use super::leases::{Lease, LeaseTerms, POP_FEATURE_LEVEL, QueueLeases};
 use super::offsets::{OffsetCommit, Offsets};
 
@@ -93,6 +94,12 @@ pub enum PopCommand {
     },
     /// Stores the offsets of consumers that pull, and ends the leases of the messages that they have passed.
     Commit(Vec<OffsetCommit>),
+    /// Sets a group's offsets in lite topics, and ends its leases there.
+    Seek {
+        group: String,
+        topic: String,
+        offsets: Vec<(u32, u64)>,
+    },
 }
 
 impl PopCommand {
@@ -179,6 +186,11 @@ impl Pops {
         valid.map(|(topic, queue_id, leases)| (topic.to_owned(), queue_id, leases.clone())).collect()
     }
 
+    /// Returns the number of a topic's queues in which a group has leases.
+    pub(crate) fn queue_count(&self, group: &str, topic: &str) -> usize {
+        self.content.read().queues.of_topic(group, topic).map_or(0, |queues| queues.len())
+    }
+
     /// Returns a copy of all queues, including void ones.
     pub(crate) fn queues(&self) -> QueueMap<Arc<QueueLeases>> {
         self.content.read().queues.clone()
@@ -189,6 +201,19 @@ impl Pops {
         let mut content = self.content.write();
         content.queues.remove_topic(topic);
         content.count = content.queues.all().map(|(.., leases)| leases.count()).sum();
+    }
+
+    /// Forgets the progress in children up to these ends. A group without an offset begins a child at its first
+    /// message, so this is right even if the child has got another one meanwhile.
+    pub(super) fn forget_children(&self, parent: &str, ends: &[(u32, u64)]) {
+        for group in self.offsets.children.groups_with(parent) {
+            for &(queue_id, end) in ends {
+                if self.offsets.get(&group, parent, queue_id).is_some_and(|offset| offset <= end) {
+                    self.offsets.children.remove(&group, parent, queue_id);
+                    self.forget_queue(&group, parent, queue_id);
+                }
+            }
+        }
     }
 
     fn forget_queue(&self, group: &str, topic: &str, queue_id: u32) {
@@ -308,7 +333,14 @@ impl Table for Pops {
     type Image = Vec<PopQueueImage>;
 
     fn level(command: &PopCommand) -> FeatureLevel {
-        if matches!(command, PopCommand::Commit(_)) { RETRIES_FEATURE_LEVEL } else { POP_FEATURE_LEVEL }
+        match command {
+            PopCommand::Start { offsets, .. } if offsets.iter().any(|own| is_child(own.0)) => {
+                CHILDREN_FEATURE_LEVEL
+            }
+            PopCommand::Seek { .. } => CHILDREN_FEATURE_LEVEL,
+            PopCommand::Commit(_) => RETRIES_FEATURE_LEVEL,
+            _ => POP_FEATURE_LEVEL,
+        }
     }
 
     /// *Invariant 12* of ARCHITECTURE.md.
@@ -361,6 +393,13 @@ impl Table for Pops {
             }
             PopCommand::Commit(commits) => {
                 self.commit(commits);
+                true
+            }
+            PopCommand::Seek { group, topic, offsets } => {
+                for (queue_id, offset) in offsets {
+                    self.forget_queue(&group, &topic, queue_id);
+                    self.offsets.set(&group, &topic, queue_id, offset);
+                }
                 true
             }
         })

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use raftmq_raft::{FIRST_LEVEL, FeatureLevel, Table, commands};
-use raftmq_store::{StoreError, TopicChange};
+use raftmq_store::{ChildRemoval, StoreError, TopicChange};
 use serde::{Deserialize, Serialize};
 
+use super::child_offsets::CHILDREN_FEATURE_LEVEL;
 use super::locks::Locks;
 use super::named::NamedCommand;
 use super::offsets::Offsets;
@@ -18,6 +19,10 @@ pub enum Removal {
     /// Removes a topic with its configuration, messages, committed offsets, leases and queue locks. A new topic of
     /// the same name starts empty.
     Topic(String),
+    /// Removes the messages of lite topics below these ends, by queue id, and each that has no others.
+    LiteTopics { parent: String, ends: Vec<(u32, u64)> },
+    /// Removes a light queue with its offsets and leases.
+    LightQueue(String),
 }
 
 /// A table without content of its own, whose commands remove entries from the tables of topics, offsets, locks and pops.
@@ -34,6 +39,12 @@ impl Removals {
     pub fn new(topics: Arc<Topics>, offsets: Arc<Offsets>, locks: Arc<Locks>, pops: Arc<Pops>) -> Self {
         Self { topics, offsets, locks, pops }
     }
+
+    fn forget_consumers_of(&self, topic: &str) {
+        self.offsets.forget_topic(topic);
+        self.locks.forget_topic(topic);
+        self.pops.forget_topic(topic);
+    }
 }
 
 impl Table for Removals {
@@ -44,16 +55,19 @@ impl Table for Removals {
     type Outcome = ();
     type Image = ();
 
-    fn level(_: &Removal) -> FeatureLevel {
-        FIRST_LEVEL
+    fn level(removal: &Removal) -> FeatureLevel {
+        if matches!(removal, Removal::Topic(_)) { FIRST_LEVEL } else { CHILDREN_FEATURE_LEVEL }
     }
 
     fn apply(&self, command: Removal) -> Result<(), StoreError> {
-        let Removal::Topic(topic) = command;
-        self.topics.remove(&topic);
-        self.offsets.forget_topic(&topic);
-        self.locks.forget_topic(&topic);
-        self.pops.forget_topic(&topic);
+        match command {
+            Removal::Topic(topic) => {
+                self.topics.remove(&topic);
+                self.forget_consumers_of(&topic);
+            }
+            Removal::LiteTopics { parent, ends } => self.pops.forget_children(&parent, &ends),
+            Removal::LightQueue(name) => self.forget_consumers_of(&name),
+        }
         Ok(())
     }
 
@@ -68,6 +82,16 @@ impl Table for Removals {
     fn restore(&self, (): ()) -> Result<(), StoreError> {
         Ok(())
     }
+}
+
+/// Returns the removals of children in a change, for their view.
+pub(super) fn of_children(change: &[u8]) -> Vec<ChildRemoval> {
+    let of_child = |removal: Removal| match removal {
+        Removal::Topic(_) => None,
+        Removal::LiteTopics { parent, ends } => Some(ChildRemoval::Below { parent, ends }),
+        Removal::LightQueue(name) => Some(ChildRemoval::Named(name)),
+    };
+    commands(change).filter_map(|command| of_child(command.decode_as::<Removals>()?)).collect()
 }
 
 /// Reports the topics that a change creates or removes. *Invariant 1* of ARCHITECTURE.md: the queue offsets of later messages

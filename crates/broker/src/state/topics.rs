@@ -31,10 +31,12 @@ pub enum MessageType {
     Delay,
     Transaction,
     Priority,
+    Lite,
 }
 
 impl MessageType {
-    pub const ALL: [Self; 5] = [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction, Self::Priority];
+    pub const ALL: [Self; 6] =
+        [Self::Normal, Self::Fifo, Self::Delay, Self::Transaction, Self::Priority, Self::Lite];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -43,6 +45,7 @@ impl MessageType {
             Self::Delay => "DELAY",
             Self::Transaction => "TRANSACTION",
             Self::Priority => "PRIORITY",
+            Self::Lite => "LITE",
         }
     }
 }
@@ -131,6 +134,9 @@ impl Topic {
         match MessageType::ALL.into_iter().find(|kind| named.is_some_and(|name| name == kind.name())) {
             _ if sent == MessageType::Priority && !self.has_priorities() => {
                 Err(Error::Unsupported("a message with a priority needs a topic with message.type=PRIORITY"))
+            }
+            _ if sent == MessageType::Lite && !self.is_parent() => {
+                Err(Error::Unsupported("a message for a lite topic needs a topic with message.type=LITE"))
             }
             Some(own) if own != sent => {
                 Err(Error::WrongMessageType { topic: self.name.clone(), own: own.name(), sent: sent.name() })

@@ -8,6 +8,7 @@
 //! | `earlier_attempts` | search for the messages that earlier attempts of a send have stored |
 //! | `group_context` | all shared state of one Raft group |
 //! | `leader` | the leader, and the way of calls to it |
+//! | `lite_subscriptions` | changes subscriptions to lite topics, and tells evicted clients |
 //! | `other_groups` | queues and addresses of other broker groups |
 //! | `process_context` | resources that all groups of a process share |
 //! | `rebalance_notifier` | tells consumers to rebalance when their consumer group changes |
@@ -25,6 +26,7 @@ pub(crate) mod dedup;
 pub(crate) mod earlier_attempts;
 pub(crate) mod group_context;
 pub(crate) mod leader;
+mod lite_subscriptions;
 pub(crate) mod other_groups;
 pub(crate) mod process_context;
 pub(crate) mod producer_groups;

@@ -51,10 +51,9 @@ pub(super) fn client_of(call: &Call) -> Result<Arc<GrpcClient>, Failure> {
 pub(super) fn consume_type_of(client_type: ClientType) -> Result<Option<ConsumeType>, Failure> {
     match client_type {
         ClientType::Producer => Ok(None),
-        ClientType::PushConsumer => Ok(Some(ConsumeType::Passively)),
-        ClientType::SimpleConsumer | ClientType::PullConsumer => Ok(Some(ConsumeType::Actively)),
-        ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer => {
-            Err(Failure::new(Code::Unsupported, "lite topics are not supported"))
+        ClientType::PushConsumer | ClientType::LitePushConsumer => Ok(Some(ConsumeType::Passively)),
+        ClientType::SimpleConsumer | ClientType::LiteSimpleConsumer | ClientType::PullConsumer => {
+            Ok(Some(ConsumeType::Actively))
         }
         ClientType::Unspecified => Err(Failure::new(
             Code::UnrecognizedClientType,

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use raftmq_broker::Error;
+use raftmq_broker::{ChildError, Error};
 use raftmq_grpc::pb::{Code, Status};
 use raftmq_remoting::codes::response;
 
@@ -86,6 +86,7 @@ impl From<Error> for Failure {
             Error::InvalidDeliveryTime(_) => Some(Code::IllegalDeliveryTime),
             Error::InvalidGroup(_) | Error::GroupNameTooLong(_) => Some(Code::IllegalConsumerGroup),
             Error::Name(_) | Error::TopicTooLong(_) | Error::SendForbidden(_) => Some(Code::IllegalTopic),
+            Error::Child(error) => Some(code_of(error)),
             _ => None,
         };
         let is_of_old_term = matches!(error, Error::TermChanged { .. });
@@ -94,6 +95,18 @@ impl From<Error> for Failure {
             code: code.unwrap_or(failure.code),
             needs_leader: failure.needs_leader || is_of_old_term,
             ..failure
+        }
+    }
+}
+
+fn code_of(error: &ChildError) -> Code {
+    match error {
+        ChildError::IllegalName => Code::IllegalLiteTopic,
+        ChildError::Unbound(_) | ChildError::Bound(_) | ChildError::Wildcard(_) => Code::IllegalConsumerGroup,
+        ChildError::OtherParent { .. } | ChildError::NoParent(_) => Code::IllegalTopic,
+        ChildError::TooManyChildren(_) | ChildError::NameBytes(_) => Code::LiteTopicQuotaExceeded,
+        ChildError::ClientQuota(_) | ChildError::TooManySubscriptions(_) => {
+            Code::LiteSubscriptionQuotaExceeded
         }
     }
 }

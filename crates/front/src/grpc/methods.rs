@@ -3,12 +3,10 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raftmq_access::Action::{self, Get, Pub, Sub, Update};
-use raftmq_grpc::pb::Code;
 use raftmq_grpc::{Method, Request};
 
 use super::call::{Call, CallResult, answer_ok};
-use super::failure::Failure;
-use super::{producing, pulling, receiving, routes};
+use super::{lite, producing, pulling, receiving, routes};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServedBy {
@@ -66,7 +64,7 @@ pub(super) fn spec_of(method: Method) -> MethodSpec {
         Method::UpdateOffset                    => (Leader, GroupAndTopic, &[Sub, Update],   Traffic::None),
         Method::GetOffset                       => (Leader, GroupAndTopic, &[Sub, Get],      Traffic::None),
         Method::QueryOffset                     => (Leader, Topic,         &[Pub, Sub, Get], Traffic::None),
-        Method::SyncLiteSubscription            => (Any,    GroupAndTopic, &[Sub],           Traffic::None),
+        Method::SyncLiteSubscription            => (Leader, GroupAndTopic, &[Sub],           Traffic::None),
     };
     MethodSpec { served_by, protected, actions, traffic }
 }
@@ -95,9 +93,7 @@ pub(super) fn handle<'a>(call: &'a Call, request: &'a Request) -> BoxFuture<'a, 
         Request::UpdateOffset(request) => pulling::update_offset(call, request).boxed(),
         Request::GetOffset(request) => ready(pulling::get_offset(call, request)),
         Request::QueryOffset(request) => pulling::query_offset(call, request).boxed(),
-        Request::SyncLiteSubscription(_) => {
-            ready(Err(Failure::new(Code::Unsupported, "lite topics are not supported")))
-        }
+        Request::SyncLiteSubscription(request) => lite::sync_subscription(call, request).boxed(),
     }
 }
 

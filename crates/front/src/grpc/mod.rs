@@ -16,6 +16,7 @@
 //! | `routes` | routes and assignments |
 //! | `producing` | sends, ends of transactions and recalls |
 //! | `receiving` | receives and their acknowledgements |
+//! | `lite` | subscriptions to lite topics |
 //! | `pulling` | pulls and offsets |
 //! | `proxy_limits` | the checks of RocketMQ's proxy, which a setting turns on |
 
@@ -27,6 +28,7 @@ mod failure;
 pub(crate) mod forwarding;
 mod health;
 mod input;
+mod lite;
 mod methods;
 mod output;
 mod producing;

@@ -21,7 +21,7 @@ use crate::group::group_context::GroupContext;
 use crate::remoting::handlers::recall::recall_message;
 
 /// Stores no message unless all are valid. Those of one request go into one queue, in their order,
-/// unless a message group or a priority chooses another.
+/// unless a message group, a priority or a lite topic chooses another.
 pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallResult {
     let context = &call.context;
     let first = request
@@ -35,7 +35,7 @@ pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallR
         request.messages.iter().map(|message| check(context, &topic, message)).collect::<Result<_, _>>()?;
     let bytes = request.messages.iter().map(|message| message.body.len()).sum();
     context.admit_send(bytes, true)?;
-    let shared_queue = (records.len() > 1)
+    let shared_queue = (records.len() > 1 && !topic.is_parent())
         .then(|| (context.process.world.random.number() % u64::from(topic.write_queues.max(1))) as u32);
     let storing = records.iter().zip(&request.messages).map(|(record, message)| {
         let own_queue = record.message_group.map(|group| queue_of_message_group(group, topic.write_queues));

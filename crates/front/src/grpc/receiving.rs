@@ -40,11 +40,13 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
         ));
     }
     let group = call.consumer_group(name_of(&request.group)).await?;
+    let is_lite = group.lite().is_some();
     let receive = Receive {
         group: group.name.clone(),
         topic: topic.to_owned(),
         // A simple consumer asks the queues of its route in turn. It would wait at an empty one while others have messages.
-        queue_id: u32::try_from(queue.id).ok().filter(|_| request.auto_renew),
+        queue_id: u32::try_from(queue.id).ok().filter(|_| request.auto_renew && !is_lite),
+        is_lite,
         filter: call.filter(&request.filter_expression)?,
         max_messages: max_messages.min(POP_MESSAGES_MAX),
         invisible,
@@ -99,6 +101,7 @@ fn responses_with(call: &Call, topic: &str, Popped { popped_ms, batches, .. }: P
                 let system = message.system_properties.get_or_insert_default();
                 system.receipt_handle =
                     Some(ReceiptHandle { is_retry, queue_id, offset, popped_ms, broker_name }.to_string());
+                system.queue_offset = Some(offset.cast_signed());
                 system.delivery_attempt = Some(attempts_of(&record, is_retry, earlier.saturating_add(1)));
                 responses.push(message_response(message, &stored, &record));
             }

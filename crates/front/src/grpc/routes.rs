@@ -88,7 +88,12 @@ async fn create_missing_topic(call: &Call, name: &str) {
 pub(super) async fn query_assignment(call: &Call, request: &pb::QueryAssignmentRequest) -> CallResult {
     let group = name_of(&request.group);
     check_group(&call.context, group)?;
-    let is_orderly = call.context.state.groups.get(group).is_some_and(|group| group.consume_message_orderly);
+    let is_orderly = call
+        .context
+        .state
+        .groups
+        .get(group)
+        .is_some_and(|group| group.consume_message_orderly && group.lite().is_none());
     let mut assignments = Vec::new();
     for broker in brokers_of(call, &request.topic, &request.endpoints).await? {
         let readable = broker.count(perm::READ);
@@ -134,6 +139,12 @@ async fn brokers_of(
             ..QueueData::default()
         };
         counts.insert(own_name, own_counts);
+    }
+    if own.as_ref().is_some_and(|own| own.is_parent()) {
+        // Producers use brokers in turn, which would break the order of each lite topic.
+        let writable =
+            counts.values_mut().filter(|own| own.perm & perm::WRITE != 0 && own.write_queue_nums > 0);
+        writable.skip(1).for_each(|other| other.perm &= !perm::WRITE);
     }
     let configured = configured
         .as_ref()

@@ -197,6 +197,8 @@ impl Service {
             match self.execute(&mut call, &caller, (method, &request, &encoded)).await {
                 // The id of a transaction names no broker, so each one with the topic is asked.
                 Err(failure) if failure.code == Code::InvalidTransactionId && brokers.len() > 0 => {}
+                // Any broker of the parent may have messages of a lite topic.
+                Ok(_) if method == Method::SyncLiteSubscription && brokers.len() > 0 => {}
                 result => break result,
             }
         };

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::stream;
 use hyper::body::Incoming;
 use raftmq_access::{Action, Actions, Need};
-use raftmq_broker::clients::ConsumeType;
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_grpc::framing::{self, Messages, Response, RpcStatus};
 use raftmq_grpc::pb::retry_policy::Strategy;
@@ -15,6 +14,7 @@ use raftmq_grpc::pb::settings::PubSub;
 use raftmq_grpc::pb::telemetry_command::Command;
 use raftmq_grpc::pb::{self, Code};
 use raftmq_grpc::{ProtoDuration, ProtoMessage, duration_of, name_of};
+use raftmq_message::child::LITE_NAME_LEN_MAX;
 use tokio::sync::mpsc;
 
 use super::authorization::Caller;
@@ -22,6 +22,7 @@ use super::call::Call;
 use super::clients::{self, add_produced_topic, check_group, client_of, consume_type_of, subscribe};
 use super::failure::Failure;
 use super::input::InputMeter;
+use super::lite::check_consumer;
 use crate::limits::{GRPC_POLL_TIME, GRPC_REQUEST_BYTES_MAX, POP_MESSAGES_MAX};
 use crate::network::grpc_client::{GrpcClient, TelemetrySender};
 use crate::network::grpc_connection::ConnectionState;
@@ -138,9 +139,7 @@ impl Telemetry {
         let client_type = settings.client_type();
         let (client, backoff) = match &mut settings.pub_sub {
             Some(PubSub::Publishing(publishing)) => self.apply_publishing(publishing)?,
-            Some(PubSub::Subscription(subscription)) => {
-                self.apply_subscription(subscription, consume_type_of(client_type)?.unwrap_or_default())?
-            }
+            Some(PubSub::Subscription(subscription)) => self.apply_subscription(subscription, client_type)?,
             None => {
                 return Err(Failure::new(
                     Code::BadRequest,
@@ -180,8 +179,9 @@ impl Telemetry {
     fn apply_subscription(
         &mut self,
         subscription: &mut pb::Subscription,
-        kind: ConsumeType,
+        client_type: pb::ClientType,
     ) -> Result<(Arc<GrpcClient>, pb::RetryPolicy), Failure> {
+        let kind = consume_type_of(client_type)?.unwrap_or_default();
         let (context, name, actions) =
             (self.call.context.clone(), name_of(&subscription.group), Actions::of(&[Action::Sub]));
         let topics =
@@ -189,6 +189,8 @@ impl Telemetry {
         self.caller.require(&self.call, Need::group(name, actions))?;
         topics().try_for_each(|(topic, _)| self.caller.require(&self.call, Need::topic(topic, actions)))?;
         check_group(&context, name)?;
+        let group = context.state.groups.get(name).unwrap_or_else(|| SubscriptionGroup::new(name).into());
+        check_consumer(&group, client_type, topics().map(|(topic, _)| topic))?;
         let client = self.attach()?;
         {
             let mut state = client.state.lock();
@@ -202,7 +204,10 @@ impl Telemetry {
                 subscribe(&mut state, entry, context.process.epoch_ms());
             }
         }
-        let group = context.state.groups.get(name).unwrap_or_else(|| SubscriptionGroup::new(name).into());
+        if let Some(lite) = group.lite() {
+            subscription.lite_subscription_quota = Some(lite.quota.try_into().unwrap_or(i32::MAX));
+            subscription.max_lite_topic_size = Some(LITE_NAME_LEN_MAX as i32);
+        }
         subscription.fifo = Some(group.consume_message_orderly);
         subscription.receive_batch_size = Some(POP_MESSAGES_MAX as i32);
         subscription.long_polling_timeout = Some(duration_of(GRPC_POLL_TIME));

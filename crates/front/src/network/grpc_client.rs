@@ -130,10 +130,22 @@ impl GrpcClient {
         sent.ok_or(CallError::NoTelemetry)
     }
 
-    /// Asks the client for the outcome of a transaction. These clients have no other command that needs no answer.
+    /// These clients have only two commands that need no answer.
     pub(crate) fn send_oneway(&self, command: &Command) {
-        let message =
-            stored_message(&command.body).filter(|_| command.code == request::CHECK_TRANSACTION_STATE);
+        match command.code {
+            request::CHECK_TRANSACTION_STATE => self.check_transaction(command),
+            request::NOTIFY_UNSUBSCRIBE_LITE => {
+                let lite_topic = command.ext.get("liteTopic").unwrap_or_default().to_string();
+                let notice = pb::NotifyUnsubscribeLiteCommand { lite_topic };
+                // The client's next list of subscriptions causes another notice.
+                let _ = self.send(Telemetry::NotifyUnsubscribeLiteCommand(notice));
+            }
+            _ => {}
+        }
+    }
+
+    fn check_transaction(&self, command: &Command) {
+        let message = stored_message(&command.body);
         // The client has proved its right for these topics only.
         let is_own = |message: &pb::Message| {
             self.state.lock().produced_topics.contains(raftmq_grpc::name_of(&message.topic))

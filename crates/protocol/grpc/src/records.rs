@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raftmq_message::RecordView;
+use raftmq_message::child::{LITE_NAME_RULE, is_lite_name};
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, KEY_END, PAIR_END, names, split_keys};
 use raftmq_message::record::sys_flag;
@@ -53,7 +54,7 @@ impl<'a> SentRecord<'a> {
     pub fn of(message: &'a pb::Message) -> Result<Self, Status> {
         let no_id = || Status::new(Code::IllegalMessageId, "the message has no id: set message_id");
         let system = message.system_properties.as_ref().ok_or_else(no_id)?;
-        let message_type = type_of(system)?;
+        let message_type = type_of(system);
         let mut list = PropertyList(String::with_capacity(256));
         list.add_name(names::UNIQ_KEY, &system.message_id, (Code::IllegalMessageId, "the message id"))?;
         if let Some(tag) = &system.tag {
@@ -74,6 +75,9 @@ impl<'a> SentRecord<'a> {
         }
         if let Some(priority) = system.priority {
             list.add_priority(priority, message_type)?;
+        }
+        if !system.lite_topic().is_empty() {
+            list.add_lite_topic(system.lite_topic(), message_type)?;
         }
         list.add(BORN_HOST, &system.born_host)?;
         list.add(TRACE_CONTEXT, system.trace_context.as_deref().unwrap_or_default())?;
@@ -102,17 +106,15 @@ impl<'a> SentRecord<'a> {
     }
 }
 
-fn type_of(system: &pb::SystemProperties) -> Result<MessageType, Status> {
-    Ok(match system.message_type() {
-        _ if system.lite_topic.as_ref().is_some_and(|name| !name.is_empty()) => {
-            return Err(Status::new(Code::Unsupported, "lite topics are not supported"));
-        }
+fn type_of(system: &pb::SystemProperties) -> MessageType {
+    match system.message_type() {
         MessageType::Transaction => MessageType::Transaction,
         _ if system.delivery_timestamp.is_some() => MessageType::Delay,
         _ if system.message_group.as_ref().is_some_and(|group| !group.is_empty()) => MessageType::Fifo,
         _ if system.priority.is_some() => MessageType::Priority,
+        _ if !system.lite_topic().is_empty() => MessageType::Lite,
         _ => MessageType::Normal,
-    })
+    }
 }
 
 struct PropertyList(String);
@@ -138,6 +140,17 @@ impl PropertyList {
             return Err(Status::new(Code::BadRequest, format!("the priority is {priority}: use 0 or more")));
         }
         self.add(names::PRIORITY, &priority.to_string())
+    }
+
+    fn add_lite_topic(&mut self, name: &str, message_type: MessageType) -> Result<(), Status> {
+        if message_type != MessageType::Lite {
+            let kind = message_type.as_str_name();
+            let reason = format!("a message of the type {kind} cannot have a lite topic: leave it out");
+            return Err(Status::new(Code::Unsupported, reason));
+        } else if !is_lite_name(name) {
+            return Err(Status::new(Code::IllegalLiteTopic, LITE_NAME_RULE));
+        }
+        self.add(names::LITE_TOPIC, name)
     }
 
     /// Leaves out a property without a value, as records cannot hold one.
@@ -196,6 +209,7 @@ pub fn message_of(stored: &Bytes, record: &RecordView<'_>, topic: &str, md5: &[u
             names::KEYS => system.keys = split_keys(value).map(str::to_owned).collect(),
             names::SHARDING_KEY => system.message_group = Some(value.to_owned()),
             names::PRIORITY => system.priority = value.parse::<i32>().ok().filter(|own| *own >= 0),
+            names::LITE_TOPIC => system.lite_topic = Some(value.to_owned()),
             names::DLQ_ORIGIN_TOPIC => origin.topic = value.to_owned(),
             names::DLQ_ORIGIN_MESSAGE_ID => origin.message_id = value.to_owned(),
             names::TRAN_MSG => is_transaction = value.eq_ignore_ascii_case("true"),
@@ -222,6 +236,7 @@ pub fn message_of(stored: &Bytes, record: &RecordView<'_>, topic: &str, md5: &[u
         () if is_delayed || system.delivery_timestamp.is_some() => MessageType::Delay,
         () if system.message_group.is_some() => MessageType::Fifo,
         () if system.priority.is_some() => MessageType::Priority,
+        () if system.lite_topic.is_some() => MessageType::Lite,
         () => MessageType::Normal,
     });
     pb::Message {

@@ -12,6 +12,7 @@
 //! | [`duration`] | durations as text |
 //! | [`java_properties`] | settings as a text of Java properties |
 //! | [`topic`] | names of topics and groups: validation, retry, dead-letter and system topics |
+//! | [`child`] | names of lite topics and light queues |
 //! | [`kv`] | the KV configuration of name servers |
 //! | [`migration`] | names that brokers share with `raftmq migrate` |
 //!
@@ -19,6 +20,7 @@
 
 pub mod batch;
 pub mod builder;
+pub mod child;
 pub mod duration;
 pub mod hash;
 pub mod id;

@@ -63,6 +63,9 @@ pub mod names {
     pub const ORIGIN_GROUP: &str = "ORIGIN_GROUP";
     /// Counts the last deliveries of a pop retry that no listener may have seen.
     pub const INTERRUPTED_DELIVERIES: &str = "INTERRUPTED_DELIVERIES";
+    /// The light queues of a message, and its offsets in them. Both are separated by commas.
+    pub const MULTI_DISPATCH: &str = "INNER_MULTI_DISPATCH";
+    pub const MULTI_QUEUE_OFFSET: &str = "INNER_MULTI_QUEUE_OFFSET";
     pub const LITE_TOPIC: &str = "__LITE_TOPIC";
     pub const PRIORITY: &str = "_SYS_MSG_PRIORITY_";
     /// Time at which a delayed message is due, in milliseconds since 1970. The broker sets it.

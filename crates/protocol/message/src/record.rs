@@ -55,6 +55,9 @@ pub mod sys_flag {
     pub const COMPRESSION_LZ4: i32 = 0x100;
     pub const COMPRESSION_ZSTD: i32 = 0x200;
     pub const COMPRESSION_ZLIB: i32 = 0x300;
+    /// Only RaftMQ's broker sets these two, for a message that enters the children which its properties name.
+    pub const IN_LITE_TOPIC: i32 = 0x1_0000;
+    pub const IN_LIGHT_QUEUES: i32 = 0x2_0000;
 }
 
 /// Reasons for which bytes are not a valid record.

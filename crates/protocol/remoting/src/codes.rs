@@ -166,6 +166,7 @@ pub mod request {
         POP_LITE_MESSAGE = 200_070;
         LITE_SUBSCRIPTION_CTL = 200_071;
         ACK_LITE_MESSAGE = 200_072;
+        NOTIFY_UNSUBSCRIBE_LITE = 200_073;
         GET_BROKER_LITE_INFO = 200_074;
         GET_PARENT_TOPIC_INFO = 200_075;
         GET_LITE_TOPIC_INFO = 200_076;
@@ -236,6 +237,8 @@ pub mod response {
     pub const NOT_LEADER_FOR_QUEUE: i32 = 501;
     pub const ILLEGAL_OPERATION: i32 = 604;
     pub const GO_AWAY: i32 = 1500;
+    pub const LMQ_QUOTA_EXCEEDED: i32 = 2017;
+    pub const LITE_SUBSCRIPTION_QUOTA_EXCEEDED: i32 = 2018;
     pub const USER_NOT_EXIST: i32 = 3001;
     pub const POLICY_NOT_EXIST: i32 = 3002;
 }

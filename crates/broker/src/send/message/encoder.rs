@@ -17,7 +17,7 @@ use crate::names::check_producer_group;
 use crate::retry_queues::is_retry_queue;
 use crate::send::records::{RecordBuffer, SendSettings, append_record, illegal_message};
 use crate::send::redirect::{self, Redirect};
-use crate::state::ProducerKeys;
+use crate::state::{ProducerKeys, Topic};
 
 /// The `sys_flag` bits of a send request that are copied into its records. Those for IPv6 hosts are derived from the host
 /// addresses instead. `TRANSACTION_COMMIT` is kept, because a consumed message that a client sends again can have it.
@@ -72,6 +72,7 @@ pub(super) struct MessageEncoder<'a> {
     pub(super) config: &'a DynamicConfig,
     pub(super) keys: &'a ProducerKeys,
     pub(super) send: &'a SendRequest<'a>,
+    pub(super) topic: &'a Topic,
     pub(super) queue_id: i32,
     /// Group to whose dead letter topic the message goes, if any.
     pub(super) dead_letter_group: Option<&'a str>,
@@ -86,6 +87,7 @@ impl MessageEncoder<'_> {
     fn encode_single(&self, out: &mut RecordBuffer) -> Result<EncodedRecords, Error> {
         let SendRequest { flag, body, born_timestamp_ms, .. } = *self.send;
         let scanned = PropertyScan::new(self.send.properties, self.send.topic)?;
+        let flags = (flag, self.child_flags(&scanned)?);
         let list = scanned.own_properties();
         let redirect = self.redirect(&scanned, &list)?;
         let (target, list) = match &redirect {
@@ -97,13 +99,13 @@ impl MessageEncoder<'_> {
             (self.broker_properties(), redirect.is_some() && target.0 == TIMER_TOPIC);
         if let Some(key) = scanned.unique_key {
             out.keys.push_str(key);
-            self.append_message(target, flag, body, &[list, broker_properties], &mut out.bytes)?;
+            self.append_message(target, flags, body, &[list, broker_properties], &mut out.bytes)?;
             return Ok(EncodedRecords { count: 1, growth, may_be_duplicate: self.keys.add(key), is_timer });
         }
         let key = self.settings.unique_keys.next(born_timestamp_ms);
         out.keys.push_str(&key);
         let key_property = properties::from_pairs([(names::UNIQ_KEY, key.as_str())]);
-        self.append_message(target, flag, body, &[list, &key_property, broker_properties], &mut out.bytes)?;
+        self.append_message(target, flags, body, &[list, &key_property, broker_properties], &mut out.bytes)?;
         Ok(EncodedRecords { count: 1, growth, may_be_duplicate: false, is_timer })
     }
 
@@ -142,7 +144,7 @@ impl MessageEncoder<'_> {
             Some(group_clock) if is_relative => group_clock.delay_start_ms(self.send.born_timestamp_ms),
             _ => clock.now_ms(),
         };
-        let limits = (*delay_levels, room.delay_max(self.config.timer_delay_max));
+        let limits = (*delay_levels, room.delay_max(self.config.allowed_timer_delay()));
         let delayed = redirect::redirect_for_delay(list, timing, self.target_queue(), limits, now_ms)?;
         // A consumer that cannot send a message back would stop at it.
         if delayed.as_ref().is_some_and(|own| own.topic == TIMER_TOPIC || !is_retry_queue(self.send.topic)) {
@@ -186,7 +188,8 @@ impl MessageEncoder<'_> {
             let scanned = self.scan_batched_properties(&message.properties)?;
             let own = scanned.own_properties();
             let properties = [&*own, self.broker_properties()];
-            self.append_message(self.target_queue(), message.flag, message.body, &properties, out)?;
+            let flags = (message.flag, self.child_flags(&scanned)?);
+            self.append_message(self.target_queue(), flags, message.body, &properties, out)?;
             encoded.count += 1;
             encoded.may_be_duplicate |= scanned.unique_key.is_some_and(|key| self.keys.add(key));
             if encoded.count as usize > BATCH_MESSAGES_MAX || out.len() - start > self.settings.entry_bytes {
@@ -212,7 +215,7 @@ impl MessageEncoder<'_> {
     fn append_message(
         &self,
         (topic, queue_id): (&str, i32),
-        flag: i32,
+        (flag, child_flags): (i32, i32),
         body: &[u8],
         properties: &[&str],
         out: &mut BytesMut,
@@ -221,7 +224,7 @@ impl MessageEncoder<'_> {
             topic,
             queue_id,
             flag,
-            sys_flag: self.send.sys_flag & STORED_SYS_FLAGS,
+            sys_flag: self.send.sys_flag & STORED_SYS_FLAGS | child_flags,
             born_timestamp_ms: self.send.born_timestamp_ms,
             born_host: self.send.born_host,
             store_host: self.settings.store_host,

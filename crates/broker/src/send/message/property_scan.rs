@@ -21,6 +21,8 @@ pub(super) struct PropertyScan<'a> {
     /// True if the message is a half message: it is delivered only after its producer commits it.
     pub(super) is_transactional: bool,
     pub(super) producer_group: Option<&'a str>,
+    pub(super) lite_topic: Option<&'a str>,
+    pub(super) light_queues: Option<&'a str>,
     pub(super) timing: DeliveryTiming,
 }
 
@@ -33,6 +35,8 @@ impl<'a> PropertyScan<'a> {
                 names::UNIQ_KEY => scanned.unique_key = Some(value),
                 names::TRAN_MSG => scanned.is_transactional = value.eq_ignore_ascii_case("true"),
                 names::PGROUP => scanned.producer_group = Some(value),
+                names::LITE_TOPIC => scanned.lite_topic = Some(value),
+                names::MULTI_DISPATCH => scanned.light_queues = Some(value),
                 _ if is_broker_property(key, topic) => scanned.has_broker_properties = true,
                 _ => scanned.timing.add_property(key, value)?,
             }
@@ -50,14 +54,14 @@ impl<'a> PropertyScan<'a> {
     }
 
     /// Returns the message's type, by the rules of RocketMQ's proxy.
-    pub(super) fn message_type(&self) -> Result<MessageType, Error> {
-        Ok(match properties::get_each(self.list, [names::SHARDING_KEY, names::PRIORITY, names::LITE_TOPIC]) {
+    pub(super) fn message_type(&self) -> MessageType {
+        match properties::get_each(self.list, [names::SHARDING_KEY, names::PRIORITY, names::LITE_TOPIC]) {
             _ if self.is_transactional => MessageType::Transaction,
             _ if self.timing.is_delayed() => MessageType::Delay,
             [Some(_), ..] => MessageType::Fifo,
             [_, Some(_), _] => MessageType::Priority,
-            [.., Some(_)] => return Err(Error::Unsupported("lite topics are not supported")),
+            [.., Some(_)] => MessageType::Lite,
             _ => MessageType::Normal,
-        })
+        }
     }
 }

@@ -1,12 +1,13 @@
 //! Attributes of topics and consumer groups: their names, their allowed values, and the rules for changing them.
 //!
-//! Names, values and checks are those of RocketMQ 5.4.0, except for `dedup.window.ms` and `retention.ms`, which only this
+//! Names, values and checks are those of RocketMQ 5.5.0, except for `dedup.window.ms` and `retention.ms`, which only this
 //! broker has. A value that RocketMQ supports and this broker does not is refused, because storing it without an effect
 //! would mislead operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftmq_broker::state::{DEDUP_WINDOW_MS, MESSAGE_TYPE, PRIORITY_FACTOR, RETENTION_MS};
+use raftmq_broker::state::{DEDUP_WINDOW_MS, MESSAGE_TYPE, PRIORITY_FACTOR, RETENTION_MS, lite_attributes};
+use raftmq_message::topic::{TOPIC_NAME_LEN_MAX, validate_topic};
 
 use crate::reply::Refusal;
 
@@ -23,9 +24,19 @@ pub(crate) struct Attribute {
 
 enum AllowedValues {
     /// One of a fixed set of strings. Those in `unsupported` are valid in RocketMQ, but this broker refuses them.
-    Words { supported: &'static [&'static str], unsupported: &'static [&'static str] },
+    Words {
+        supported: &'static [&'static str],
+        unsupported: &'static [&'static str],
+    },
     /// An integer in `min..=max`, the valid range. If `supported` is set, this broker refuses all valid values except that one.
-    Number { min: i64, max: i64, supported: Option<&'static str> },
+    Number {
+        min: i64,
+        max: i64,
+        supported: Option<&'static str>,
+    },
+    TopicName,
+    /// Only the presence of the attribute counts.
+    Any,
 }
 
 /// The attributes that a topic can have.
@@ -34,8 +45,17 @@ pub(crate) const TOPIC_ATTRIBUTES: &[Attribute] = &[
         name: MESSAGE_TYPE,
         is_changeable: true,
         values: AllowedValues::Words {
-            supported: &["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"],
-            unsupported: &["LITE"],
+            supported: &[
+                "UNSPECIFIED",
+                "NORMAL",
+                "FIFO",
+                "DELAY",
+                "TRANSACTION",
+                "PRIORITY",
+                "MIXED",
+                "LITE",
+            ],
+            unsupported: &[],
         },
     },
     Attribute {
@@ -63,14 +83,21 @@ pub(crate) const TOPIC_ATTRIBUTES: &[Attribute] = &[
         is_changeable: true,
         values: AllowedValues::Number { min: 1, max: i64::MAX, supported: None },
     },
+    Attribute::number(lite_attributes::EXPIRATION, -1, 43_200),
 ];
 
 /// The attributes that a consumer group can have.
-pub(crate) const GROUP_ATTRIBUTES: &[Attribute] = &[Attribute {
-    name: PRIORITY_FACTOR,
-    is_changeable: true,
-    values: AllowedValues::Number { min: 0, max: 100, supported: None },
-}];
+pub(crate) const GROUP_ATTRIBUTES: &[Attribute] = &[
+    Attribute::number(PRIORITY_FACTOR, 0, 100),
+    Attribute::changeable(lite_attributes::BIND_TOPIC, AllowedValues::TopicName),
+    Attribute::word(lite_attributes::MODEL, &["Shared", "Exclusive"]),
+    Attribute::word(lite_attributes::RESET_ON_EVICTION, &["true", "false"]),
+    Attribute::word(lite_attributes::RESET_ON_UNSUBSCRIBE, &["true", "false"]),
+    Attribute::number(lite_attributes::CLIENT_QUOTA, -1, i64::MAX),
+    Attribute::changeable(lite_attributes::WILDCARD, AllowedValues::Any),
+    // This sizes a list that can overflow in RocketMQ. Here it cannot, so every value is met.
+    Attribute::number("lite.sub.client.max.event.cnt", 10, i64::MAX),
+];
 
 /// Parses attribute changes in the form `+key=value,-key`, as sent in request 17 (create or update a topic). The keys of the
 /// result keep their `+` or `-` prefix.
@@ -110,10 +137,7 @@ pub(crate) fn apply_changes(
         }
         let attribute = known.iter().find(|attribute| attribute.name == name);
         if signed.starts_with('+') {
-            let attribute = attribute.ok_or_else(|| {
-                let reason = if name.starts_with("lite.") { "; lite topics are not supported" } else { "" };
-                Refusal::error(format!("unsupported key: {name}{reason}"))
-            })?;
+            let attribute = attribute.ok_or_else(|| Refusal::error(format!("unsupported key: {name}")))?;
             attribute.check_change(before.is_some())?;
             attribute.check_value(value)?;
             after.insert(name.to_owned(), value.clone());
@@ -139,6 +163,18 @@ fn remove(attributes: &mut Attributes, name: &str, exists: bool) -> Result<(), R
 }
 
 impl Attribute {
+    const fn changeable(name: &'static str, values: AllowedValues) -> Self {
+        Self { name, is_changeable: true, values }
+    }
+
+    const fn number(name: &'static str, min: i64, max: i64) -> Self {
+        Self::changeable(name, AllowedValues::Number { min, max, supported: None })
+    }
+
+    const fn word(name: &'static str, supported: &'static [&'static str]) -> Self {
+        Self::changeable(name, AllowedValues::Words { supported, unsupported: &[] })
+    }
+
     /// Returns an error if the topic or group already `exists` and this attribute can only be set at creation.
     fn check_change(&self, exists: bool) -> Result<(), Refusal> {
         if exists && !self.is_changeable {
@@ -151,6 +187,12 @@ impl Attribute {
     /// Returns an error if RocketMQ does not accept the value, or if this broker does not support it.
     fn check_value(&self, value: &str) -> Result<(), Refusal> {
         match self.values {
+            AllowedValues::TopicName => validate_topic(value)
+                .map_err(|error| Refusal::error(format!("attribute {}: {error}", self.name))),
+            AllowedValues::Any if value.len() > TOPIC_NAME_LEN_MAX => {
+                Err(Refusal::error(format!("attribute {}: the value is too long, use true", self.name)))
+            }
+            AllowedValues::Any => Ok(()),
             AllowedValues::Words { supported, .. } if supported.contains(&value) => Ok(()),
             AllowedValues::Words { supported, unsupported } if unsupported.contains(&value) => {
                 Err(self.unsupported_value(value, supported))
@@ -226,7 +268,7 @@ mod tests {
             ("+message.type=DELAY,-message.type", Err(SYSTEM_ERROR)),
             ("+message.type=FIFO,,+queue.type=SimpleCQ", Err(SYSTEM_ERROR)),
             ("+foo=bar", Err(SYSTEM_ERROR)),
-            ("+lite.topic.expiration=5", Err(SYSTEM_ERROR)),
+            ("+lite.topic.expiration=43201", Err(SYSTEM_ERROR)),
             ("+reserve.time=-2", Err(SYSTEM_ERROR)),
             ("+reserve.time=x", Err(SYSTEM_ERROR)),
             ("+dedup.window.ms=0", Ok(vec!["dedup.window.ms=0".to_owned()])),

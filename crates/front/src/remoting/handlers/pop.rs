@@ -55,6 +55,7 @@ async fn probe_of(
         topic: header.topic,
         queue_id: header.queue_id.try_into().ok(),
         filter: filter.map_err(Error::from)?,
+        is_lite: false,
         max_messages: 0,
         invisible: Duration::ZERO,
         wait: duration_of("pollTime", header.poll_time.max(0))?,

@@ -1,0 +1,192 @@
+//! The leader's task that removes lite topics which are idle or have no messages left, and the subscriptions
+//! of clients that are gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_raft::{Change, Purpose};
+use raftmq_store::{NO_PARENT, StoreError};
+use tokio::time::{Instant, sleep};
+
+use super::service::LiteService;
+use crate::error::Error;
+use crate::limits::CHILDREN_PER_COMMAND_MAX;
+use crate::owed::{ChildBacklog, is_owed};
+use crate::pop::MembersOf;
+use crate::replica::Replica;
+use crate::retention::{Retention, UnconsumedLoss};
+use crate::state::{LiteSubscriptionCommand, LiteSubscriptions, Removal, Removals, SubscriptionGroup};
+use crate::tasks::{Task, TaskStep};
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(30);
+/// A client that is absent for this long loses its subscriptions, as in RocketMQ.
+const ABSENCE_MAX: Duration = Duration::from_secs(180);
+/// Resets and copies of messages wait while this many children are looked at.
+const CHILDREN_PER_STEP_MAX: usize = 32 * 1024;
+
+/// Decides which children of a parent expire.
+struct ExpiryRule {
+    parent: Arc<str>,
+    groups: Vec<Arc<SubscriptionGroup>>,
+    /// A child is idle if its last message is from before this time.
+    idle_before_ms: i64,
+    /// The same for a child with unconsumed messages.
+    unconsumed_before_ms: i64,
+}
+
+#[derive(Default)]
+struct Expired {
+    ends: Vec<(u32, u64)>,
+    /// By group, the number of unconsumed messages and the name of one child with some.
+    losses: BTreeMap<String, (u64, String)>,
+    /// The queue id at which the scan goes on.
+    next: Option<u32>,
+}
+
+impl ExpiryRule {
+    fn scan(&self, replica: &Replica, from: u32) -> Result<Expired, StoreError> {
+        let children = replica.store().children();
+        let mut expired = Expired::default();
+        for (count, child) in children.of_parent(&self.parent, from).enumerate() {
+            if count == CHILDREN_PER_STEP_MAX || expired.ends.len() == CHILDREN_PER_COMMAND_MAX {
+                expired.next = Some(child.queue_id);
+                break;
+            } else if child.last_store_ms().is_some_and(|ms| ms >= self.idle_before_ms) {
+                continue;
+            }
+            let mut lags = Vec::new();
+            for group in
+                self.groups.iter().filter_map(|own| own.lite()).filter(|own| is_owed(replica, *own, &child))
+            {
+                let lag = ChildBacklog::new(replica, group, child.clone())?.lag();
+                lags.extend((lag > 0).then_some((group.name, lag)));
+            }
+            if lags.is_empty() || child.last_store_ms() < Some(self.unconsumed_before_ms) {
+                expired.ends.push((child.queue_id, child.offsets().end));
+                for (group, lag) in lags {
+                    expired.losses.entry(group.to_owned()).or_insert_with(|| (0, child.name.clone())).0 +=
+                        lag;
+                }
+            }
+        }
+        Ok(expired)
+    }
+}
+
+impl LiteService {
+    /// Runs until the task is dropped.
+    pub(crate) async fn run(&self, retention: &Retention, members_of: MembersOf<'_>) {
+        let clock = self.replica.group().clock();
+        loop {
+            sleep(clock.until_next_tick(SCAN_INTERVAL)).await;
+            let Ok(term) = self.replica.leader_term() else {
+                self.absent_since.lock().clear();
+                continue;
+            };
+            let step = self.replica.tasks().begin(Task::LiteTopics);
+            let mut outcome = self.remove_absent_subscribers(term, members_of, &step).await;
+            for (parent, _) in self.replica.store().children().parents() {
+                if *parent != *NO_PARENT {
+                    outcome = outcome.and(Box::pin(self.expire(term, parent, retention, &step)).await);
+                }
+            }
+            outcome.unwrap_or_else(|error| step.fail(error));
+        }
+    }
+
+    async fn remove_absent_subscribers(
+        &self,
+        term: u64,
+        members_of: MembersOf<'_>,
+        step: &TaskStep<'_>,
+    ) -> Result<(), Error> {
+        let subscribers = self.replica.state().lite_subscriptions.subscribers();
+        let absent = {
+            let mut absent_since = self.absent_since.lock();
+            let earlier = std::mem::take(&mut *absent_since);
+            for of_group in subscribers.chunk_by(|one, other| one.group == other.group) {
+                let members = BTreeSet::from_iter(members_of(&of_group[0].group));
+                for subscriber in of_group.iter().filter(|own| !members.contains(&own.client_id)) {
+                    absent_since.insert(
+                        subscriber.clone(),
+                        earlier.get(subscriber).copied().unwrap_or_else(Instant::now),
+                    );
+                }
+            }
+            absent_since.keys().cloned().collect::<Vec<_>>()
+        };
+        for subscriber in absent {
+            if self.absent_since.lock().get(&subscriber).is_some_and(|since| since.elapsed() >= ABSENCE_MAX) {
+                let remove = LiteSubscriptionCommand::RemoveAll((*subscriber).clone());
+                self.replica
+                    .change_table_in_term::<LiteSubscriptions>(Purpose::Consumption, term, &remove)
+                    .await?;
+                step.advance();
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` while nothing may expire.
+    fn rule_for(&self, parent: &Arc<str>) -> Option<ExpiryRule> {
+        let state = self.replica.state();
+        let config = Some(self.dynamic_config.current()).filter(|config| !config.retention.is_paused)?;
+        let idle = state.topics.get(parent).and_then(|topic| topic.child_expiration());
+        let timed = idle.zip(self.replica.group().time());
+        let cutoff_ms =
+            |more: Duration| timed.as_ref().map_or(i64::MIN, |(idle, time)| time.cutoff_ms(*idle + more));
+        let mut groups = state.groups.all();
+        groups.retain(|group| group.lite().is_some_and(|lite| *lite.parent == **parent));
+        Some(ExpiryRule {
+            parent: parent.clone(),
+            groups,
+            idle_before_ms: cutoff_ms(Duration::ZERO),
+            unconsumed_before_ms: cutoff_ms(config.retention.unconsumed),
+        })
+    }
+
+    async fn expire(
+        &self,
+        term: u64,
+        parent: Arc<str>,
+        retention: &Retention,
+        step: &TaskStep<'_>,
+    ) -> Result<(), Error> {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let _ids_stay = self.retries.copying.lock().await;
+            let Some(rule) = self.rule_for(&parent) else { break };
+            let expired = self.read(move |replica| rule.scan(replica, from)).await?;
+            if !expired.ends.is_empty() {
+                self.remove(term, &Removal::LiteTopics { parent: parent.to_string(), ends: expired.ends })
+                    .await?;
+            }
+            for (group, (messages, example)) in expired.losses {
+                tracing::warn!(
+                    group,
+                    topic = &*parent,
+                    example,
+                    "idle lite topics have expired before they were consumed"
+                );
+                retention.add_losses(vec![UnconsumedLoss { group, topic: parent.to_string(), messages }]);
+            }
+            next = expired.next;
+            step.advance();
+        }
+        Ok(())
+    }
+
+    /// *Invariant 15* of ARCHITECTURE.md: no round of pops runs until the tables and the view both lack these
+    /// children. The caller holds `Retries::copying`.
+    pub(super) async fn remove(&self, term: u64, removal: &Removal) -> Result<(), Error> {
+        let _alone = self.retries.turn.lock().await;
+        let removed = self
+            .replica
+            .group()
+            .propose_for(Purpose::Consumption, term, Change::new::<Removals>(removal)?)
+            .await;
+        while !self.replica.wait_until_visible().await && self.replica.role().term == term {}
+        removed.map(drop).map_err(|error| self.replica.store_error(&error))
+    }
+}

@@ -1,0 +1,158 @@
+//! Changes the subscriptions of a client. Only differences are proposed, as clients repeat their whole list.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raftmq_message::child::is_lite_name;
+use raftmq_raft::Purpose;
+
+use super::service::{ChildPosition, LiteService};
+use crate::error::{ChildError, Error};
+use crate::limits::{CHILDREN_PER_COMMAND_MAX, CLIENT_ID_LEN_MAX};
+use crate::pop::MembersOf;
+use crate::state::{Eviction, LiteGroup, LiteSubscriptionCommand, LiteSubscriptions, Subscriber};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubscriptionChange {
+    /// In an exclusive group, this takes the names from other clients. The group moves to the position first.
+    Add(Option<ChildPosition>),
+    Remove,
+    /// In an exclusive group, this leaves out the names that another member has.
+    Replace,
+}
+
+impl LiteService {
+    /// Returns the subscriptions that clients have lost or were denied, of which they have to be told.
+    pub(crate) async fn subscribe(
+        self: &Arc<Self>,
+        subscriber: &Subscriber,
+        change: SubscriptionChange,
+        names: &[String],
+        members_of: MembersOf<'_>,
+    ) -> Result<Vec<Eviction>, Error> {
+        let term = self.replica.leader_term()?;
+        let state = self.replica.state();
+        let group =
+            state.groups.get(&subscriber.group).ok_or_else(|| Error::NoGroup(subscriber.group.clone()))?;
+        let lite = group.lite_for(&*state.topics.existing_topic(&subscriber.parent)?)?;
+        if !(1..=CLIENT_ID_LEN_MAX).contains(&subscriber.client_id.len()) {
+            return Err(Error::ClientId(subscriber.client_id.len()));
+        } else if !names.iter().all(|name| is_lite_name(name)) {
+            return Err(ChildError::IllegalName.into());
+        } else if lite.is_wildcard && matches!(change, SubscriptionChange::Add(_)) {
+            return Err(ChildError::Wildcard(group.name.clone()).into());
+        }
+        self.absent_since.lock().remove(subscriber);
+        let names = names.iter().filter(|_| !lite.is_wildcard).map(String::as_str).collect();
+        let Difference { added, removed, mut evictions } =
+            self.difference(subscriber, lite, change, &names, members_of);
+        self.check_limits(subscriber, lite, added.len(), removed.len())?;
+        // Offsets move first, so that no message is delivered from the earlier place.
+        if let SubscriptionChange::Add(Some(position)) = change {
+            self.seek(&group, Some(added.clone()), position, true).await?;
+        } else if lite.resets_on_eviction {
+            let taken = added.iter().filter(|name| !self.rivals(subscriber, lite, name).is_empty());
+            self.seek(&group, Some(taken.cloned().collect()), ChildPosition::FIRST, true).await?;
+        }
+        for names in removed.chunks(CHILDREN_PER_COMMAND_MAX) {
+            let remove =
+                LiteSubscriptionCommand::Remove { subscriber: subscriber.clone(), names: names.to_vec() };
+            self.replica
+                .change_table_in_term::<LiteSubscriptions>(Purpose::Consumption, term, &remove)
+                .await?;
+        }
+        for names in added.chunks(CHILDREN_PER_COMMAND_MAX) {
+            evictions.extend(self.add(term, subscriber, lite, names).await?);
+            self.pops.wake_subscriber(subscriber);
+        }
+        if change == SubscriptionChange::Remove && lite.resets_on_unsubscribe {
+            self.seek(&group, Some(removed), ChildPosition::FIRST, true).await?;
+        }
+        Ok(evictions)
+    }
+
+    fn difference(
+        &self,
+        subscriber: &Subscriber,
+        lite: LiteGroup<'_>,
+        change: SubscriptionChange,
+        names: &BTreeSet<&str>,
+        members_of: MembersOf<'_>,
+    ) -> Difference {
+        let known = self.replica.state().lite_subscriptions.names_of(subscriber);
+        let named = names.iter().map(|name| name.to_string());
+        let (kept, mut added): (Vec<_>, _) = named.partition(|name| known.contains(name.as_str()));
+        match change {
+            SubscriptionChange::Add(_) => Difference { added, ..Difference::default() },
+            SubscriptionChange::Remove => Difference { removed: kept, ..Difference::default() },
+            SubscriptionChange::Replace => {
+                let members = LazyCell::new(|| BTreeSet::from_iter(members_of(lite.name)));
+                let is_held = |name: &mut String| {
+                    self.rivals(subscriber, lite, name).iter().any(|id| members.contains(id))
+                };
+                let denied = |name| Eviction { client_id: subscriber.client_id.clone(), name };
+                let evictions = added.extract_if(.., is_held).map(denied).collect();
+                let removed = known.iter().filter(|name| !names.contains(&***name));
+                Difference { added, removed: removed.map(|name| name.to_string()).collect(), evictions }
+            }
+        }
+    }
+
+    /// Returns the ids of the other clients that have a name, if the group is exclusive.
+    fn rivals(&self, subscriber: &Subscriber, lite: LiteGroup<'_>, name: &str) -> Vec<String> {
+        let table = &self.replica.state().lite_subscriptions;
+        let all = lite.is_exclusive.then(|| table.subscribers_of(lite.parent, name)).into_iter().flatten();
+        let others = all.filter(|own| own.group == lite.name && own.client_id != subscriber.client_id);
+        others.map(|other| other.client_id.clone()).collect()
+    }
+
+    fn check_limits(
+        &self,
+        subscriber: &Subscriber,
+        lite: LiteGroup<'_>,
+        added: usize,
+        removed: usize,
+    ) -> Result<(), ChildError> {
+        let table = &self.replica.state().lite_subscriptions;
+        let max = self.dynamic_config.current().tables.lite_subscriptions;
+        let exceeds =
+            |count: usize, limit: usize| added > 0 && (count + added).saturating_sub(removed) > limit;
+        if exceeds(table.names_of(subscriber).len(), lite.quota) {
+            Err(ChildError::ClientQuota(lite.quota))
+        } else if exceeds(table.count(), max) {
+            Err(ChildError::TooManySubscriptions(max))
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn add(
+        &self,
+        term: u64,
+        subscriber: &Subscriber,
+        lite: LiteGroup<'_>,
+        names: &[String],
+    ) -> Result<Vec<Eviction>, Error> {
+        let max = self.dynamic_config.current().tables.lite_subscriptions;
+        let add = LiteSubscriptionCommand::Add {
+            subscriber: subscriber.clone(),
+            names: names.to_vec(),
+            is_exclusive: lite.is_exclusive,
+            quota: lite.quota,
+            max,
+        };
+        let evictions =
+            self.replica.change_table_in_term::<LiteSubscriptions>(Purpose::Consumption, term, &add).await?;
+        // Concurrent requests can pass the first check together.
+        let limit = || self.check_limits(subscriber, lite, names.len(), 0).err();
+        Ok(evictions.ok_or_else(|| limit().unwrap_or(ChildError::TooManySubscriptions(max)))?)
+    }
+}
+
+#[derive(Default)]
+struct Difference {
+    added: Vec<String>,
+    removed: Vec<String>,
+    evictions: Vec<Eviction>,
+}

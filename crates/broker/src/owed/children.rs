@@ -1,0 +1,101 @@
+//! The messages that a group is owed in lite topics: in those that it has begun or subscribes to, or in all if
+//! it has a wildcard. Every function may block on the disk.
+
+use raftmq_store::{ChildQueue, ChildUnit, StoreError};
+
+use crate::replica::Replica;
+use crate::state::LiteGroup;
+
+/// A group's unconsumed messages in one lite topic.
+pub struct ChildBacklog<'a> {
+    pub child: ChildQueue<'a>,
+    pub committed: Option<u64>,
+    /// The first offset that is neither consumed, popped nor expired.
+    pub next: u64,
+    /// The offsets of the messages in flight, in order.
+    pub in_flight: Vec<u64>,
+}
+
+impl<'a> ChildBacklog<'a> {
+    pub fn new(replica: &Replica, group: LiteGroup<'_>, child: ChildQueue<'a>) -> Result<Self, StoreError> {
+        let state = replica.state();
+        let committed = state.offsets.get(group.name, group.parent, child.queue_id);
+        let first = child.unexpired_from(committed.unwrap_or(0), true)?;
+        let leases = state.pops.get(group.name, group.parent, child.queue_id);
+        let next = leases.as_ref().map_or(first, |leases| leases.next.max(first));
+        let in_flight = leases.iter().flat_map(|own| own.messages_from(first)).map(|own| own.0).collect();
+        Ok(Self { child, committed, next, in_flight })
+    }
+
+    pub fn lag(&self) -> u64 {
+        self.lag_below(self.child.offsets().end)
+    }
+
+    pub fn lag_below(&self, offset: u64) -> u64 {
+        self.in_flight.partition_point(|own| *own < offset) as u64 + offset.saturating_sub(self.next)
+    }
+
+    /// Returns the offset of the oldest unconsumed message, or the end.
+    pub fn oldest_offset(&self) -> u64 {
+        self.in_flight.first().copied().unwrap_or(self.next)
+    }
+}
+
+/// A group's unconsumed messages in all its lite topics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LiteLag {
+    /// The number of messages that are ready or in flight.
+    pub messages: u64,
+    pub in_flight: u64,
+    pub oldest: Option<ChildUnit>,
+}
+
+impl LiteLag {
+    /// Its cost grows with the group's lite topics.
+    pub fn of(replica: &Replica, group: LiteGroup<'_>) -> Result<Self, StoreError> {
+        let mut lag = Self::default();
+        for backlog in child_backlogs(replica, group) {
+            let backlog = backlog?;
+            lag.messages += backlog.lag();
+            lag.in_flight += backlog.in_flight.len() as u64;
+            let offset = backlog.oldest_offset();
+            let known = lag.oldest.map_or(u64::MAX, |unit| unit.physical_offset);
+            if backlog.child.offset_from(offset, known, true)? > offset {
+                lag.oldest = backlog.child.units(offset..offset + 1, true)?.pop().or(lag.oldest);
+            }
+        }
+        Ok(lag)
+    }
+}
+
+pub fn is_owed(replica: &Replica, group: LiteGroup<'_>, child: &ChildQueue<'_>) -> bool {
+    let state = replica.state();
+    group.is_wildcard
+        || state.offsets.get(group.name, group.parent, child.queue_id).is_some()
+        || state
+            .lite_subscriptions
+            .subscribers_of(group.parent, &child.name)
+            .iter()
+            .any(|own| own.group == group.name)
+}
+
+/// Returns a group's backlog in each lite topic that it [is owed](is_owed), in the order of their ids.
+pub fn child_backlogs<'a>(
+    replica: &'a Replica,
+    group: LiteGroup<'a>,
+) -> impl Iterator<Item = Result<ChildBacklog<'a>, StoreError>> {
+    let children = replica.store().children();
+    let state = replica.state();
+    let mut ids = Vec::new();
+    if !group.is_wildcard {
+        ids = state.offsets.children.ids_of(group.name, group.parent);
+        for (_, names) in state.lite_subscriptions.of_group(group.name, group.parent) {
+            ids.extend(names.iter().filter_map(|name| Some(children.find(group.parent, name)?.queue_id)));
+        }
+        ids.sort_unstable();
+        ids.dedup();
+    }
+    let all = children.of_parent(group.parent, 0).take_while(move |_| group.is_wildcard);
+    let some = ids.into_iter().filter_map(move |queue_id| children.get(group.parent, queue_id));
+    all.chain(some).map(move |child| ChildBacklog::new(replica, group, child))
+}

@@ -1,0 +1,138 @@
+//! Changes the children, and records each change in the journal.
+//!
+//! A start replays the journal. So that it need not read all of it, a *recital* writes every child again, a
+//! few with each batch. The replay then begins where the last complete recital began.
+
+use std::sync::Arc;
+
+use super::entry::{ChildState, ChildUnit, Entry, decode, encode};
+use super::families::{Families, Family};
+use super::{FIRST_CHILD_ID, NO_PARENT};
+use crate::error::StoreError;
+use crate::files::journal::Journal;
+use crate::views::arrivals::Arrival;
+
+/// The recital writes one child for this many changes. More would shorten starts and lengthen the journal.
+const CHANGES_PER_RECITED_CHILD: usize = 2;
+
+pub(super) struct Content {
+    pub(super) families: Families,
+    pub(super) journal: Arc<Journal>,
+    /// The position at which the last complete recital began.
+    pub(super) replay_from: u64,
+    recital: Option<Recital>,
+    /// No unit is after this physical offset.
+    physical_offset: u64,
+    encoded: Vec<u8>,
+}
+
+struct Recital {
+    began_at: u64,
+    /// The parent and number of the next child.
+    next: (Arc<str>, u32),
+}
+
+impl Content {
+    pub(super) fn new(journal: Journal, replay_from: u64, physical_offset: u64) -> Self {
+        Self {
+            families: Families::default(),
+            journal: Arc::new(journal),
+            replay_from,
+            recital: None,
+            physical_offset,
+            encoded: Vec::new(),
+        }
+    }
+
+    pub(super) fn replay(&mut self) -> Result<(), StoreError> {
+        self.journal.replay(self.replay_from..self.journal.end(), |position, mut bytes| {
+            decode(&mut bytes).map(|entry| self.families.apply(entry, position))
+        })
+    }
+
+    pub(super) fn apply(&mut self, entry: Entry<'_>) -> Result<(), StoreError> {
+        self.encoded.clear();
+        encode(&entry, &mut self.encoded)?;
+        self.families.apply(entry, self.journal.append(&self.encoded, self.physical_offset)?);
+        Ok(())
+    }
+
+    /// Appends a message to a child, which is created if it is new. The child sets the unit's offset.
+    pub(super) fn add(
+        &mut self,
+        parent: &Arc<str>,
+        name: &str,
+        unit: ChildUnit,
+    ) -> Result<Arrival, StoreError> {
+        self.physical_offset = unit.physical_offset;
+        let family = self.families.by_parent.get(parent);
+        let (number, state) = match family.and_then(|family| family.find(name)) {
+            Some((number, child)) => (number, child.state.clone()),
+            None => {
+                let number = family.map_or(0, Family::free_number);
+                self.apply(Entry::Child { parent, number, name, state: ChildState::default() })?;
+                (number, ChildState::default())
+            }
+        };
+        let unit = ChildUnit { offset: state.end, ..unit };
+        self.apply(Entry::Unit { parent, number, unit, links: state.links })?;
+        let has_parent = **parent != *NO_PARENT;
+        Ok(Arrival {
+            topic: if has_parent { parent.clone() } else { name.into() },
+            queue_id: if has_parent { FIRST_CHILD_ID + number } else { 0 },
+            messages: 1,
+            bytes: unit.size.into(),
+            max_offset: unit.offset + 1,
+            tags_code: 0,
+            store_timestamp_ms: unit.store_timestamp_ms,
+        })
+    }
+
+    /// Goes on with the recital after some changes. A new one begins once a replay would read `replay_bytes`.
+    pub(super) fn recite(&mut self, changes: usize, replay_bytes: u64) -> Result<(), StoreError> {
+        let end = self.journal.end();
+        let is_due = end - self.replay_from >= replay_bytes;
+        let new = || is_due.then(|| Recital { began_at: end, next: (NO_PARENT.into(), 0) });
+        let Some(Recital { began_at, next }) = self.recital.take().or_else(new) else { return Ok(()) };
+        let mut children = self.families.children_from(&next.0, next.1);
+        for (parent, number, child) in children.by_ref().take(changes.div_ceil(CHANGES_PER_RECITED_CHILD)) {
+            let entry = Entry::Child { parent, number, name: &child.name, state: child.state.clone() };
+            self.encoded.clear();
+            encode(&entry, &mut self.encoded)?;
+            self.journal.append(&self.encoded, self.physical_offset)?;
+        }
+        match children.next() {
+            Some((parent, number, _)) => {
+                self.recital = Some(Recital { began_at, next: (parent.clone(), number) })
+            }
+            None => self.replay_from = began_at,
+        }
+        Ok(())
+    }
+
+    /// Encodes each parent with the count of its children, and then the number, name and end of each child.
+    pub(super) fn snapshot(&self) -> Result<Vec<u8>, StoreError> {
+        let mut out = Vec::new();
+        for (parent, family) in &self.families.by_parent {
+            encode(&(&**parent, family.len() as u64), &mut out)?;
+            for (number, child) in family.children_from(0) {
+                encode(&(number, &child.name, child.state.end), &mut out)?;
+            }
+        }
+        Ok(out)
+    }
+
+    /// Creates the children of a snapshot. They have no messages, as the log before it is gone.
+    pub(super) fn restore(&mut self, mut snapshot: &[u8]) -> Result<(), StoreError> {
+        let unreadable = || StoreError::Illegal("the children in the snapshot cannot be read".to_owned());
+        while !snapshot.is_empty() {
+            let (parent, count): (&str, u64) = decode(&mut snapshot).ok_or_else(unreadable)?;
+            for _ in 0..count {
+                let (number, name, end) = decode(&mut snapshot).ok_or_else(unreadable)?;
+                let state = ChildState { first: end, end, ..ChildState::default() };
+                self.apply(Entry::Child { parent, number, name, state })?;
+            }
+        }
+        Ok(())
+    }
+}
