@@ -12,15 +12,16 @@ use crate::brokers::{READ, WRITE};
 use crate::cluster::{body_of, command};
 use crate::findings::Findings;
 use crate::migration::{Migration, listed};
-use crate::profile::{Profile, QUEUES_MAX};
+use crate::profile::{Profile, QUEUES_MAX, has_priorities};
 use crate::topic_kind::TopicKind;
 
 /// Settings, each with the value that clients may rely on and the effect of losing it.
-const RELIED_ON: [(&str, &str, &str); 8] = [
+const RELIED_ON: [(&str, &str, &str); 9] = [
     ("autoCreateTopicEnable", "true", "sends to new topics will fail"),
     ("autoCreateSubscriptionGroup", "true", "new consumer groups will be refused"),
     ("rejectTransactionMessage", "false", "transactional sends will fail"),
     ("enablePropertyFilter", "true", "SQL filters will be refused"),
+    ("priorityOrderAsc", "false", "0 will be the lowest priority instead of the highest"),
     ("defaultMessageRequestMode", "POP", "groups without a request mode will pull"),
     ("defaultMessageRequestMode", "PULL", "groups without a request mode will pop"),
     ("enableLmq", "true", "light queues will get no messages"),
@@ -84,7 +85,8 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
     for (name, value, effect) in RELIED_ON {
         let [before, after] = [old, new].map(|side| side.settings.get(name).map(|actual| actual == value));
         // A broker without the setting lacks the feature.
-        if before == Some(true) && !after.unwrap_or(matches!(value, "false" | "PULL")) {
+        let is_default = matches!(value, "false" | "PULL") && name != "priorityOrderAsc";
+        if before == Some(true) && !after.unwrap_or(is_default) {
             differ(name, effect);
         }
     }
@@ -246,6 +248,15 @@ impl Migration<'_> {
             offset_count += groups.len() * usize::try_from(queues).unwrap_or(0);
             readers.extend(groups);
             if let Some(present) = present {
+                let needed = wanted.write_queue_nums;
+                if has_priorities(&wanted) && (!has_priorities(present) || present.write_queue_nums < needed)
+                {
+                    let text = format!(
+                        "{name} loses priorities on {broker}; give it message.type=PRIORITY and {needed} \
+                         queues"
+                    );
+                    findings.differ("message.type", text);
+                }
                 if present.write_queue_nums > queues {
                     findings.refuse(format!(
                         "{name} has more write queues than read queues on {broker}; make them equal"

@@ -12,7 +12,7 @@ use raftmq_remoting::fastjson;
 use crate::brokers::queues_of;
 use crate::cluster::command;
 use crate::migration::Migration;
-use crate::profile::Profile;
+use crate::profile::{Profile, has_priorities};
 
 fn default_group(name: &str) -> SubscriptionGroupConfig {
     SubscriptionGroupConfig { group_name: name.to_owned(), ..SubscriptionGroupConfig::default() }
@@ -147,6 +147,7 @@ impl Migration<'_> {
     }
 
     /// Returns a topic's settings for a new broker, which has as many queues as all old ones together and no permission yet.
+    /// A topic with priorities keeps its number of queues, as each is one priority.
     pub(crate) fn new_topic(&self, name: &str) -> TopicConfig {
         let mut topic = TopicConfig {
             topic_name: name.to_owned(),
@@ -156,7 +157,10 @@ impl Migration<'_> {
             ..TopicConfig::default()
         };
         for (_, old) in self.old_copies(name) {
-            topic.write_queue_nums = topic.write_queue_nums.saturating_add(old.write_queue_nums);
+            topic.write_queue_nums = match has_priorities(old) {
+                true => topic.write_queue_nums.max(old.write_queue_nums),
+                false => topic.write_queue_nums.saturating_add(old.write_queue_nums),
+            };
             topic.order |= old.order;
             topic.topic_sys_flag |= old.topic_sys_flag;
             topic.topic_filter_type = old.topic_filter_type;

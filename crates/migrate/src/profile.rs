@@ -6,7 +6,7 @@ use anyhow::Context;
 use raftmq_message::duration::parse_ms;
 use raftmq_message::migration::DISK_FULL_KEY;
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, validate_group};
-use raftmq_remoting::body::SubscriptionGroupConfig;
+use raftmq_remoting::body::{SubscriptionGroupConfig, TopicConfig};
 
 use crate::brokers::Table;
 use crate::cluster::Cluster;
@@ -40,6 +40,10 @@ impl Cluster {
         let settings = self.settings(broker).await?;
         Ok(Profile { name: broker.to_owned(), settings, counters: self.runtime_info(broker).await? })
     }
+}
+
+pub(crate) fn has_priorities(topic: &TopicConfig) -> bool {
+    topic.attributes.get("message.type").is_some_and(|name| name == "PRIORITY")
 }
 
 impl Profile {
@@ -86,13 +90,12 @@ impl Profile {
         match name {
             "dedup.window.ms" | "retention.ms" => self.is_raftmq(),
             _ if !self.is_raftmq() => true,
-            "message.type" => {
-                ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"].contains(&value)
-            }
+            "message.type" => ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"]
+                .contains(&value),
             "queue.type" => value == "SimpleCQ",
             "cleanup.policy" => value == "DELETE",
             "reserve.time" => value == "-1",
-            "priority.factor" => value == "100",
+            "priority.factor" => value.parse::<u8>().is_ok_and(|percent| percent <= 100),
             _ => false,
         }
     }
