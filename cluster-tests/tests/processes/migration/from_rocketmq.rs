@@ -235,7 +235,8 @@ fn plan_names_every_problem_and_start_copies_request_modes() {
     let limits =
         [("timerMaxDelaySec", "99999999"), ("maxMessageSize", "8388608"), ("messageDelayLevel", "1d")];
     site.old().settings.extend(limits);
-    site.old().put_topic("Lopsided", 1, 1);
+    site.old().settings.insert("priorityOrderAsc", "false");
+    site.old().put_topic("Lopsided", 1, 1).attributes.insert("message.type".into(), "PRIORITY".into());
     site.create_lopsided_topic();
     site.old().put_group("off");
     site.call(
@@ -250,6 +251,8 @@ fn plan_names_every_problem_and_start_copies_request_modes() {
         "new refuses a.b",
         "new refuses consumers",
         "Lopsided has more write queues",
+        "Lopsided loses priorities",
+        "--waive priorityOrderAsc",
         "--waive consumeEnable",
         "topic new: ",
         "--waive RMQ_SYS_audit",
@@ -264,7 +267,8 @@ fn plan_names_every_problem_and_start_copies_request_modes() {
     assert!(!site.folder.path("migration.json").exists());
 
     site.configure("maxSubscriptionGroupCount=100\nbrokerPermission=6");
-    let waived = "consumeEnable,cleanup.policy,timerMaxDelaySec,maxMessageSize,messageDelayLevel";
+    let waived =
+        "consumeEnable,cleanup.policy,timerMaxDelaySec,maxMessageSize,messageDelayLevel,priorityOrderAsc";
     site.migrate(
         &format!("start --topic Orders --ignore-group {long} --waive {waived}"),
         0,

@@ -8,6 +8,7 @@ use super::*;
 
 mod carrying;
 mod full_disk;
+mod priorities;
 mod retries;
 
 const HOUR_MS: i64 = 3_600_000;
