@@ -22,6 +22,8 @@ use crate::tables::table::{Change, FIRST_LEVEL, FeatureLevel};
 
 /// A leader compares the hellos with the member table at this interval.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval in a new group, whose clients may be waiting for its feature level.
+const FIRST_UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Proposes changes to the member table.
 pub(crate) struct MemberTableUpdater {
@@ -39,7 +41,8 @@ impl MemberTableUpdater {
     /// Runs until the task is cancelled.
     pub(crate) async fn run(self) {
         loop {
-            self.clocks.wait_for_tick(UPDATE_INTERVAL).await;
+            let is_new = self.members.level() == FIRST_LEVEL && self.members.max_feature_level > FIRST_LEVEL;
+            self.clocks.wait_for_tick(if is_new { FIRST_UPDATE_INTERVAL } else { UPDATE_INTERVAL }).await;
             if !self.role.borrow().ready {
                 continue;
             }
