@@ -60,13 +60,13 @@ pub enum ChildRemoval {
 }
 
 /// Takes the parent and the name of a child. Each has at most 255 bytes.
-type NameSink<'a> = dyn FnMut(&str, &str) + 'a;
+type NameSink<'a> = &'a mut dyn FnMut(&str, &str);
 
 /// The functions that read the log for this view. All members need the same ones.
 #[derive(Clone, Copy, Debug)]
 pub struct ChildFunctions {
     /// Names each child that a message enters, once.
-    pub names: fn(&CommittedRecord<'_>, &mut NameSink<'_>),
+    pub names: fn(&CommittedRecord<'_>, NameSink<'_>),
     pub removals: fn(&[u8]) -> Vec<ChildRemoval>,
 }
 

@@ -19,6 +19,7 @@ use raftmq_world::hash::hash_of;
 
 use super::call::Call;
 use super::failure::Failure;
+use super::lite::check_consumer;
 use crate::group::group_context::GroupContext;
 use crate::limits::{
     CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_REGISTRATION_INTERVAL, HEARTBEAT_BYTES_MAX,
@@ -91,6 +92,11 @@ pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<O
                 (request.group(), kind),
                 Some((request.topic(), &receive.filter_expression)),
             )?;
+            // The group may have been bound or unbound since the client started.
+            let client_type = client.state.lock().client_type;
+            if let Some((group, client_type)) = context.state.groups.get(request.group()).zip(client_type) {
+                check_consumer(&group, client_type, std::iter::once(request.topic()))?;
+            }
             if receive.auto_renew {
                 let id = attempt_number(receive.attempt_id.as_deref())
                     .unwrap_or_else(|| context.process.world.random.number() as u32);

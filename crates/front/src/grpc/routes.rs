@@ -17,6 +17,7 @@ use raftmq_remoting::body::{QueueData, perm};
 use super::call::{Call, CallResult, answer};
 use super::clients::check_group;
 use super::failure::Failure;
+use super::telemetry::NODE_LANGUAGE;
 
 /// A name server's entry for one broker cannot make a route longer than this.
 const QUEUES_PER_BROKER_MAX: i32 = 4096;
@@ -161,7 +162,7 @@ async fn brokers_of(
         let template = pb::MessageQueue {
             topic: topic.clone(),
             broker: Some(pb::Broker { name: broker_name.clone(), id: 0, endpoints: Some(endpoints) }),
-            accept_message_types: accepted_types(own.as_deref()),
+            accept_message_types: accepted_types(call, own.as_deref()),
             ..Default::default()
         };
         Some(BrokerQueues { counts, template })
@@ -235,10 +236,13 @@ fn can_fail_over(call: &Call) -> bool {
 }
 
 /// The types of a topic that only other brokers have are unknown here. Those brokers check each send.
-fn accepted_types(topic: Option<&Topic>) -> Vec<i32> {
-    let accepted = MessageType::ALL
-        .into_iter()
-        .filter(|kind| topic.is_none_or(|topic| topic.check_message_type(*kind).is_ok()));
+fn accepted_types(call: &Call, topic: Option<&Topic>) -> Vec<i32> {
+    // The Node.js client takes a message of priority 0 for a normal one, and would refuse it.
+    let has_lowest = call.metadata.language == NODE_LANGUAGE && topic.is_some_and(Topic::has_priorities);
+    let accepted = MessageType::ALL.into_iter().filter(|kind| {
+        has_lowest && *kind == MessageType::Normal
+            || topic.is_none_or(|topic| topic.check_message_type(*kind).is_ok())
+    });
     accepted.filter_map(|kind| Some(pb::MessageType::from_str_name(kind.name())?.into())).collect()
 }
 

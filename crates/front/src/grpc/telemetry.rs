@@ -37,7 +37,7 @@ const EXPONENTIAL_RETRIES: (i64, i64, i64) = (5000, 7_200_000, 2);
 const RETRY_DELAYS: [i64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
 /// The Node.js client names this as its language. It ignores a policy with a list of delays, and would then make only one attempt.
-const NODE_LANGUAGE: &str = "HTTP";
+pub(super) const NODE_LANGUAGE: &str = "HTTP";
 /// The Python client reads only lists of delays, and only their whole seconds.
 const PYTHON_LANGUAGE: &str = "PYTHON";
 /// Any exponential policy that grows has reached its longest delay after this many retries.
@@ -190,11 +190,15 @@ impl Telemetry {
         topics().try_for_each(|(topic, _)| self.caller.require(&self.call, Need::topic(topic, actions)))?;
         check_group(&context, name)?;
         let group = context.state.groups.get(name).unwrap_or_else(|| SubscriptionGroup::new(name).into());
-        check_consumer(&group, client_type, topics().map(|(topic, _)| topic))?;
+        // The Node.js client would wait for its settings without end. Its receives and subscriptions fail instead.
+        if self.call.metadata.language != NODE_LANGUAGE {
+            check_consumer(&group, client_type, topics().map(|(topic, _)| topic))?;
+        }
         let client = self.attach()?;
         {
             let mut state = client.state.lock();
             state.consumer = Some((name.to_owned(), kind));
+            state.client_type = Some(client_type);
             // The Rust client names its topics only in its receives.
             if !subscription.subscriptions.is_empty() {
                 let named: std::collections::BTreeSet<_> = topics().map(|(topic, _)| topic).collect();

@@ -65,6 +65,8 @@ pub(crate) struct ClientState {
     pub(crate) produced_topics: BTreeSet<String>,
     /// The consumer's group and its kind.
     pub(crate) consumer: Option<(String, ConsumeType)>,
+    /// The type that a consumer's settings name.
+    pub(crate) client_type: Option<pb::ClientType>,
     pub(crate) subscriptions: BTreeMap<String, Subscription>,
     /// The time of the last registration, in ms since the process started.
     pub(crate) registered_ms: Option<u64>,

@@ -16,6 +16,7 @@ mod bad_input;
 mod consuming;
 mod failover;
 mod health;
+mod lite;
 mod priorities;
 mod producing;
 mod rocketmq_limits;
