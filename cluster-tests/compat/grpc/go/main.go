@@ -21,6 +21,8 @@ const (
 	// A receive waits this long. RocketMQ's proxy refuses the client's default, which is 0.
 	await     = 10 * time.Second
 	batchSize = 16
+	// The lite push consumer has no default for its invisible time, and does not renew it.
+	liteInvisible = time.Minute
 )
 
 type request struct {
@@ -28,7 +30,8 @@ type request struct {
 	Op, Client, Topic, Group, Filter         string
 	Access                                   struct{ Endpoints, User, Secret string }
 	SQL                                      bool
-	Body, Tag, MessageGroup                  string
+	Body, Tag, MessageGroup, LiteTopic       string
+	Priority                                 *int32
 	Keys                                     []string
 	Properties                               map[string]string
 	Transaction, RecallHandle                string
@@ -79,13 +82,23 @@ func printLine(line fields) {
 func serve(r *request, answer fields) error {
 	named, _ := clients.Load(r.Client)
 	switch r.Op {
-	case "producer", "simple", "push":
+	case "producer", "simple", "push", "litePush":
 		created, err := create(r)
 		if err != nil {
 			return err
 		}
 		clients.Store(r.Client, created)
 		return created.Start()
+	case "liteSimple":
+		answer["unsupported"] = "The client has no lite simple consumer."
+		return nil
+	case "subscribe":
+		return named.(rmq.LitePushConsumer).SubscribeLite(r.LiteTopic)
+	case "subscribeFrom":
+		answer["unsupported"] = "The client has no offset options."
+		return nil
+	case "unsubscribe":
+		return named.(rmq.LitePushConsumer).UnSubscribeLite(r.LiteTopic)
 	case "send":
 		receipts, err := send(named.(rmq.Producer), r)
 		if err == nil {
@@ -129,15 +142,23 @@ func create(r *request) (client, error) {
 		return rmq.NewSimpleConsumer(config, rmq.WithSimpleSubscriptionExpressions(subscriptions), rmq.WithSimpleAwaitDuration(await))
 	}
 	listener := &rmq.FuncMessageListener{Consume: func(m *rmq.MessageView) rmq.ConsumerResult { return consume(r.Client, m) }}
+	if r.Op == "litePush" {
+		parent := rmq.NewLitePushConsumerConfig(r.Topic, liteInvisible)
+		return rmq.NewLitePushConsumer(config, parent, rmq.WithPushMessageListener(listener))
+	}
 	return rmq.NewPushConsumer(config, rmq.WithPushSubscriptionExpressions(subscriptions), rmq.WithPushMessageListener(listener))
 }
 
 func send(producer rmq.Producer, r *request) ([]*rmq.SendReceipt, error) {
+	message, err := build(r)
+	if err != nil {
+		return nil, err
+	}
 	if r.Transaction == "" {
-		return producer.Send(context.Background(), build(r))
+		return producer.Send(context.Background(), message)
 	}
 	transaction := producer.BeginTransaction()
-	receipts, err := producer.SendWithTransaction(context.Background(), build(r), transaction)
+	receipts, err := producer.SendWithTransaction(context.Background(), message, transaction)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +172,7 @@ func send(producer rmq.Producer, r *request) ([]*rmq.SendReceipt, error) {
 	return receipts, err
 }
 
-func build(r *request) *rmq.Message {
+func build(r *request) (*rmq.Message, error) {
 	message := &rmq.Message{Topic: r.Topic, Body: []byte(r.Body)}
 	message.SetKeys(r.Keys...)
 	for name, value := range r.Properties {
@@ -166,7 +187,13 @@ func build(r *request) *rmq.Message {
 	if r.DeliverAt != 0 {
 		message.SetDelayTimestamp(time.Unix(r.DeliverAt, 0))
 	}
-	return message
+	if r.LiteTopic != "" {
+		message.SetLiteTopic(r.LiteTopic)
+	}
+	if r.Priority != nil {
+		return message, message.SetPriority(*r.Priority)
+	}
+	return message, nil
 }
 
 func receive(consumer rmq.SimpleConsumer, invisible time.Duration) ([]fields, error) {
@@ -225,6 +252,7 @@ func describe(message *rmq.MessageView) fields {
 		"keys":         message.GetKeys(),
 		"properties":   message.GetProperties(),
 		"messageGroup": message.GetMessageGroup(),
+		"liteTopic":    message.GetLiteTopic(),
 		"attempt":      message.GetDeliveryAttempt(),
 	}
 }

@@ -25,6 +25,7 @@ class Case:
     id: str
     title: str
     run: Callable[[Fixture], Awaitable[None]]
+    is_raftmq_only: bool = False
 
     @property
     def is_secured(self) -> bool:

@@ -58,12 +58,15 @@ class Delivery:
     message_group: str
     attempt: int
     receipt: int | None
+    lite_topic: str
+    priority: int | None
 
     @staticmethod
     def parse(message: Fields) -> Delivery:
         return Delivery(
             time.time(), message["messageId"], message["topic"], message["body"], message.get("tag") or "", message["keys"] or [],
             message["properties"] or {}, message.get("messageGroup") or "", message.get("attempt") or 0, message.get("receipt"),
+            message.get("liteTopic") or "", message.get("priority"),
         )
 
 
@@ -94,14 +97,19 @@ class Client:
     async def change_invisible(self, delivery: Delivery, seconds: int) -> None:
         await self.call("changeInvisible", receipt=delivery.receipt, invisibleSeconds=seconds)
 
+    async def subscribe(self, *children: str) -> None:
+        for child in children:
+            await self.call("subscribe", liteTopic=child)
+
     def bodies(self) -> list[str]:
         return [delivery.body for delivery in self.deliveries]
 
 
 class Driver:
-    def __init__(self, language: str, process: asyncio.subprocess.Process) -> None:
+    def __init__(self, language: str, process: asyncio.subprocess.Process, home: Path) -> None:
         self.language = language
         self.process = process
+        self.home = home
         self.numbers = itertools.count(1)
         self.calls: dict[int, asyncio.Future[Fields]] = {}
         self.clients: dict[str, Client] = {}
@@ -111,7 +119,7 @@ class Driver:
     async def start(
         self, kind: str, access: Mapping[str, str], topic: str, group: str = "", expression: str = "*", sql: bool = False
     ) -> Client:
-        """Starts a client of the kind `producer`, `simple` or `push`."""
+        """Starts a client of the kind `producer`, `simple`, `push`, `liteSimple` or `litePush`."""
         name = f"{kind}-{next(self.numbers)}"
         client = self.clients[name] = Client(self, name, topic)
         async with self.starts:
@@ -183,7 +191,7 @@ async def run_driver(language: str, logs: Path, authority: Path | None = None) -
             *command(language, home), stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=log, cwd=home,
             env=environment, limit=LONGEST_LINE_BYTES,
         )
-    driver = Driver(language, process)
+    driver = Driver(language, process, home)
     try:
         yield driver
     finally:

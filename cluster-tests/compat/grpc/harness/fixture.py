@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from .drivers import Client, Delivery, Driver
 from .servers import Group, RocketMq
@@ -42,19 +42,24 @@ class Fixture:
         self.group = f"{self.topic}-group"
         self.receivers: list[asyncio.Task[None]] = []
 
-    async def create(self, message_type: str = "NORMAL", max_retries: int = 16) -> None:
-        """Creates the topic and the group, which consumes in order if the topic is for FIFO messages."""
+    async def create(
+        self, message_type: str = "NORMAL", max_retries: int = 16, attributes: Mapping[str, str] = {}
+    ) -> None:
+        """Creates the topic, and the group with these attributes. FIFO and LITE are consumed in order."""
+        if message_type == "LITE":
+            attributes = {"lite.bind.topic": self.topic, **attributes}
+        orderly = message_type in ("FIFO", "LITE")
         await self.system.remoting.create_topic(self.topic, message_type)
-        await self.system.remoting.create_group(self.group, message_type == "FIFO", max_retries)
+        await self.system.remoting.create_group(self.group, orderly, max_retries, attributes)
         await asyncio.sleep(SETTLE_SECONDS)
 
     async def producer(self) -> Client:
         return await self.driver.start("producer", self.access, self.topic)
 
     async def consumer(self, kind: str, expression: str = "*", sql: bool = False, acks: bool = True) -> Client:
-        """Starts a `push` consumer, or a `simple` one that keeps receiving until the case ends."""
+        """Starts a push consumer, or a simple one that keeps receiving until the case ends."""
         consumer = await self.driver.start(kind, self.access, self.topic, self.group, expression, sql)
-        if kind == "simple":
+        if kind in ("simple", "liteSimple"):
             self.receivers.append(asyncio.create_task(keep_receiving(consumer, acks)))
         await asyncio.sleep(SETTLE_SECONDS)
         return consumer

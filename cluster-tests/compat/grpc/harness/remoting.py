@@ -69,8 +69,11 @@ class Remoting:
     async def has_route(self, topic: str) -> bool:
         return (await self.call(GET_ROUTEINFO_BY_TOPIC, {"topic": topic}, accept=(TOPIC_NOT_EXIST,))).code == SUCCESS
 
-    async def create_group(self, group: str, orderly: bool = False, max_retries: int = 16) -> None:
+    async def create_group(
+        self, group: str, orderly: bool = False, max_retries: int = 16, attributes: Mapping[str, str] = {}
+    ) -> None:
         config = {"groupName": group, "consumeMessageOrderly": orderly, "retryMaxTimes": max_retries}
+        config["attributes"] = {f"+{name}": value for name, value in attributes.items()}
         await self.call(UPDATE_AND_CREATE_SUBSCRIPTION_GROUP, {}, json.dumps(config).encode())
 
     async def send_compressed(self, topic: str, body: str) -> None:

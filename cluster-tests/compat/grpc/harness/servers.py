@@ -67,6 +67,13 @@ class Group:
         members = sorted((row for row in rows if row[2:3] in (["leader"], ["follower"])), key=lambda row: row[2] != "leader")
         return {int(row[0]): int(row[1]) for row in members}
 
+    async def leader(self) -> int:
+        return next(iter(await self.process_ids()))
+
+    async def make_leader(self, node: int) -> None:
+        if await self.leader() != node:
+            await run(self.binary, "member", "transfer", str(node), "--addr", self.addresses[0])
+
 
 @asynccontextmanager
 async def run_group(logs: Path, port_offset: int, *options: str) -> AsyncIterator[Group]:
@@ -95,7 +102,7 @@ class RocketMq:
     def access(self, language: str) -> dict[str, str]:
         return {"endpoints": f"127.0.0.1:{self.grpc_port}"}
 
-    def write_settings(self) -> None:
+    def write_settings(self, further: Mapping[str, str]) -> None:
         name_server = f"127.0.0.1:{self.name_server_port}"
         broker = {
             "brokerClusterName": "DefaultCluster", "brokerName": "broker-a", "brokerIP1": "127.0.0.1", "bindAddress": "127.0.0.1",
@@ -105,6 +112,7 @@ class RocketMq:
             "osPageCacheBusyTimeOutMills": 5000, "waitTimeMillsInSendQueue": 5000,
             # The default lets only 1,024 receives wait.
             "popPollingSize": 20_000,
+            **further,
         }
         proxy = {
             "rocketMQClusterName": "DefaultCluster", "namesrvAddr": name_server, "proxyMode": self.mode,
@@ -160,9 +168,12 @@ async def is_open(port: int) -> bool:
 
 
 @asynccontextmanager
-async def run_rocketmq(logs: Path, port_offset: int, mode: str, java: Sequence[str] = SMALL_JAVA) -> AsyncIterator[RocketMq]:
+async def run_rocketmq(
+    logs: Path, port_offset: int, mode: str, java: Sequence[str] = SMALL_JAVA,
+    settings: Mapping[str, str] = {},
+) -> AsyncIterator[RocketMq]:
     system = RocketMq(logs / "rocketmq", port_offset, mode, java)
-    system.write_settings()
+    system.write_settings(settings)
     try:
         await system.launch("namesrv", "-c", system.name_server_port)
         if mode == "cluster":

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from . import results
@@ -64,7 +65,14 @@ async def run_cases(name: str, languages: list[str], only: str, port_offset: int
 
 
 def table() -> str:
-    stored = {name: results.load(f"cases-{name}") for name in SYSTEMS}
+    return table_of(SECTIONS, TITLES, lambda case: {"raftmq": "RaftMQ"} if case.is_secured else SYSTEMS)
+
+
+def table_of(
+    sections: Mapping[str, list[Case]], clients: Mapping[str, str],
+    systems_of: Callable[[Case], Mapping[str, str]],
+) -> str:
+    """Returns the stored results. `systems_of` gives the names and titles of the systems that run a case."""
     notes: list[str] = []
 
     def footnote(text: str) -> str:
@@ -72,18 +80,19 @@ def table() -> str:
             notes.append(text)
         return f" <sup>{notes.index(text) + 1}</sup>"
 
-    def verdict(name: str, key: str) -> str:
-        outcome, detail = stored[name].get(key, ["not run", ""])
+    def verdict(name: str, title: str, key: str) -> str:
+        outcome, detail = results.load(f"cases-{name}").get(key, ["not run", ""])
         if outcome == "failed":
-            return "**failed**" + footnote(f"With {SYSTEMS[name]}: `{detail[:LONGEST_NOTE].replace('`', '')}`")
+            return "**failed**" + footnote(f"With {title}: `{detail[:LONGEST_NOTE].replace('`', '')}`")
         return "–" + footnote(detail) if outcome == "unsupported" else str(outcome)
 
     def cell(case: Case, language: str) -> str:
-        names = ["raftmq"] if case.is_secured else SYSTEMS
-        return " / ".join(dict.fromkeys(verdict(name, f"{language} {case.id}") for name in names))
+        verdicts = [verdict(name, title, f"{language} {case.id}") for name, title in systems_of(case).items()]
+        return verdicts[0] if len(set(verdicts)) == 1 else " / ".join(verdicts)
 
-    lines = [results.row(["", *TITLES.values()]), "|---|" + ":-:|" * len(TITLES)]
-    for section, cases in SECTIONS.items():
-        lines.append(results.row([f"**{section}**", *[""] * len(TITLES)]))
-        lines.extend(results.row([case.title, *(cell(case, language) for language in TITLES)]) for case in cases)
+    lines = [results.row(["", *clients.values()]), "|---|" + ":-:|" * len(clients)]
+    for section, cases in sections.items():
+        lines.append(results.row([f"**{section}**", *[""] * len(clients)]))
+        for case in cases:
+            lines.append(results.row([case.title, *(cell(case, language) for language in clients)]))
     return "\n".join([*lines, "", *(f"{number}. {note}" for number, note in enumerate(notes, 1))])

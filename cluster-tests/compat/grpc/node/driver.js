@@ -3,7 +3,9 @@
 
 const { createInterface } = require('node:readline');
 const { setTimeout: sleep } = require('node:timers/promises');
-const { ConsumeResult, FilterExpression, Producer, PushConsumer, SimpleConsumer } = require('rocketmq-client-nodejs');
+const {
+  ConsumeResult, FilterExpression, LitePushConsumerImpl, OffsetOption, Producer, PushConsumer, SimpleConsumer,
+} = require('rocketmq-client-nodejs');
 const { FilterType, TransactionResolution } = require('rocketmq-client-nodejs/proto/apache/rocketmq/v2/definition_pb');
 
 /**
@@ -14,6 +16,7 @@ const { FilterType, TransactionResolution } = require('rocketmq-client-nodejs/pr
  *   topic: string, group: string, filter: string, sql: boolean,
  *   body: string, tag?: string, keys: string[], properties: Record<string, string>, messageGroup?: string, deliverAt?: number,
  *   transaction?: string, holdSeconds?: number, recallHandle: string, invisibleSeconds: number, receipt: number,
+ *   priority?: number, liteTopic: string, start: { kind: string, value: number },
  * }} Request
  */
 
@@ -37,9 +40,13 @@ function printLine(line) {
  * @returns {Fields}
  */
 function describe(message) {
-  const { messageId, topic, tag, keys, messageGroup } = message;
+  const { messageId, topic, tag, keys, messageGroup, liteTopic, priority } = message;
   const properties = Object.fromEntries(message.properties);
-  return { messageId, topic, body: message.body.toString(), tag, keys, properties, messageGroup, attempt: message.deliveryAttempt };
+  return {
+    messageId, topic, tag, keys, properties, messageGroup, liteTopic, priority,
+    body: message.body.toString(),
+    attempt: message.deliveryAttempt,
+  };
 }
 
 /**
@@ -84,7 +91,26 @@ function create({ op, client, access, topic, group, filter, sql }) {
   if (op === 'simple') {
     return new SimpleConsumer(consumerOptions);
   }
-  return new PushConsumer({ ...consumerOptions, messageListener: { consume: message => consume(client, message) } });
+  /** @type {import('rocketmq-client-nodejs').MessageListener} */
+  const messageListener = { consume: message => consume(client, message) };
+  if (op === 'litePush') {
+    return new LitePushConsumerImpl({ ...consumerOptions, bindTopic: topic, messageListener });
+  }
+  return new PushConsumer({ ...consumerOptions, messageListener });
+}
+
+/**
+ * @param {Request['start']} start
+ * @returns {OffsetOption}
+ */
+function offsetOption({ kind, value }) {
+  switch (kind) {
+    case 'min': return OffsetOption.MIN_OFFSET;
+    case 'max': return OffsetOption.MAX_OFFSET;
+    case 'offset': return OffsetOption.ofOffset(value);
+    case 'tail': return OffsetOption.ofTailN(value);
+    default: throw new Error(`unknown start ${kind}`);
+  }
 }
 
 /**
@@ -93,9 +119,9 @@ function create({ op, client, access, topic, group, filter, sql }) {
  * @returns {Promise<Fields>}
  */
 async function send(producer, request) {
-  const { topic, tag, keys, messageGroup } = request;
+  const { topic, tag, keys, messageGroup, liteTopic, priority } = request;
   const message = {
-    topic, tag, keys, messageGroup,
+    topic, tag, keys, messageGroup, liteTopic, priority,
     body: Buffer.from(request.body),
     properties: new Map(Object.entries(request.properties)),
     deliveryTimestamp: request.deliverAt ? new Date(1000 * request.deliverAt) : undefined,
@@ -126,16 +152,29 @@ function keep(message) {
 async function serve(request) {
   const producer = /** @type {Producer} */ (clients.get(request.client));
   const consumer = /** @type {SimpleConsumer} */ (clients.get(request.client));
+  const liteConsumer = /** @type {LitePushConsumerImpl} */ (clients.get(request.client));
   const message = /** @type {MessageView} */ (received.get(request.receipt));
   switch (request.op) {
     case 'producer':
     case 'simple':
+    case 'litePush':
     case 'push': {
       const client = create(request);
       clients.set(request.client, client);
       await client.startup();
       return {};
     }
+    case 'liteSimple':
+      return { unsupported: 'The client has no lite simple consumer.' };
+    case 'subscribe':
+      await liteConsumer.subscribeLite(request.liteTopic);
+      return {};
+    case 'subscribeFrom':
+      await liteConsumer.subscribeLite(request.liteTopic, offsetOption(request.start));
+      return {};
+    case 'unsubscribe':
+      await liteConsumer.unsubscribeLite(request.liteTopic);
+      return {};
     case 'send':
       return send(producer, request);
     case 'recall':

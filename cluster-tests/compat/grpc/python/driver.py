@@ -41,6 +41,8 @@ def describe(message: Any) -> Fields:
         "keys": list(message.keys),
         "properties": message.properties,
         "messageGroup": message.message_group,
+        "liteTopic": message.lite_topic,
+        "priority": message.priority,
         "attempt": message.delivery_attempt,
     }
 
@@ -72,6 +74,12 @@ def create(request: Fields) -> Any:
     callbacks = Callbacks(request["client"])
     if request["op"] == "producer":
         return rocketmq.Producer(configuration, [request["topic"]], callbacks, tls_enable=tls)
+    if request["op"] == "liteSimple":
+        return rocketmq.LiteSimpleConsumer(request["topic"], configuration, request["group"], tls_enable=tls)
+    if request["op"] == "litePush":
+        return rocketmq.LitePushConsumer(
+            configuration, request["group"], request["topic"], callbacks, tls_enable=tls
+        )
     filter_type = protocol.FilterType.SQL if request["sql"] else protocol.FilterType.TAG
     subscriptions = {request["topic"]: rocketmq.FilterExpression(request["filter"], filter_type)}
     if request["op"] == "simple":
@@ -93,6 +101,10 @@ def build(request: Fields) -> Any:
         message.message_group = request["messageGroup"]
     if "deliverAt" in request:
         message.delivery_timestamp = request["deliverAt"]
+    if "priority" in request:
+        message.priority = request["priority"]
+    if "liteTopic" in request:
+        message.lite_topic = request["liteTopic"]
     return message
 
 
@@ -118,9 +130,15 @@ def keep(message: Any) -> Fields:
 def serve(request: Fields) -> Fields:
     client: Any = clients.get(request["client"])
     match request["op"]:
-        case "producer" | "simple" | "push":
+        case "producer" | "simple" | "push" | "liteSimple" | "litePush":
             client = clients[request["client"]] = create(request)
             client.startup()
+        case "subscribe":
+            client.subscribe_lite(request["liteTopic"])
+        case "subscribeFrom":
+            return {"unsupported": "The client has no offset options."}
+        case "unsubscribe":
+            client.unsubscribe_lite(request["liteTopic"])
         case "send":
             receipt = send(client, request)
             return {"messageId": receipt.message_id, "recallHandle": receipt.recall_handle}

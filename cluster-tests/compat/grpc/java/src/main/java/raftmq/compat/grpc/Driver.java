@@ -24,6 +24,8 @@ import org.apache.rocketmq.client.apis.StaticSessionCredentialsProvider;
 import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
 import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.FilterExpressionType;
+import org.apache.rocketmq.client.apis.consumer.LitePushConsumer;
+import org.apache.rocketmq.client.apis.consumer.OffsetOption;
 import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
 import org.apache.rocketmq.client.apis.message.Message;
 import org.apache.rocketmq.client.apis.message.MessageBuilder;
@@ -43,9 +45,12 @@ public final class Driver {
 
     record Access(String endpoints, String user, String secret) {}
 
+    record Start(String kind, long value) {}
+
     record Request(long id, String op, String client, Access access, String topic, String group, String filter, boolean sql,
             String body, String tag, List<String> keys, Map<String, String> properties, String messageGroup, Long deliverAt,
-            String transaction, int holdSeconds, String recallHandle, int invisibleSeconds, long receipt) {}
+            String transaction, int holdSeconds, String recallHandle, int invisibleSeconds, long receipt,
+            Integer priority, String liteTopic, Start start) {}
 
     private final ClientServiceProvider provider = ClientServiceProvider.loadService();
     private final Map<String, Closeable> clients = new ConcurrentHashMap<>();
@@ -82,7 +87,14 @@ public final class Driver {
         Closeable client = clients.get(request.client);
         Duration invisible = Duration.ofSeconds(request.invisibleSeconds);
         switch (request.op) {
-            case "producer", "simple", "push" -> clients.put(request.client, start(request));
+            case "producer", "simple", "push", "litePush" -> clients.put(request.client, start(request));
+            case "liteSimple" -> {
+                return Map.of("unsupported", "The client has no lite simple consumer.");
+            }
+            case "subscribe" -> ((LitePushConsumer) client).subscribeLite(request.liteTopic);
+            case "subscribeFrom" ->
+                    ((LitePushConsumer) client).subscribeLite(request.liteTopic, offsetOption(request.start));
+            case "unsubscribe" -> ((LitePushConsumer) client).unsubscribeLite(request.liteTopic);
             case "send" -> {
                 SendReceipt receipt = send((Producer) client, request);
                 return Map.of("messageId", receipt.getMessageId().toString(), "recallHandle", receipt.getRecallHandle());
@@ -109,6 +121,11 @@ public final class Driver {
             return provider.newProducerBuilder().setClientConfiguration(configuration.build()).setTopics(request.topic)
                     .setTransactionChecker(message -> check(request.client, message)).build();
         }
+        if (request.op.equals("litePush")) {
+            return provider.newLitePushConsumerBuilder().setClientConfiguration(configuration.build())
+                    .setConsumerGroup(request.group).bindTopic(request.topic)
+                    .setMessageListener(message -> consume(request.client, message)).build();
+        }
         FilterExpressionType type = request.sql ? FilterExpressionType.SQL92 : FilterExpressionType.TAG;
         Map<String, FilterExpression> subscriptions = Map.of(request.topic, new FilterExpression(request.filter, type));
         if (request.op.equals("simple")) {
@@ -117,6 +134,16 @@ public final class Driver {
         }
         return provider.newPushConsumerBuilder().setClientConfiguration(configuration.build()).setConsumerGroup(request.group)
                 .setSubscriptionExpressions(subscriptions).setMessageListener(message -> consume(request.client, message)).build();
+    }
+
+    private static OffsetOption offsetOption(Start start) {
+        return switch (start.kind) {
+            case "min" -> OffsetOption.MIN_OFFSET;
+            case "max" -> OffsetOption.MAX_OFFSET;
+            case "offset" -> OffsetOption.ofOffset(start.value);
+            case "tail" -> OffsetOption.ofTailN(start.value);
+            default -> throw new IllegalArgumentException("unknown start " + start.kind);
+        };
     }
 
     private SendReceipt send(Producer producer, Request request) throws ClientException, InterruptedException {
@@ -147,6 +174,12 @@ public final class Driver {
         }
         if (request.deliverAt != null) {
             message.setDeliveryTimestamp(1000 * request.deliverAt);
+        }
+        if (request.priority != null) {
+            message.setPriority(request.priority);
+        }
+        if (request.liteTopic != null) {
+            message.setLiteTopic(request.liteTopic);
         }
         return message.build();
     }
@@ -188,7 +221,7 @@ public final class Driver {
     }
 
     private static Map<String, Object> describe(MessageView message) {
-        return new HashMap<>(Map.of(
+        Map<String, Object> fields = new HashMap<>(Map.of(
                 "messageId", message.getMessageId().toString(),
                 "topic", message.getTopic(),
                 "body", UTF_8.decode(message.getBody()).toString(),
@@ -196,6 +229,9 @@ public final class Driver {
                 "keys", message.getKeys(),
                 "properties", message.getProperties(),
                 "messageGroup", message.getMessageGroup().orElse(""),
+                "liteTopic", message.getLiteTopic().orElse(""),
                 "attempt", message.getDeliveryAttempt()));
+        message.getPriority().ifPresent(priority -> fields.put("priority", priority));
+        return fields;
     }
 }
