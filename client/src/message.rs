@@ -56,6 +56,12 @@ impl Message {
         self.with_property(names::PRIORITY, &priority.to_string())
     }
 
+    /// Sets the lite topic in a topic of the type `LITE`. Its order holds among the sends to one broker.
+    #[must_use]
+    pub fn with_lite_topic(self, name: &str) -> Self {
+        self.with_property(names::LITE_TOPIC, name)
+    }
+
     /// Sets a delay in milliseconds, counted from the message's arrival at the broker. Java's `setDelayTimeMs` of 5.x.
     #[must_use]
     pub fn with_delay_time_ms(self, delay_ms: u64) -> Self {

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use raftmq_store::StoreError;
+
 use crate::clients::{ClientRegistry, Connection};
 use crate::offsets::PendingOffsets;
-use crate::owed::{self, Backlog};
+use crate::owed::{self, Backlog, LiteLag};
+use crate::perm;
 use crate::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::retry_queues::{Pair, is_retry_queue_of};
@@ -61,7 +64,31 @@ impl<C: Connection> ConsumeProgress<C> {
     /// Returns the topics for which a group has committed offsets.
     pub fn committed_topics(&self, group: &str) -> BTreeSet<String> {
         let commits = self.replica.state().offsets.of_group(group);
-        commits.into_iter().map(|commit| commit.topic).collect()
+        commits.into_iter().map(|commit| commit.topic).chain(self.parent_of(group)).collect()
+    }
+
+    fn parent_of(&self, group: &str) -> Option<String> {
+        Some(self.replica.state().groups.get(group)?.lite()?.parent.to_owned())
+    }
+
+    /// Returns a group's lag in the parent to which it is bound, or in a light queue; `None` for any other
+    /// topic. May block on the disk.
+    pub fn lag_in_children(&self, group: &str, topic: &str) -> Result<Option<LiteLag>, StoreError> {
+        if let Some(backlog) = owed::light_backlog(&self.replica, group, topic) {
+            let mut lag = LiteLag::default();
+            lag.add(&backlog?)?;
+            return Ok(Some(lag));
+        }
+        let group = self.replica.state().groups.get(group);
+        let lite = group.as_ref().and_then(|group| group.lite()).filter(|lite| lite.parent == topic);
+        lite.map(|lite| LiteLag::of(&self.replica, lite)).transpose()
+    }
+
+    /// Returns a topic, or one with a single queue that stands for the light queue of this name.
+    pub fn topic_or_light_queue(&self, name: &str) -> Option<Arc<Topic>> {
+        let light = || self.replica.store().children().get(name, 0);
+        let topic = self.replica.state().topics.get(name);
+        topic.or_else(|| light().map(|_| Arc::new(Topic::new(name, 1, perm::READ))))
     }
 
     /// Returns the topics that the connected members of a group subscribe to, including its retry topics. If no member is
@@ -72,6 +99,7 @@ impl<C: Connection> ConsumeProgress<C> {
         names.retain(|name| subscribed.is_empty() || is_retry_queue_of(group, name));
         // A client may subscribe to the usual name of a pair's queue, although that is another group's.
         names.extend(subscribed.into_iter().filter(|name| Pair::of_queue(group, name).is_none()));
+        names.extend(self.parent_of(group));
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
     }
 

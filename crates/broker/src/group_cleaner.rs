@@ -6,7 +6,7 @@
 //! * none of its committed offsets may be greater than the queue's min offset;
 //! * its retry topics and dead letter topic must be empty;
 //! * it must have the default settings, and `autoCreateSubscriptionGroup` must be on, so that the next consumer recreates the
-//!   same group.
+//!   same group. So a group that is bound to a parent stays, whatever it is owed in lite topics.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,7 +2,9 @@
 
 use std::cmp::Reverse;
 
-use crate::owed::{self, Backlog};
+use raftmq_message::child::LIGHT_QUEUE_PREFIX;
+
+use crate::owed::{self, Backlog, LiteLag};
 use crate::replica::Replica;
 use crate::retry_queues::popped_topic;
 use crate::whole_queue::record_at;
@@ -57,7 +59,29 @@ pub fn consumer_lags(replica: &Replica) -> Vec<TopicLag> {
         aged_queues += backlog.len();
         lag.age_ms = oldest_age_ms(replica, backlog);
     }
-    lags.into_iter().map(|(lag, _)| lag).collect()
+    lags.into_iter().map(|(lag, _)| lag).chain(lags_in_children(replica)).collect()
+}
+
+/// Returns one lag for all lite topics of a group, and one for all its light queues. A lag that cannot be
+/// read is left out.
+fn lags_in_children(replica: &Replica) -> Vec<TopicLag> {
+    let now_ms = replica.group().clock().now_ms();
+    let named = |group: &str, topic: &str, lag: LiteLag| TopicLag {
+        group: group.to_owned(),
+        topic: topic.to_owned(),
+        messages: lag.messages,
+        in_flight: lag.in_flight,
+        by_priority: Vec::new(),
+        age_ms: Some(lag.age_ms(now_ms)),
+    };
+    let mut lags = Vec::new();
+    for group in replica.state().groups.all().iter().filter_map(|group| group.lite()) {
+        lags.extend(LiteLag::of(replica, group).map(|lag| named(group.name, group.parent, lag)));
+    }
+    for (group, lag) in owed::light_lags(replica).unwrap_or_default() {
+        lags.push(named(&group, LIGHT_QUEUE_PREFIX, lag));
+    }
+    lags
 }
 
 fn oldest_age_ms(replica: &Replica, backlog: &[Backlog]) -> Option<u64> {

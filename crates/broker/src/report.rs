@@ -24,8 +24,9 @@ pub struct GroupReport {
     /// The connected consumers of the group; `None` if this broker knows of none.
     #[serde(skip_serializing_if = "Option::is_none")]
     consumers: Option<Consumers>,
-    /// Messages that are not consumed yet, summed over the listed queues.
-    lag: u64,
+    /// Messages that are not consumed yet, summed over the listed queues and all children; `None` if a child
+    /// cannot be read.
+    lag: Option<u64>,
     /// Queues of all topics that the group consumes, sorted by topic.
     queues: Vec<QueueReport>,
     /// Number of queues that are left out, because `queues` lists at most [`REPORTED_QUEUES_MAX`].
@@ -92,6 +93,9 @@ pub fn report_group<C: Connection>(broker: &Broker<C>, name: &str) -> Option<Gro
     let locks = locks.map(|lock| ((lock.topic, lock.queue_id), lock.client_id)).collect();
     let (mut queues, mut queues_omitted, mut lag) = (Vec::new(), 0, 0);
     for topic in broker.consume_progress.consumed_topics(name) {
+        if owed::is_bound(&broker.replica, name, &topic.name) {
+            continue;
+        }
         let remaining = REPORTED_QUEUES_MAX.saturating_sub(queues.len());
         for queue_id in (0..topic.read_queues).take(remaining) {
             let queue = queue_report(broker, name, &topic, queue_id, &locks);
@@ -100,6 +104,9 @@ pub fn report_group<C: Connection>(broker: &Broker<C>, name: &str) -> Option<Gro
         }
         queues_omitted += (topic.read_queues as usize).saturating_sub(remaining);
     }
+    let lite = group.lite().into_iter().flat_map(|lite| owed::child_backlogs(&broker.replica, lite));
+    let mut children = lite.chain(owed::light_backlogs(&broker.replica, name));
+    let lag = children.try_fold(lag, |sum: u64, backlog| Some(sum + backlog.ok()?.lag()));
     Some(GroupReport {
         name: name.to_owned(),
         consume_enable: group.consume_enable,

@@ -10,6 +10,7 @@ use raftmq_raft::Purpose;
 use raftmq_store::Boundary;
 
 use crate::error::Error;
+use crate::lite::ChildPosition;
 use crate::offsets::{PendingOffsets, split_into_batches};
 use crate::owed::Retries;
 use crate::pop::PopService;
@@ -31,6 +32,16 @@ pub enum OffsetTarget {
     Time(i64),
     /// The end of each queue.
     End,
+}
+
+impl From<OffsetTarget> for ChildPosition {
+    fn from(target: OffsetTarget) -> Self {
+        match target {
+            OffsetTarget::Offset(offset) => Self::Offset(offset.try_into().unwrap_or(0)),
+            OffsetTarget::Time(timestamp_ms) => Self::Time(timestamp_ms),
+            OffsetTarget::End => Self::END,
+        }
+    }
 }
 
 /// Resets and copies the consumer offsets of groups.
@@ -129,6 +140,14 @@ impl OffsetResetter {
                 within.ok_or(Error::OffsetOutOfRange { asked: requested, min, max })
             }
         }
+    }
+
+    /// Returns the reason why offsets cannot be copied between these groups, if there is one.
+    pub fn copy_refusal(&self, source: &str, destination: &str) -> Option<String> {
+        let mut groups =
+            [source, destination].into_iter().filter_map(|own| self.replica.state().groups.get(own));
+        let bound = groups.find(|group| group.lite().is_some())?;
+        Some(format!("{} consumes lite topics, whose offsets are not copied: reset to a time", bound.name))
     }
 
     /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts. Fails if

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raftmq_world::Clock;
 
 use crate::dynamic_config::DynamicConfigStore;
-use crate::limits::REGISTRATION_BYTES_MAX;
+use crate::limits::{CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, REGISTRATION_BYTES_MAX};
 use crate::replica::Replica;
 
 /// Interval at which the sizes of the replicated tables are checked.
@@ -69,8 +69,9 @@ impl TableUsageMonitor {
         }
     }
 
-    fn usages(&self) -> [TableUsage; 4] {
+    fn usages(&self) -> [TableUsage; 8] {
         let (state, limits) = (self.replica.state(), self.dynamic_config.current().tables);
+        let (children, name_bytes) = self.replica.store().children().totals();
         [
             TableUsage {
                 what: "topics",
@@ -95,6 +96,30 @@ impl TableUsageMonitor {
                 count: state.topics.registration_bytes(),
                 limit: REGISTRATION_BYTES_MAX,
                 remedy: "delete unused topics, or have unused groups deleted with their retry topics (unusedGroupReservedTime)",
+            },
+            TableUsage {
+                what: "lite topics and light queues",
+                count: children,
+                limit: limits.children,
+                remedy: "raise max_children, set lite.topic.expiration, or delete light queues",
+            },
+            TableUsage {
+                what: "names of lite topics and light queues, counted in bytes",
+                count: name_bytes,
+                limit: CHILD_NAME_BYTES_MAX,
+                remedy: "set lite.topic.expiration, or delete light queues",
+            },
+            TableUsage {
+                what: "offsets in lite topics",
+                count: state.offsets.children.count(),
+                limit: CHILD_OFFSETS_MAX,
+                remedy: "set lite.topic.expiration, or delete unused groups",
+            },
+            TableUsage {
+                what: "subscriptions to lite topics",
+                count: state.lite_subscriptions.count(),
+                limit: limits.lite_subscriptions,
+                remedy: "raise max_lite_subscriptions, or let consumers unsubscribe",
             },
         ]
     }

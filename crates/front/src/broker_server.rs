@@ -1,5 +1,6 @@
 //! Serves one Raft group to RocketMQ clients, from start to stop.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,7 @@ use crate::network::grpc_connection::ConnectionState;
 use crate::network::in_flight::wait_until;
 use crate::remoting::handlers::admin;
 use crate::remoting::handlers::assignment::{mode_name, put_request_mode};
+use crate::remoting::handlers::attributes::{GROUP_ATTRIBUTES, apply_changes};
 use crate::remoting::handlers::convert::topic_config;
 use crate::remoting::handlers::topic_and_group_config::{delete_named_group, delete_named_topic, put_topics};
 use crate::remoting::handlers::transactions::TransactionReport;
@@ -277,6 +279,17 @@ impl BrokerServer {
     /// The settings are invalid, or this member is not the leader.
     pub async fn put_topic(&self, config: TopicConfig) -> Result<(), Refusal> {
         put_topics(&self.context, &[config]).await.map(drop)
+    }
+
+    /// Returns a group's attributes after changes, whose names begin with `+` or `-`.
+    ///
+    /// # Errors
+    /// An attribute is unknown, or its value is invalid.
+    pub fn changed_group_attributes(
+        before: &BTreeMap<String, String>,
+        changes: &BTreeMap<String, String>,
+    ) -> Result<BTreeMap<String, String>, Refusal> {
+        apply_changes(GROUP_ATTRIBUTES, Some(before), changes)
     }
 
     /// Deletes a topic with its messages and offsets.

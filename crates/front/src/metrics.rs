@@ -28,6 +28,9 @@ pub struct BrokerMetrics {
     pub topic_count: usize,
     pub group_count: usize,
     pub offset_count: usize,
+    /// The number of lite topics of each parent, and under `NO_PARENT` that of light queues.
+    pub children: Vec<(Arc<str>, usize)>,
+    pub lite_subscription_count: usize,
     /// The totals of the existing topics that have had traffic.
     pub traffic: Vec<TopicMetrics>,
     /// The number of refused sends, by reason.
@@ -101,6 +104,8 @@ impl BrokerMetrics {
             topic_count: state.topics.count(),
             group_count: state.groups.count(),
             offset_count: state.offsets.count(),
+            children: broker.replica.store().children().parents(),
+            lite_subscription_count: state.lite_subscriptions.count(),
             traffic: topic_metrics(context),
             refused_sends: context.stats.refusals(true),
             refused_requests: context.stats.refusals(false),
@@ -169,7 +174,7 @@ fn count_clients<'a>(
 }
 
 fn topic_metrics(context: &GroupContext) -> Vec<TopicMetrics> {
-    const MESSAGE_TYPES: [&str; 4] = ["fifo", "delay", "transaction", "priority"];
+    const MESSAGE_TYPES: [&str; 5] = ["fifo", "delay", "transaction", "priority", "lite"];
     let with_labels = |traffic: TopicTraffic| {
         let topic = context.state.topics.get(&traffic.topic);
         let is_system = context.broker.config_manager.is_system_topic(&traffic.topic);

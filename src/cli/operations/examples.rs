@@ -23,6 +23,7 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("Add queues", "topic change Orders --queues 32", "updateTopic -t Orders -r 32 -w 32"),
     ("Make a topic read-only", "topic change Orders --permission read", "updateTopicPerm -t Orders -p 4"),
     ("Keep a topic's messages for an hour", "topic change Orders --attribute retention.ms=3600000", ""),
+    ("List lite topics", "topic children Chats --group agents", "getLiteGroupInfo -p Chats -g agents"),
     ("Delete a topic", "topic delete Orders", "deleteTopic -t Orders"),
     (
         "Send a message",

@@ -73,6 +73,7 @@ pub(crate) enum Noun {
 pub(crate) enum TopicVerb {
     List(ListTopics),
     Show(GetTopic),
+    Children(ListLiteTopics),
     Create(CreateTopic),
     /// Change a topic; values that are not given stay as they are
     Change {
@@ -290,6 +291,7 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
             match verb {
                 TopicVerb::List(list) => list.into(),
                 TopicVerb::Show(get) => get.into(),
+                TopicVerb::Children(list) => list.into(),
                 TopicVerb::Create(new) => new.into(),
                 TopicVerb::Change { queues: None, change } => change.into(),
                 TopicVerb::Change { queues, change } => {

@@ -166,6 +166,7 @@ impl Operator {
                 | Request::ListDelayed(_)
                 | Request::ListRetries(_)
                 | Request::ListInFlight(_)
+                | Request::ListLiteTopics(_)
         );
         let limit = request.parameters().get("limit").and_then(Value::as_u64).map(|limit| limit as usize);
         let items_max = limit.unwrap_or(if is_endless { MESSAGES_DEFAULT } else { usize::MAX });

@@ -43,6 +43,7 @@ pub(super) struct Line {
     pub(super) properties: BTreeMap<String, String>,
     pub(super) delay: Option<String>,
     pub(super) priority: Option<u32>,
+    pub(super) lite_topic: Option<String>,
 }
 
 /// Gets each line with its place, such as `orders.txt:7`.
@@ -135,6 +136,7 @@ fn parse_json(json: &[u8]) -> anyhow::Result<Line> {
             "body" => line.body = text_of(value).into_bytes(),
             "tag" => line.tag = Some(text_of(value)),
             "delay" => line.delay = Some(text_of(value)),
+            "lite_topic" => line.lite_topic = Some(text_of(value)),
             "priority" => {
                 let priority = text_of(value).parse::<u32>();
                 line.priority = Some(priority.context("priority has to be a whole number from 0 on")?);

@@ -17,6 +17,7 @@ use raftmq_api::{Problem, ProblemKind};
 use raftmq_client::{
     BODY_BYTES_MAX, ClientError, Message, MessageQueue, Producer, Routed, SendError, SendOutcome, SendResult,
 };
+use raftmq_message::child::{LITE_NAME_RULE, is_lite_name};
 use raftmq_message::hash::java_hash;
 use raftmq_message::properties::names;
 use raftmq_world::World;
@@ -43,7 +44,7 @@ pub(crate) struct SendArgs {
     #[arg(long, conflicts_with = "body")]
     file: Option<PathBuf>,
     /// The form of a line: the body itself, or JSON with body, and optionally tag, keys, properties, delay,
-    /// priority and is_base64
+    /// priority, lite_topic and is_base64
     #[arg(long, value_enum, default_value = "text", conflicts_with = "body")]
     format: Format,
     /// A tag for consumers to filter by
@@ -62,6 +63,10 @@ pub(crate) struct SendArgs {
     /// message.type=PRIORITY
     #[arg(long, conflicts_with = "queue")]
     priority: Option<u32>,
+    /// The lite topic, which counts only in a topic with message.type=LITE. Such messages go to the first
+    /// broker, one at a time
+    #[arg(long, value_name = "NAME", conflicts_with = "priority")]
+    lite_topic: Option<String>,
     /// Send to this queue, one message at a time, so that consumers get them in order. A number alone means
     /// that queue of the first broker. Default: all queues in turn
     #[arg(long, value_name = "BROKER/QUEUE", value_parser = parse_queue)]
@@ -99,6 +104,7 @@ impl SendArgs {
         message: &Message,
     ) -> anyhow::Result<Option<(String, u16)>> {
         let (nth, given) = match (&self.queue, message.property(names::SHARDING_KEY)) {
+            (None, _) if message.property(names::LITE_TOPIC).is_some() => (0, None),
             (None, Some(key)) => (java_hash(key).unsigned_abs() as usize, None),
             (Some((broker, id)), _) if broker.is_empty() => (0, Some(*id)),
             _ => return Ok(self.queue.clone()),
@@ -180,6 +186,10 @@ impl SendArgs {
         if let Some(priority) = line.priority.or(self.priority) {
             message = message.with_priority(priority);
         }
+        if let Some(name) = line.lite_topic.as_ref().or(self.lite_topic.as_ref()) {
+            ensure!(is_lite_name(name), "{} is invalid: {LITE_NAME_RULE}", quoted(name));
+            message = message.with_lite_topic(name);
+        }
         let either = |own: Option<String>, flag: &Option<String>| own.or(flag.clone()).unwrap_or_default();
         Ok(message.with_tags(&either(line.tag, &self.tag)).with_keys(&either(line.keys, &self.key)))
     }
@@ -255,7 +265,7 @@ async fn send_lines(
                 None => is_reading = false,
                 Some((place, line)) => match line.and_then(|line| args.message(line)) {
                     Ok(message) => {
-                        if message.property(names::SHARDING_KEY).is_some() {
+                        if message.property(names::SHARDING_KEY).or(message.property(names::LITE_TOPIC)).is_some() {
                             in_flight_max = 1;
                         }
                         last_read = Some(place.clone());

@@ -9,7 +9,7 @@ use crate::config::{ConfigError, DEV_VARIABLES};
 /// Returns the operations that the variables ask for, each with the text that it comes from.
 pub(super) fn operations() -> Result<Vec<(String, Request)>, ConfigError> {
     let [of_topics, of_groups] = DEV_VARIABLES;
-    let topics = parse_list(of_topics, topic, "NAME[:QUEUES][:normal|fifo|delay|transaction|priority]")?;
+    let topics = parse_list(of_topics, topic, "NAME[:QUEUES][:normal|fifo|delay|transaction|priority|lite]")?;
     Ok([topics, parse_list(of_groups, group, "NAME[:fifo]")?].concat())
 }
 

@@ -9,6 +9,7 @@ use raftmq_broker::traffic::{TopicTraffic, TopicTrafficKind};
 use raftmq_front::BudgetUsage;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, is_system_group, is_system_topic};
 use raftmq_raft::{DiskStatus, MemberStatus, Role};
+use raftmq_store::NO_PARENT;
 
 use super::samples::{MemberFigures, NodeFigures, Samples};
 
@@ -165,10 +166,21 @@ pub(super) static FAMILIES: &[Family] = &[
     member(("raftmq_task_stalled_seconds", Gauge, &["task"]),
         "Time for which a background task has failed or hung; 0 below 30 s",
         |m, out| m.broker.stall_times.iter().try_for_each(|(task, t)| out.number(&[task], t.as_secs()))),
-    member(("raftmq_table_entries", Gauge, &["table"]), "Entries in the tables of topics, groups and offsets",
-        |m, out| write_tables(out, [m.broker.topic_count, m.broker.group_count, m.broker.offset_count])),
-    member(("raftmq_table_entries_limit", Gauge, &["table"]), "The settings max_topics, max_groups and max_offsets",
-        |m, out| write_tables(out, [m.broker.settings.tables.topics, m.broker.settings.tables.groups, m.broker.settings.tables.offsets])),
+    member(("raftmq_table_entries", Gauge, &["table"]),
+        "Entries in the tables topics, groups, offsets, children and lite_subscriptions",
+        |m, out| write_tables(out, [m.broker.topic_count, m.broker.group_count, m.broker.offset_count,
+            m.broker.children.iter().map(|(_, count)| count).sum(), m.broker.lite_subscription_count])),
+    member(("raftmq_table_entries_limit", Gauge, &["table"]),
+        "The settings max_topics, max_groups, max_offsets, max_children and max_lite_subscriptions",
+        |m, out| write_tables(out, [m.broker.settings.tables.topics, m.broker.settings.tables.groups,
+            m.broker.settings.tables.offsets, m.broker.settings.tables.children,
+            m.broker.settings.tables.lite_subscriptions])),
+    member(("raftmq_lite_topics", Gauge, &["topic"]), "Lite topics of each parent that has some",
+        |m, out| m.broker.children.iter().filter(|(parent, _)| **parent != *NO_PARENT)
+            .try_for_each(|(parent, count)| out.number(&[&**parent], *count as u64))),
+    member(("raftmq_light_queues", Gauge, &[]), "Light queues",
+        |m, out| out.number(&[], m.broker.children.iter().find(|(parent, _)| **parent == *NO_PARENT)
+            .map_or(0, |(_, count)| *count as u64))),
 
     member(("raftmq_log_appended_bytes", Counter, &[]), "Bytes that were appended to the log since the group was created",
         |m, out| out.number(&[], m.status.flushed_physical_offset)),
@@ -298,8 +310,8 @@ fn write_peers(
     known.try_for_each(|(peer, value)| out.fraction(&[&peer.id.to_string(), flag(peer.voter)], value))
 }
 
-fn write_tables(out: &mut Samples<'_, '_>, counts: [usize; 3]) -> fmt::Result {
-    ["topics", "groups", "offsets"]
+fn write_tables(out: &mut Samples<'_, '_>, counts: [usize; 5]) -> fmt::Result {
+    ["topics", "groups", "offsets", "children", "lite_subscriptions"]
         .into_iter()
         .zip(counts)
         .try_for_each(|(table, count)| out.number(&[table], count as u64))

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
+use raftmq_message::child::is_light_queue;
 use raftmq_message::topic::retry_topic;
 use raftmq_store::{ConsumeQueue, Unit};
 
+use super::children::is_bound;
 use crate::replica::Replica;
 use crate::retry_queues::{addressee, is_retry_queue_of, is_shared};
 use crate::state::QueueLeases;
@@ -161,10 +163,13 @@ pub(crate) fn topics_of(replica: &Replica, group: &str) -> BTreeSet<String> {
 }
 
 /// Calls `visit` with each group, each of its [topics](topics_of), and its backlogs there. These include the
-/// queues with an offset that a shrunk topic has lost. May block on the disk.
+/// queues with an offset that a shrunk topic has lost, but no children. May block on the disk.
 pub(crate) fn for_each_topic(replica: &Replica, mut visit: impl FnMut(&str, &str, Vec<Backlog>)) {
     let state = replica.state();
     let mut visit_offsets = |group: &str, topic: &str, offsets: &BTreeMap<u32, u64>| {
+        if is_light_queue(topic) && !state.topics.has(topic) || is_bound(replica, group, topic) {
+            return;
+        }
         let readable = state.topics.get(topic).map_or(0, |topic| topic.read_queues);
         let ids = (0..readable).chain(offsets.range(readable..).map(|(id, _)| *id));
         let backlog = |id| Backlog::new(replica, (group, topic, id), offsets.get(&id).copied());

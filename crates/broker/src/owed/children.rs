@@ -18,10 +18,18 @@ pub struct ChildBacklog<'a> {
 
 impl<'a> ChildBacklog<'a> {
     pub fn new(replica: &Replica, group: LiteGroup<'_>, child: ChildQueue<'a>) -> Result<Self, StoreError> {
+        Self::of_queue(replica, (group.name, group.parent, child.queue_id), child)
+    }
+
+    pub(super) fn of_queue(
+        replica: &Replica,
+        (group, topic, queue_id): (&str, &str, u32),
+        child: ChildQueue<'a>,
+    ) -> Result<Self, StoreError> {
         let state = replica.state();
-        let committed = state.offsets.get(group.name, group.parent, child.queue_id);
+        let committed = state.offsets.get(group, topic, queue_id);
         let first = child.unexpired_from(committed.unwrap_or(0), true)?;
-        let leases = state.pops.get(group.name, group.parent, child.queue_id);
+        let leases = state.pops.get(group, topic, queue_id);
         let next = leases.as_ref().map_or(first, |leases| leases.next.max(first));
         let in_flight = leases.iter().flat_map(|own| own.messages_from(first)).map(|own| own.0).collect();
         Ok(Self { child, committed, next, in_flight })
@@ -47,6 +55,8 @@ pub struct LiteLag {
     /// The number of messages that are ready or in flight.
     pub messages: u64,
     pub in_flight: u64,
+    /// The sum of the ends of these children.
+    pub stored: u64,
     pub oldest: Option<ChildUnit>,
 }
 
@@ -55,17 +65,39 @@ impl LiteLag {
     pub fn of(replica: &Replica, group: LiteGroup<'_>) -> Result<Self, StoreError> {
         let mut lag = Self::default();
         for backlog in child_backlogs(replica, group) {
-            let backlog = backlog?;
-            lag.messages += backlog.lag();
-            lag.in_flight += backlog.in_flight.len() as u64;
-            let offset = backlog.oldest_offset();
-            let known = lag.oldest.map_or(u64::MAX, |unit| unit.physical_offset);
-            if backlog.child.offset_from(offset, known, true)? > offset {
-                lag.oldest = backlog.child.units(offset..offset + 1, true)?.pop().or(lag.oldest);
-            }
+            lag.add(&backlog?)?;
         }
         Ok(lag)
     }
+
+    pub fn add(&mut self, backlog: &ChildBacklog<'_>) -> Result<(), StoreError> {
+        self.messages += backlog.lag();
+        self.in_flight += backlog.in_flight.len() as u64;
+        self.stored += backlog.child.offsets().end;
+        let offset = backlog.oldest_offset();
+        let known = self.oldest.map_or(u64::MAX, |unit| unit.physical_offset);
+        if backlog.child.offset_from(offset, known, true)? > offset {
+            self.oldest = backlog.child.units(offset..offset + 1, true)?.pop().or(self.oldest);
+        }
+        Ok(())
+    }
+
+    /// Returns the age of the oldest unconsumed message, and 0 if there is none.
+    pub fn age_ms(&self, now_ms: i64) -> u64 {
+        self.oldest.map_or(0, |unit| now_ms.saturating_sub(unit.store_timestamp_ms).max(0).unsigned_abs())
+    }
+}
+
+/// Returns true if a group consumes a topic through its lite topics, and so not through its queues.
+pub fn is_bound(replica: &Replica, group: &str, topic: &str) -> bool {
+    replica.state().groups.get(group).is_some_and(|own| own.lite().is_some_and(|lite| lite.parent == topic))
+}
+
+/// Returns the names of the groups that are [bound](is_bound) to a topic.
+pub fn bound_groups(replica: &Replica, topic: &str) -> Vec<String> {
+    let groups = replica.state().groups.all();
+    let bound = groups.iter().filter_map(|group| group.lite()).filter(|lite| lite.parent == topic);
+    bound.map(|lite| lite.name.to_owned()).collect()
 }
 
 pub fn is_owed(replica: &Replica, group: LiteGroup<'_>, child: &ChildQueue<'_>) -> bool {

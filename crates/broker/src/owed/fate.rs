@@ -2,14 +2,17 @@
 //! consumed, as a copy may have taken its place. The newest copy then decides.
 
 use raftmq_message::RecordView;
+use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic, retry_topic};
-use raftmq_store::{IndexFiles, LogSlice};
+use raftmq_store::{ChildQueue, IndexFiles, LogSlice, NO_PARENT, StoreError};
 
 use super::backlog::Backlog;
+use super::children::{ChildBacklog, is_bound, is_owed};
 use crate::replica::Replica;
 use crate::retry_queues::{Pair, addressee, popped_topic};
 use crate::send::origin_message_id;
+use crate::state::{LeaseTerms, PopQueue};
 
 /// The search for a copy reads at most this many messages of one topic.
 const CANDIDATES_MAX: usize = 1024;
@@ -26,7 +29,12 @@ pub enum Fate {
 
 /// Returns `None` if the state is unknown. May block on the disk.
 pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &RecordView<'_>) -> Option<Fate> {
-    let fate = fate_in_queue(replica, group, message);
+    let fate = match lite_place(replica, group, message).ok()? {
+        Some((backlog, offset)) if offset >= backlog.next => Fate::Ready,
+        Some((backlog, offset)) if backlog.in_flight.contains(&offset) => Fate::InFlight,
+        _ if is_bound(replica, group, message.topic()) => Fate::Passed,
+        _ => fate_in_queue(replica, group, message),
+    };
     if fate != Fate::Passed {
         return Some(fate);
     }
@@ -53,6 +61,54 @@ pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &Rec
             other => other,
         },
     })
+}
+
+/// Returns a group's backlog in a message's lite topic, and the message's offset there. It is `None` unless
+/// the group is owed that lite topic. May block on the disk.
+pub fn lite_place<'a>(
+    replica: &'a Replica,
+    group: &str,
+    message: &RecordView<'_>,
+) -> Result<Option<(ChildBacklog<'a>, u64)>, StoreError> {
+    let group = replica.state().groups.get(group);
+    let lite = group.as_ref().and_then(|group| group.lite()).filter(|lite| lite.parent == message.topic());
+    let Some((lite, name)) = lite.zip(message.property(names::LITE_TOPIC)) else { return Ok(None) };
+    let child = replica.store().children().find(lite.parent, name);
+    let Some(child) = child.filter(|child| is_owed(replica, lite, child)) else { return Ok(None) };
+    let Some(offset) = offset_in(&child, message)? else { return Ok(None) };
+    Ok(Some((ChildBacklog::new(replica, lite, child)?, offset)))
+}
+
+/// Finds a group's lease of a message, in its own queue or in a child. Returns the queue and the offset that
+/// the lease has. May block on the disk.
+pub fn lease_of(
+    replica: &Replica,
+    group: &str,
+    message: &RecordView<'_>,
+) -> Result<Option<(PopQueue, u64, LeaseTerms)>, StoreError> {
+    let topic = message.topic();
+    let mut places =
+        vec![(topic, message.queue_id().cast_unsigned(), message.queue_offset().cast_unsigned())];
+    if let Some((backlog, offset)) = lite_place(replica, group, message)? {
+        places.push((topic, backlog.child.queue_id, offset));
+    }
+    for name in light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default()) {
+        if let Some(child) = replica.store().children().find(NO_PARENT, name) {
+            places.extend(offset_in(&child, message)?.map(|offset| (name, 0, offset)));
+        }
+    }
+    Ok(places.into_iter().find_map(|(topic, queue_id, offset)| {
+        let terms = replica.state().pops.get(group, topic, queue_id)?.get(offset)?;
+        Some((PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id }, offset, terms))
+    }))
+}
+
+/// Returns `None` for a message that an earlier child of this name had.
+fn offset_in(child: &ChildQueue<'_>, message: &RecordView<'_>) -> Result<Option<u64>, StoreError> {
+    let physical_offset = message.physical_offset().cast_unsigned();
+    let offset = child.offset_from(0, physical_offset, true)?;
+    let unit = child.units(offset..offset + 1, true)?.pop();
+    Ok(unit.is_some_and(|unit| unit.physical_offset == physical_offset).then_some(offset))
 }
 
 fn fate_in_queue(replica: &Replica, group: &str, record: &RecordView<'_>) -> Fate {

@@ -4,7 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `backlog` | the topics of a group, and its unconsumed messages in one queue |
-//! | `children` | the same for lite topics |
+//! | `children`, `light` | the same for lite topics, and for light queues |
 //! | `fate` | the state of one message for one group |
 //! | `retries` | opens retry queues, and copies messages between them |
 //! | `routing` | the leader's task that moves retries to where their group reads |
@@ -16,11 +16,14 @@ mod backlog;
 mod children;
 mod ending;
 mod fate;
+mod light;
 mod retries;
 mod routing;
 
 pub use backlog::Backlog;
 pub(crate) use backlog::{for_each_topic, topics_of};
-pub use children::{ChildBacklog, LiteLag, child_backlogs, is_owed};
-pub use fate::{Fate, fate_of};
+pub use children::{ChildBacklog, LiteLag, bound_groups, child_backlogs, is_bound, is_owed};
+pub use fate::{Fate, fate_of, lease_of, lite_place};
+pub(crate) use light::{for_each_light_backlog, light_lags};
+pub use light::{light_backlog, light_backlogs};
 pub use retries::Retries;

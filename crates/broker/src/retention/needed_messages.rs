@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use raftmq_message::RecordView;
-use raftmq_store::{ConsumeQueue, Store, StoreError};
+use raftmq_message::child::LIGHT_QUEUE_PREFIX;
+use raftmq_store::{ConsumeQueue, NO_PARENT, Store, StoreError};
 
 use crate::owed::{self, Backlog, LiteLag};
 use crate::replica::Replica;
@@ -51,6 +52,9 @@ pub(super) fn first_unconsumed(replica: &Replica) -> Result<Option<RetentionHold
     for group in replica.state().groups.all().iter().filter_map(|group| group.lite()) {
         hold(group.name, group.parent, LiteLag::of(replica, group)?.oldest.map(|unit| unit.physical_offset));
     }
+    for (group, lag) in owed::light_lags(replica)? {
+        hold(&group, LIGHT_QUEUE_PREFIX, lag.oldest.map(|unit| unit.physical_offset));
+    }
     Ok(first)
 }
 
@@ -75,6 +79,13 @@ pub(super) fn count_unconsumed(
             let backlog = backlog?;
             *lost += backlog.lag_below(backlog.child.offset_from(backlog.oldest_offset(), below, true)?);
         }
+    }
+    if let Some(below) = below(NO_PARENT) {
+        owed::for_each_light_backlog(replica, |group, backlog| {
+            let lost = losses.entry((group.to_owned(), LIGHT_QUEUE_PREFIX.to_owned())).or_default();
+            *lost += backlog.lag_below(backlog.child.offset_from(backlog.oldest_offset(), below, true)?);
+            Ok(())
+        })?;
     }
     let losses = losses.into_iter().filter(|(_, messages)| *messages > 0);
     Ok(losses.map(|((group, topic), messages)| UnconsumedLoss { group, topic, messages }).collect())

@@ -54,7 +54,12 @@ impl Request {
                 new.topic,
                 new.delay.as_ref().map(|delay| format!(" with a delay of {delay}")).unwrap_or_default()
             ),
-            Self::CreateGroup(new) => format!("Create the consumer group {}{}.", new.group, on(&new.broker)),
+            Self::CreateGroup(new) => format!(
+                "Create the consumer group {}{}{}.",
+                new.group,
+                on(&new.broker),
+                changes([list("attributes", &new.attributes)])
+            ),
             Self::ChangeGroup(change) => format!(
                 "Change the consumer group {}{}{}.",
                 change.group,
@@ -66,6 +71,7 @@ impl Request {
                         .map(|on| format!("it may {}broadcast", if on { "" } else { "not " })),
                     change.max_retries.map(|retries| format!("at most {retries} retries")),
                     change.priority_factor.map(|percent| format!("priority factor {percent}")),
+                    list("attributes", &change.attributes),
                     change.orderly.map(|on| format!(
                         "gRPC consumers get its messages in {}order",
                         if on { "" } else { "any " }
@@ -81,13 +87,16 @@ impl Request {
             Self::ResetOffsets(reset) if !reset.preview => format!(
                 "Move the offsets of the consumer group {} in {}the topic {}{} to {}. Running consumers continue there.",
                 reset.group,
-                reset.queue.map(|queue| format!("queue {queue} of ")).unwrap_or_default(),
+                match &reset.lite_topic {
+                    Some(name) => format!("the lite topic {name} of "),
+                    None => reset.queue.map(|queue| format!("queue {queue} of ")).unwrap_or_default(),
+                },
                 reset.topic,
                 on(&reset.broker),
                 match reset.to.as_str() {
                     "first" => "the first message",
-                    "last" if reset.queue.is_none() => "the end, and drop its retries of that topic",
-                    "last" => "the end",
+                    "last" if reset.queue.is_some() || reset.lite_topic.is_some() => "the end",
+                    "last" => "the end, and drop its retries of that topic",
                     position => position,
                 }
             ),

@@ -1,5 +1,7 @@
 //! Consumer groups and their offsets.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -52,6 +54,10 @@ pub struct CreateGroup {
     #[arg(long, value_name = "PERCENT")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_factor: Option<u32>,
+    /// An attribute as NAME=VALUE, such as lite.bind.topic=Chats; NAME= removes it
+    #[arg(long = "attribute", value_name = "NAME=VALUE")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub attributes: Vec<String>,
     /// Only on this broker. Default: on all
     #[arg(long)]
     pub broker: Option<String>,
@@ -79,6 +85,10 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "PERCENT")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_factor: Option<u32>,
+    /// An attribute as NAME=VALUE, such as lite.bind.topic=Chats; NAME= removes it
+    #[arg(long = "attribute", value_name = "NAME=VALUE")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub attributes: Vec<String>,
     /// Only on this broker. Default: on all that have the consumer group
     #[arg(long)]
     pub broker: Option<String>,
@@ -109,6 +119,10 @@ pub struct ResetOffsets {
     /// Only this queue
     #[arg(skip)]
     pub queue: Option<u32>,
+    /// Only this lite topic of a consumer group that is bound to the topic
+    #[arg(long, value_name = "NAME")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lite_topic: Option<String>,
     /// Only show what would change
     #[arg(long)]
     #[serde(default)]
@@ -164,6 +178,8 @@ pub struct Group {
     pub orderly: bool,
     /// The percentage of pops that begin at a topic's highest priority; null from an earlier release.
     pub priority_factor: Option<u64>,
+    #[serde(default)]
+    pub attributes: BTreeMap<String, String>,
     /// The messages a second that the group's topics get, as the average of the last minute.
     pub stored_per_second: f64,
     /// The messages a second that the consumers get, likewise; null if a leader has not answered.
@@ -201,6 +217,9 @@ pub struct QueueProgress {
     pub topic: String,
     pub broker: String,
     pub queue: u32,
+    /// The name, if this is a lite topic or a light queue. Each broker lists up to 100 of these.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lite_topic: Option<String>,
     pub max_offset: u64,
     /// The offset of the next message that the group consumes; null before its first commit.
     pub committed: Option<u64>,
@@ -234,6 +253,9 @@ pub struct Reset {
 pub struct QueueReset {
     pub broker: String,
     pub queue: u32,
+    /// The name, if this is a lite topic or a light queue. Each broker lists up to 100 of these.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lite_topic: Option<String>,
     pub before: Option<u64>,
     pub after: u64,
     pub lag_after: u64,

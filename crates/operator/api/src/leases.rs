@@ -54,6 +54,9 @@ pub struct InFlightMessage {
     pub popped_ms: i64,
     /// The time at which the message is delivered again.
     pub visible_ms: i64,
+    /// The lite topic or light queue from which the message was popped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lite_topic: Option<String>,
 }
 
 /// End the lease of a message in flight without asking its consumer

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `operations` | the table of all operations: method, path, permission and result |
 //! | `cluster`, `topics`, `messages`, `groups`, `leases`, `pending`, `clients`, `settings`, `users` | parameters and results |
+//! | `lite_topics` | the same for lite topics and light queues |
 //! | `timeline` | the messages of one timeline |
 //! | `effects` | the sentence that says what an action does |
 //! | `fields` | conversions between operations and paths, query strings and forms |
@@ -23,6 +24,7 @@ mod fields;
 mod groups;
 mod leases;
 mod listing;
+mod lite_topics;
 mod messages;
 mod openapi;
 mod operations;
@@ -44,6 +46,7 @@ pub use cluster::*;
 pub use fields::{HttpRequest, percent_encoded};
 pub use groups::*;
 pub use leases::*;
+pub use lite_topics::*;
 pub use messages::*;
 pub use openapi::openapi;
 pub use operations::{API_PREFIX, OPERATIONS, Operation, Permission, Request, Service, Spec, split_answer};

@@ -7,6 +7,7 @@ use crate::clients::Client;
 use crate::cluster::Broker;
 use crate::groups::GroupSummary;
 use crate::leases::InFlightMessage;
+use crate::lite_topics::LiteTopic;
 use crate::messages::Message;
 use crate::operations::{Request, Service, split_answer};
 use crate::page::{PAGE_ITEMS_MAX, Page, page_size};
@@ -43,7 +44,12 @@ impl Request {
                 Table::of_dead_letters(&split_answer::<Page<Message>>(answer)?.0.items)
             }
             Self::ListGroups(_) => table::<GroupSummary>(answer)?,
-            Self::ListInFlight(_) => table::<InFlightMessage>(answer)?,
+            Self::ListInFlight(_) => {
+                let items = split_answer::<Page<InFlightMessage>>(answer)?.0.items;
+                let is_ordinary = !items.is_empty() && items.iter().all(|item| item.lite_topic.is_none());
+                Table::of(&items).without(if is_ordinary { &["Lite topic"] } else { &[] })
+            }
+            Self::ListLiteTopics(_) => table::<LiteTopic>(answer)?,
             Self::ListRetries(_) => table::<DelayedMessage>(answer)?.without(&["Topic"]),
             Self::ListDelayed(_) => table::<DelayedMessage>(answer)?,
             Self::ListTransactions(_) => table::<Transaction>(answer)?,

@@ -106,6 +106,9 @@ pub struct SendMessage {
     /// The priority, from 0 on, in a topic with message.type=PRIORITY. Higher ones are popped first
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u32>,
+    /// The lite topic, in a topic with message.type=LITE
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lite_topic: Option<String>,
 }
 
 /// List the dead letters of a consumer group, the newest first

@@ -14,6 +14,7 @@ use crate::clients::*;
 use crate::cluster::*;
 use crate::groups::*;
 use crate::leases::*;
+use crate::lite_topics::*;
 use crate::messages::*;
 use crate::page::{Done, Page};
 use crate::pending::*;
@@ -138,6 +139,7 @@ operations! {
     GetTopic: GET "/topics/{topic}", VIEW => Topic;
     ChangeTopic: PATCH "/topics/{topic}", Permission::Topic(&[Action::Create]) => Done;
     DeleteTopic: DELETE "/topics/{topic}", Permission::Topic(&[Action::Delete]) => Done;
+    ListLiteTopics: GET "/lite-topics", READ_TOPIC => Page<LiteTopic>;
     ListMessages: GET "/topics/{topic}/messages", READ_TOPIC => Page<Message>;
     SendMessage: POST "/topics/{topic}/messages", Permission::Topic(&[Action::Pub]) => Sent;
     GetMessage: GET "/topics/{topic}/messages/{broker}/{queue}/{offset}", READ_TOPIC => MessageDetails;

@@ -3,12 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use raftmq_message::child::{LIGHT_QUEUE_PREFIX, is_light_queue};
 use raftmq_message::properties::names;
 
 use crate::clients::Client;
 use crate::cluster::{Broker, Disk, Member, MemberState, Rejection, Severity};
 use crate::groups::{Group, GroupSummary, QueueProgress, QueueReset, Subscription};
 use crate::leases::InFlightMessage;
+use crate::lite_topics::LiteTopic;
 use crate::messages::{Consumption, ConsumptionState, GetMessage, Message, MessageDetails};
 use crate::messages::{Event, EventKind};
 use crate::pending::{DelayedMessage, Transaction};
@@ -106,6 +108,17 @@ rows! {
         "Max offset": Id(queue.max_offset),
         "Last stored": Cell::of(queue.last_stored_ms, Time),
     }
+    LiteTopic, child {
+        "Name": Cell::text(&child.name),
+        "Broker": link(&child.broker, Link::Broker),
+        "Min offset": Id(child.min_offset),
+        "Max offset": Id(child.max_offset),
+        "Last stored": Cell::of(child.last_stored_ms, Time),
+        "Consumer offset": Cell::of(child.committed, Id),
+        "Lag": Cell::of(child.lag, Count),
+        "Subscribers": Count(child.subscriber_count),
+        "Consumer": joined(&child.subscribers),
+    }
     TopicConsumer, consumer {
         "Consumer group": link(&consumer.group, Link::Group),
         "Lag": Count(consumer.lag),
@@ -190,6 +203,7 @@ rows! {
         "Max retries": Cell::text(group.max_retries),
         "Orderly": yes_no(group.orderly),
         "Priority factor": group.priority_factor.map_or(unknown(), Count),
+        "Attributes": joined(group.attributes.iter().map(|(name, value)| format!("{name}={value}"))),
         "Brokers": joined(&group.summary.brokers),
     }
     Subscription, subscription {
@@ -198,8 +212,11 @@ rows! {
         "Expression": Cell::text(&subscription.expression),
     }
     QueueProgress, queue {
-        "Topic": link(&queue.topic, Link::Topic),
-        "Queue": Cell::text(format!("{}/{}", queue.broker, queue.queue)),
+        "Topic": match queue.lite_topic.as_ref() == Some(&queue.topic) {
+            true => Cell::text(&queue.topic),
+            false => link(&queue.topic, Link::Topic),
+        },
+        "Queue": Cell::Text(queue.name()),
         "Consumer offset": Cell::of(queue.committed, Id),
         "Max offset": Id(queue.max_offset),
         "Lag": Count(queue.lag),
@@ -209,7 +226,7 @@ rows! {
         "Last pull": Cell::of(queue.pulled_ms, Time),
     }
     QueueReset, queue {
-        "Queue": Cell::text(format!("{}/{}", queue.broker, queue.queue)),
+        "Queue": Cell::Text(queue_name(&queue.broker, queue.queue, queue.lite_topic.as_deref())),
         "Offset before": Cell::of(queue.before, Id),
         "Offset after": Id(queue.after),
         "Lag after": Count(queue.lag_after),
@@ -234,6 +251,7 @@ rows! {
         "Owner": Cell::of(message.owner.as_ref(), Cell::text),
         "Popped": Time(message.popped_ms),
         "Visible again": Time(message.visible_ms),
+        "Lite topic": Cell::of(message.lite_topic.as_ref(), Cell::text),
     }
     Transaction, transaction {
         "Position": Cell::text(format!("{}/{}", transaction.broker, transaction.offset)),
@@ -287,6 +305,17 @@ rows! {
     }
 }
 
+fn queue_name(broker: &str, queue: u32, child: Option<&str>) -> String {
+    child.map_or_else(|| format!("{broker}/{queue}"), |name| format!("{broker}/{name}"))
+}
+
+impl QueueProgress {
+    /// Returns BROKER/QUEUE, with the name of a lite topic in place of a number.
+    pub fn name(&self) -> String {
+        queue_name(&self.broker, self.queue, self.lite_topic.as_deref())
+    }
+}
+
 fn disk_cell(disk: &Disk) -> Cell {
     match disk.is_full {
         true => state("full", Some(Severity::Critical)),
@@ -326,8 +355,14 @@ impl Group {
         let mut lags = BTreeMap::new();
         self.queues
             .iter()
-            .filter(|queue| queue.lag > 0)
+            .filter(|queue| queue.lag > 0 && queue.lite_topic.is_none())
             .for_each(|queue| *lags.entry(queue.topic.as_str()).or_default() += queue.lag);
+        // Only some children are listed, so their lag is the rest.
+        if let Some(child) = self.queues.iter().find(|queue| queue.lag > 0 && queue.lite_topic.is_some()) {
+            let rest = self.summary.lag.saturating_sub(lags.values().sum());
+            let topic = child.topic.as_str();
+            lags.insert(if is_light_queue(topic) { LIGHT_QUEUE_PREFIX } else { topic }, rest);
+        }
         let mut lags = Vec::from_iter(lags);
         lags.sort_by_key(|(_, lag)| Reverse(*lag));
         lags

@@ -118,6 +118,7 @@ impl Admin {
             Request::ListGroups(list) => operation.page(list.limit, GroupSummary::key, Merge::absorb).await?,
             Request::ListClients(list) => operation.page(list.limit, Client::key, Merge::absorb).await?,
             Request::ListUsers(list) => operation.page(list.limit, User::key, Merge::absorb).await?,
+            Request::ListLiteTopics(list) => operation.page(list.limit, LiteTopic::key, |_, _| {}).await?,
             Request::ListInFlight(list) => {
                 operation.page(list.limit, InFlightMessage::key, |_, _| {}).await?
             }

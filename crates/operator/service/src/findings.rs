@@ -359,11 +359,10 @@ fn cause_of_lag(group: &Group) -> Finding {
                 (None, None) => String::new(),
             };
             let text = format!(
-                "It is {behind} behind in {} of {} queues. The queue {}/{} of {}{holder} waits at offset {}.",
+                "It is {behind} behind in {} of {} queues. The queue {} of {}{holder} waits at offset {}.",
                 lagging.len(),
                 used.len(),
-                worst.broker,
-                worst.queue,
+                worst.name(),
                 worst.topic,
                 worst.max_offset - worst.lag
             );

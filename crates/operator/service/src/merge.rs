@@ -92,6 +92,12 @@ impl Listed for InFlightMessage {
     }
 }
 
+impl Listed for LiteTopic {
+    fn key(&self) -> String {
+        offset_key(&self.broker, self.number.into())
+    }
+}
+
 impl Listed for Transaction {
     fn key(&self) -> String {
         offset_key(&self.broker, self.offset)

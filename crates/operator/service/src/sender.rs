@@ -7,7 +7,9 @@ use raftmq_api::text::quoted;
 use raftmq_api::time::parse_duration;
 use raftmq_api::{GetTopic, Problem, ProblemKind, SendMessage, Sent, Topic, TopicPermission};
 use raftmq_broker::state::{MESSAGE_TYPE, MessageType};
-use raftmq_client::{Client, ClientConfig, ClientError, Message, Producer, SendError, SendOutcome};
+use raftmq_client::{
+    Client, ClientConfig, ClientError, Message, MessageQueue, Producer, SendError, SendOutcome,
+};
 use raftmq_remoting::codes::response;
 
 use crate::call::Call;
@@ -33,26 +35,37 @@ impl Sender {
         let message = message_of(send)?;
         // A misspelt name must not create a topic.
         let topics = fan_out.execute::<Topic>(None, Call::of(GetTopic { topic: send.topic.clone() })).await?;
-        let mut configs = topics.iter().flat_map(|(_, topic)| &topic.configs);
-        if !configs.any(|config| matches!(config.permission, TopicPermission::Write | TopicPermission::Both))
-        {
+        let configs: Vec<_> = topics.iter().flat_map(|(_, topic)| &topic.configs).collect();
+        let first_writable = configs
+            .iter()
+            .filter(|own| matches!(own.permission, TopicPermission::Write | TopicPermission::Both))
+            .map(|config| config.broker.clone())
+            .min();
+        let Some(broker_name) = first_writable else {
             return Err(
                 ProblemKind::Refused.with("the topic's permission does not allow writing: change it first")
             );
+        };
+        let has_type = |kind: MessageType| {
+            let wanted = kind.name();
+            configs.iter().all(|own| own.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == wanted))
+        };
+        if send.lite_topic.is_some() && !has_type(MessageType::Lite) {
+            return Err(ProblemKind::Refused.with("a lite topic needs a topic with message.type=LITE"));
         }
-        let has_priorities = topics.iter().flat_map(|(_, topic)| &topic.configs).all(|config| {
-            config.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == MessageType::Priority.name())
-        });
-        if send.priority.is_some() && !has_priorities {
+        if send.priority.is_some() && !has_type(MessageType::Priority) {
             let detail = "a message with a priority needs a topic with message.type=PRIORITY";
             return Err(ProblemKind::Refused.with(detail));
         }
         let producer = Producer::new(self.client(&fan_out.brokers.members.node), PRODUCER_GROUP);
-        let sent = producer
-            .map_err(|error| ProblemKind::Failed.with(error))?
-            .send(&message)
-            .await
-            .map_err(problem_of)?;
+        let producer = producer.map_err(|error| ProblemKind::Failed.with(error))?;
+        // A lite topic keeps its order only on one broker.
+        let first = MessageQueue { topic: send.topic.clone(), broker_name, queue_id: 0 };
+        let sent = match send.lite_topic {
+            Some(_) => producer.send_to(&message, &first).await,
+            None => producer.send(&message).await,
+        };
+        let sent = sent.map_err(problem_of)?;
         let (queue, offset) = (sent.queue.queue_id.cast_unsigned(), sent.queue_offset.cast_unsigned());
         Ok(Sent {
             id: sent.message_id,
@@ -81,6 +94,9 @@ fn message_of(send: &SendMessage) -> Result<Message, Problem> {
     }
     if let Some(priority) = send.priority {
         message = message.with_priority(priority);
+    }
+    if let Some(name) = &send.lite_topic {
+        message = message.with_lite_topic(name);
     }
     if let Some(delay) = &send.delay {
         message = message.with_delay_time_ms(parse_duration(delay)?);

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_broker::clients::Connection;
+use raftmq_broker::owed::{LiteLag, bound_groups};
 use raftmq_broker::retry_queues::is_retry_queue_of;
 use raftmq_broker::state::Topic;
 use raftmq_broker::traffic::TrafficKind;
+use raftmq_message::child::is_light_queue;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::{
     ConsumeStats, ConsumeStatsList, ConsumeTimeSpan, GroupList, OffsetWrapper, ProducerConnection,
@@ -80,6 +82,7 @@ pub(crate) fn consumer_groups_of_topic(context: &GroupContext, command: &Command
     let mut groups: BTreeSet<String> =
         context.broker.clients.groups_subscribing(&topic).into_iter().collect();
     groups.extend(context.state.offsets.groups_with_offsets(&topic));
+    groups.extend(bound_groups(&context.replica, &topic));
     json(&GroupList { group_list: groups.into_iter().collect() })
 }
 
@@ -113,7 +116,7 @@ fn stats_of_group(context: &GroupContext, header: &ConsumeStatsHeader) -> Handle
     let mut stats = ConsumeStats::default();
     for topic in find_selected_topics(context, header) {
         check_queue_count(stats.offset_table.len(), &topic)?;
-        stats.offset_table.append(&mut offsets_by_queue(context, &header.consumer_group, &topic));
+        stats.offset_table.append(&mut offsets_by_queue(context, &header.consumer_group, &topic)?);
         stats.consume_tps +=
             context.broker.traffic.messages_per_second(&topic.name, TrafficKind::Got(&header.consumer_group));
     }
@@ -145,9 +148,16 @@ fn selected_topics(header: &ConsumeStatsHeader) -> TopicSelection<'_> {
 }
 
 fn find_selected_topics(context: &GroupContext, header: &ConsumeStatsHeader) -> Vec<Arc<Topic>> {
-    let topic = |name: &str| context.state.topics.get(name);
+    let topic = |name: &str| context.broker.consume_progress.topic_or_light_queue(name);
     match selected_topics(header) {
-        TopicSelection::Consumed => context.broker.consume_progress.consumed_topics(&header.consumer_group),
+        TopicSelection::Consumed => {
+            let progress = &context.broker.consume_progress;
+            let mut light = progress.committed_topics(&header.consumer_group);
+            light.retain(|name| is_light_queue(name) && !context.state.topics.has(name));
+            let mut topics = progress.consumed_topics(&header.consumer_group);
+            topics.extend(light.iter().map(String::as_str).filter_map(topic).take(REPORTED_QUEUES_MAX + 1));
+            topics
+        }
         TopicSelection::Subscribed(name) => {
             let subscribed = context.broker.clients.subscribed_topics(&header.consumer_group);
             let is_consumed = subscribed.is_empty()
@@ -182,7 +192,7 @@ fn stats_of_groups(context: &GroupContext, header: &BrokerConsumeStatsHeader) ->
             .filter(|topic| topic.order || !header.is_order)
         {
             check_queue_count(queues, topic)?;
-            let offset_table = offsets_by_queue(context, &group.name, topic);
+            let offset_table = offsets_by_queue(context, &group.name, topic)?;
             queues += offset_table.len();
             list.total_diff += offset_table.values().map(lag).sum::<i64>();
             let consume_tps =
@@ -204,11 +214,30 @@ fn check_queue_count(queues: usize, topic: &Topic) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns the progress of a group in each queue of a topic.
-fn offsets_by_queue(context: &GroupContext, group: &str, topic: &Topic) -> QueueMap<OffsetWrapper> {
-    (0..topic.read_queues)
+/// Returns the progress of a group in each queue of a topic. All lite topics together are queue 0.
+fn offsets_by_queue(
+    context: &GroupContext,
+    group: &str,
+    topic: &Topic,
+) -> Result<QueueMap<OffsetWrapper>, Refusal> {
+    if let Some(lag) = lag_in_children(context, group, &topic.name)? {
+        let consumed = lag.stored.saturating_sub(lag.messages);
+        let offsets = OffsetWrapper {
+            broker_offset: lag.stored as i64,
+            consumer_offset: consumed as i64,
+            pull_offset: (consumed + lag.in_flight) as i64,
+            last_timestamp: 0,
+        };
+        return Ok([(context.message_queue(&topic.name, 0), offsets)].into_iter().collect());
+    }
+    Ok((0..topic.read_queues)
         .map(|id| (context.message_queue(&topic.name, id), queue_offsets(context, group, &topic.name, id)))
-        .collect()
+        .collect())
+}
+
+fn lag_in_children(context: &GroupContext, group: &str, topic: &str) -> Result<Option<LiteLag>, Refusal> {
+    let lag = context.broker.consume_progress.lag_in_children(group, topic);
+    lag.map_err(|error| Refusal::error(error.to_string()))
 }
 
 /// Returns a queue's maximum offset, the group's committed offset, and the store time of the last message that it consumed.
@@ -235,6 +264,14 @@ pub(crate) async fn consume_time_span(context: &Arc<GroupContext>, command: &Com
     let topic = context.state.topics.get(&header.topic).ok_or_else(|| Refusal::no_topic(&header.topic))?;
     context
         .run_report(move |context| {
+            if let Some(lag) = lag_in_children(context, &header.group, &topic.name)? {
+                let span = QueueTimeSpan {
+                    consume_time_stamp: -1,
+                    delay_time: lag.age_ms(context.message_time_ms()).cast_signed(),
+                    ..time_span(context, &header.group, &topic.name, 0)
+                };
+                return json(&ConsumeTimeSpan { consume_time_span_set: vec![span] });
+            }
             let spans = (0..topic.read_queues).map(|id| time_span(context, &header.group, &topic.name, id));
             json(&ConsumeTimeSpan { consume_time_span_set: spans.collect() })
         })

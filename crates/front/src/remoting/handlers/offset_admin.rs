@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use raftmq_broker::owed::is_bound;
 use raftmq_broker::resets::OffsetTarget;
+use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::OffsetTable;
 use raftmq_remoting::codes::response;
@@ -14,14 +16,24 @@ use crate::reply::{HandlerResult, Refusal, Reply, body};
 /// Handles request 222: resets a group's offsets in a topic to a time, to an offset or to the end.
 pub(crate) async fn reset_offset(context: &GroupContext, command: &Command) -> HandlerResult {
     let header = ResetOffsetHeader::decode(command)?;
-    let topic = context.state.topics.get(&header.topic).ok_or_else(|| {
+    let topic = context.broker.consume_progress.topic_or_light_queue(&header.topic).ok_or_else(|| {
         Refusal::new(response::TOPIC_NOT_EXIST, format!("Topic {} does not exist", header.topic))
     })?;
-    if !context.state.groups.has(&header.group) {
+    let group = context.state.groups.get(&header.group);
+    let is_device = header.group.starts_with(LIGHT_QUEUE_PREFIX) && !context.state.topics.has(&topic.name);
+    if group.is_none() && !is_device {
         let remark = format!("Group {} does not exist", header.group);
         return Err(Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
     }
     let (queue_id, target) = reset_target(&header);
+    if let Some(group) = group.filter(|group| is_bound(&context.replica, &group.name, &topic.name)) {
+        if queue_id.is_some() {
+            let remedy = "name no queue, or use `raftmq offset reset --lite-topic`";
+            return Err(Refusal::invalid_parameter(format!("{} consumes lite topics: {remedy}", group.name)));
+        }
+        context.broker.lite.seek(&group, None, target.into(), header.is_force).await?;
+        return body(OffsetTable { offset_table: Default::default() }.to_json());
+    }
     let reached = context
         .broker
         .resets
@@ -48,6 +60,9 @@ pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> 
     let term = context.leader_term()?;
     let header = CloneOffsetsHeader::decode(command)?;
     let (source, destination) = (&header.source, &header.destination);
+    if let Some(reason) = context.broker.resets.copy_refusal(source, destination) {
+        return Err(Refusal::invalid_parameter(reason));
+    }
     context.create_group(destination).await?;
     let subscribed: BTreeSet<_> = context.broker.clients.subscribed_topics(source).into_iter().collect();
     let requested_topic = header.topic.filter(|topic| !topic.is_empty());

@@ -2,6 +2,7 @@
 
 use raftmq_broker::clients::MessageModel;
 pub(super) use raftmq_broker::owed::Backlog;
+use raftmq_broker::owed::is_bound;
 use raftmq_broker::retry_queues::{Pair, retry_queue_count};
 use raftmq_broker::state::Topic;
 use raftmq_store::Unit;
@@ -16,9 +17,11 @@ impl LocalMember {
             .is_some_and(|settings| settings.model == MessageModel::Broadcasting)
     }
 
-    /// Returns the backlog of each queue of a topic, and nothing for a group that keeps its offsets itself.
+    /// Returns the backlog of each queue of a topic, and nothing for a group that keeps its offsets itself
+    /// or is bound to the topic.
     pub(super) fn backlogs(&self, group: &str, topic: &Topic) -> Vec<Backlog> {
-        let queues = if self.is_broadcasting(group) { 0 } else { topic.read_queues };
+        let has_none = self.is_broadcasting(group) || is_bound(&self.broker().replica, group, &topic.name);
+        let queues = if has_none { 0 } else { topic.read_queues };
         (0..queues).map(|queue_id| self.backlog(group, &topic.name, queue_id)).collect()
     }
 

@@ -133,6 +133,12 @@ impl LocalMember {
 
     pub(super) async fn resend_dead_letters(&self, resend: ResendDeadLetters) -> Result<ResentPart, Problem> {
         let (group, broker) = (self.existing_group(&resend.group)?, self.broker());
+        if group.lite().is_some() {
+            return Err(ProblemKind::Refused.with(
+                "consumers of lite topics read no retries: send the message again with `message send \
+                 --lite-topic`, or go back to it with `offset reset --lite-topic`",
+            ));
+        }
         broker.config_manager.create_retry_topic(&group.name).await.map_err(problem_of)?;
         // An action has to find the copies of all earlier ones in the index.
         let _turn = self.resend_lock.lock().await;

@@ -6,13 +6,18 @@ use std::collections::BTreeMap;
 use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::names::check_group_name;
+use raftmq_broker::owed::{LiteLag, is_bound};
 use raftmq_broker::perm;
 use raftmq_broker::state::{PRIORITY_FACTOR, SubscriptionGroup, short_id};
 use raftmq_broker::traffic::TrafficKind;
+use raftmq_front::BrokerServer;
 use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
 
 use super::backlog::Backlog;
+use super::lite_topics::LISTED_CHILDREN_MAX;
 use super::local::{LocalMember, matcher, problem_of, problem_of_refusal};
+use super::messages::unreadable;
+use super::topics::attribute_changes;
 use crate::findings::{OVERVIEW_GROUPS_MAX, needs_attention};
 use crate::merge::Listed;
 
@@ -32,14 +37,18 @@ impl LocalMember {
             .iter()
             .filter(|group| matches(&[&group.name]))
             .map(|group| self.group_summary(group));
-        Ok(Page::first_of(
-            listed.filter(|group| !list.lagging || group.lag > 0),
-            page_size(list.limit)?,
-            Listed::key,
-        ))
+        let size = page_size(list.limit)?;
+        let listed = listed.filter(|group| !(list.lagging && group.as_ref().is_ok_and(|own| own.lag == 0)));
+        let listed: Result<Vec<_>, _> = listed.take(size + 1).collect();
+        Ok(Page::first_of(listed?, size, Listed::key))
     }
 
-    pub(super) fn group_summary(&self, group: &SubscriptionGroup) -> GroupSummary {
+    fn group_summary(&self, group: &SubscriptionGroup) -> Result<GroupSummary, Problem> {
+        let (children, _) = self.progress_in_children(group, 0).map_err(unreadable)?;
+        Ok(self.summary_with(group, children))
+    }
+
+    fn summary_with(&self, group: &SubscriptionGroup, children: LiteLag) -> GroupSummary {
         let (name, broker) = (&group.name, self.broker());
         let topics = broker.consume_progress.consumed_topics(name);
         let backlogs: Vec<_> = topics.iter().flat_map(|topic| self.backlogs(name, topic)).collect();
@@ -49,8 +58,8 @@ impl LocalMember {
             name: name.clone(),
             brokers: vec![self.name().to_owned()],
             consumers: broker.clients.consumer_clients(name).len() as u64,
-            lag: backlogs.iter().map(Backlog::lag).sum(),
-            lag_ms: self.age_ms(oldest),
+            lag: backlogs.iter().map(Backlog::lag).sum::<u64>() + children.messages,
+            lag_ms: self.age_ms(oldest).max(children.age_ms(self.now_ms())),
             dead_letters: self
                 .state()
                 .topics
@@ -64,14 +73,14 @@ impl LocalMember {
         }
     }
 
-    pub(super) fn all_group_summaries(&self) -> Vec<GroupSummary> {
+    pub(super) fn all_group_summaries(&self) -> Result<Vec<GroupSummary>, Problem> {
         self.history.lock().resends.retain(|name, _| self.state().groups.has(name));
-        self.state().groups.all().iter().map(|group| self.thorough_summary(group)).collect()
+        self.state().groups.all().iter().map(|group| Ok(self.thorough(self.group_summary(group)?))).collect()
     }
 
-    fn thorough_summary(&self, group: &SubscriptionGroup) -> GroupSummary {
+    fn thorough(&self, group: GroupSummary) -> GroupSummary {
         let resent_dead_letters = self.count_resent(&group.name, THOROUGH_READS_MAX);
-        GroupSummary { resent_dead_letters, ..self.group_summary(group) }
+        GroupSummary { resent_dead_letters, ..group }
     }
 
     /// Returns true if the consumers of a group get their messages from this member.
@@ -91,15 +100,16 @@ impl LocalMember {
         troubled
     }
 
-    pub(super) fn troubled_groups(&self) -> Vec<GroupSummary> {
+    pub(super) fn troubled_groups(&self) -> Result<Vec<GroupSummary>, Problem> {
         if self.state().groups.count() <= LIVE_GROUPS_MAX {
-            let groups: Vec<_> =
+            let groups: Result<Vec<_>, _> =
                 self.state().groups.all().iter().map(|own| self.group_summary(own)).collect();
-            return self.most_troubled(&groups);
+            return Ok(self.most_troubled(&groups?));
         }
         let names = self.history.lock().troubled_groups.clone();
         let groups = names.iter().filter_map(|name| self.state().groups.get(name));
-        self.most_troubled(&groups.map(|group| self.group_summary(&group)).collect::<Vec<_>>())
+        let groups: Result<Vec<_>, _> = groups.map(|group| self.group_summary(&group)).collect();
+        Ok(self.most_troubled(&groups?))
     }
 
     pub(super) fn group(&self, name: &str) -> Result<Group, Problem> {
@@ -130,6 +140,7 @@ impl LocalMember {
             topic: topics[*at].name.clone(),
             broker: self.name().to_owned(),
             queue: backlog.queue_id,
+            lite_topic: None,
             max_offset: backlog.max_offset,
             committed: backlog.committed,
             lag: backlog.lag(),
@@ -145,17 +156,24 @@ impl LocalMember {
         let leases = self.state().pops.of_group(name);
         let is_popped = |topic: &&String| {
             broker.config_manager.request_mode(name, topic).is_pop
+                || is_bound(&broker.replica, name, topic)
                 || leases.binary_search_by_key(topic, |(topic, ..)| topic).is_ok()
         };
         let own_topics =
             topics.iter().map(|topic| &topic.name).filter(|topic| !topic.starts_with(RETRY_PREFIX));
+        let (children, mut queues) =
+            self.progress_in_children(&group, LISTED_CHILDREN_MAX).map_err(unreadable)?;
+        queues.extend(backlogs.iter().take(LISTED_QUEUES_MAX).map(progress));
+        queues.sort_by_key(|queue| Reverse(queue.lag));
         Ok(Group {
             in_flight: leases
                 .iter()
+                .filter(|(topic, queue, _)| broker.replica.store().queue(topic, *queue).is_some())
                 .map(|(topic, queue, _)| self.backlog(name, topic, *queue).in_flight())
-                .sum(),
+                .sum::<u64>()
+                + children.in_flight,
             popped_topics: own_topics.filter(is_popped).cloned().collect(),
-            summary: self.thorough_summary(&group),
+            summary: self.thorough(self.summary_with(&group, children)),
             consumed_per_second: is_serving.then(|| {
                 let rate_of = |topic: &str| broker.traffic.messages_per_second(topic, TrafficKind::Got(name));
                 topics.iter().fold(0.0, |sum, topic| sum + rate_of(&topic.name))
@@ -166,6 +184,7 @@ impl LocalMember {
             may_broadcast: group.consume_broadcast_enable,
             orderly: group.consume_message_orderly,
             priority_factor: Some(group.priority_factor()),
+            attributes: group.attributes.clone(),
             stored_per_second: topics
                 .iter()
                 .map(|topic| broker.traffic.messages_per_second(&topic.name, TrafficKind::Put))
@@ -184,7 +203,7 @@ impl LocalMember {
                 .filter(|topic| !is_readable(topic.perm))
                 .map(|topic| topic.name.clone())
                 .collect(),
-            queues: backlogs.iter().take(LISTED_QUEUES_MAX).map(progress).collect(),
+            queues,
             history,
         })
     }
@@ -200,6 +219,7 @@ impl LocalMember {
             max_retries: new.max_retries,
             orderly: new.orderly,
             priority_factor: new.priority_factor,
+            attributes: new.attributes.clone(),
             ..ChangeGroup::default()
         };
         self.put_group(SubscriptionGroup::new(&new.group), &change).await
@@ -219,6 +239,9 @@ impl LocalMember {
                 .map_or(before.retry_max_times, |times| times.try_into().unwrap_or(i32::MAX)),
             ..before
         };
+        let changes = attribute_changes(&change.attributes)?;
+        group.attributes = BrokerServer::changed_group_attributes(&group.attributes, &changes)
+            .map_err(problem_of_refusal)?;
         if let Some(percent) = change.priority_factor {
             if percent > 100 {
                 let detail = format!("the priority factor is {percent}: use a percentage from 0 to 100");

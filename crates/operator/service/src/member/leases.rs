@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
+use raftmq_broker::owed::lease_of;
 use raftmq_broker::pop::attempts_of;
 use raftmq_broker::state::{LeaseTerms, PopQueue, Receipt, short_id};
 use raftmq_broker::whole_queue::{WholeQueue, record_at};
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::RETRY_PREFIX;
+use raftmq_store::ChildUnit;
 
 use super::local::{LocalMember, problem_of, problem_of_refusal};
 use super::messages::unreadable;
@@ -25,6 +27,22 @@ impl LocalMember {
         // Store times never decrease along the log (invariant 6), so only the messages of the page have to be read.
         let mut oldest = BTreeMap::new();
         for (topic, queue_id, leases) in &queues {
+            if let Some(child) = self.broker().replica.store().children().get(topic, *queue_id) {
+                for (offset, terms) in leases.messages_from(0) {
+                    let units =
+                        child.units(offset..offset + 1, true).map_err(|own| unreadable(own.into()))?;
+                    let Some(unit) = units.first().filter(|unit| self.is_after(unit, cursor)) else {
+                        continue;
+                    };
+                    oldest.insert(unit.physical_offset, (terms, Some(child.name.clone())));
+                    if oldest.len() > size + 1
+                        && oldest.pop_last().is_some_and(|(at, _)| at == unit.physical_offset)
+                    {
+                        break;
+                    }
+                }
+                continue;
+            }
             let queue = WholeQueue::new(&self.broker().replica, topic, *queue_id);
             let mut first = self.pending_after(queue, cursor)?;
             if leases.is_orderly {
@@ -32,7 +50,7 @@ impl LocalMember {
             }
             for (offset, terms) in leases.messages_from(first).take(size + 1) {
                 let place = queue.place_at(offset).map_err(unreadable)?;
-                oldest.extend(place.map(|place| (place.physical_offset, terms)));
+                oldest.extend(place.map(|place| (place.physical_offset, (terms, None))));
                 if oldest.len() > size + 1 {
                     oldest.pop_last();
                 }
@@ -46,14 +64,36 @@ impl LocalMember {
             .map(|id| (short_id(&id), id))
             .collect();
         let messages =
-            oldest.into_iter().filter_map(|(at, terms)| self.in_flight_message(at, terms, &owners));
+            oldest.into_iter().filter_map(|(at, lease)| self.in_flight_message(at, lease, &owners));
         Ok(Page::first_of(messages, size, Listed::key))
+    }
+
+    fn is_after(&self, unit: &ChildUnit, cursor: Option<Cursor<'_>>) -> bool {
+        cursor.is_none_or(|cursor| {
+            let order = unit.store_timestamp_ms.cmp(&cursor.time_ms).then(cursor.order_of(self.name()));
+            order.then(unit.physical_offset.cmp(&cursor.physical_offset)).is_gt()
+        })
+    }
+
+    /// Finds the lease of the message at a position of its own topic, although a child may hold that lease.
+    fn lease_at(&self, queue: PopQueue, offset: u64) -> Result<Option<(PopQueue, u64, LeaseTerms)>, Problem> {
+        let leases = self.state().pops.get(&queue.group, &queue.topic, queue.queue_id);
+        if let Some(terms) = leases.and_then(|leases| leases.get(offset)) {
+            return Ok(Some((queue, offset, terms)));
+        }
+        let replica = &self.broker().replica;
+        let slice =
+            WholeQueue::new(replica, &queue.topic, queue.queue_id).message_at(offset).map_err(unreadable)?;
+        let Some(record) = slice.as_ref().and_then(|own| RecordView::parse(own).ok()) else {
+            return Ok(None);
+        };
+        lease_of(replica, &queue.group, &record).map_err(unreadable)
     }
 
     fn in_flight_message(
         &self,
         physical_offset: u64,
-        terms: LeaseTerms,
+        (terms, lite_topic): (LeaseTerms, Option<String>),
         owners: &BTreeMap<u32, String>,
     ) -> Option<InFlightMessage> {
         let slice = record_at(&self.broker().replica, physical_offset)?;
@@ -71,6 +111,7 @@ impl LocalMember {
             owner: terms.owner.and_then(|owner| owners.get(&owner).cloned()),
             popped_ms: terms.popped_ms,
             visible_ms: terms.visible_ms(),
+            lite_topic,
         })
     }
 
@@ -81,10 +122,12 @@ impl LocalMember {
             quoted(&topic),
             quoted(&group)
         ));
-        let terms = self.state().pops.get(&group, &topic, queue_id).and_then(|leases| leases.get(offset));
-        let receipt = Receipt { offset, popped_ms: terms.ok_or_else(|| missing.clone())?.popped_ms };
+        let named = PopQueue { group: group.clone(), topic: topic.clone(), queue_id };
+        let lease = self.on_thread(move |member| member.lease_at(named, offset)).await?;
+        let (queue, leased_offset, terms) = lease.ok_or_else(|| missing.clone())?;
+        let receipt = Receipt { offset: leased_offset, popped_ms: terms.popped_ms };
         tracing::info!(group, topic, queue_id, offset, ?end, "an operator ends a lease");
-        let (queue, service) = (PopQueue { group, topic, queue_id }, &self.broker().pop_service);
+        let service = &self.broker().pop_service;
         let has_ended = match end {
             LeaseEnd::Acknowledge => service.acknowledge_as_operator(queue, receipt).await,
             LeaseEnd::Release => service.release_as_operator(queue, receipt).await,

@@ -1,7 +1,7 @@
 //! Shows one message with its consumer groups and its timeline.
 
 use raftmq_api::*;
-use raftmq_broker::owed::{Fate, fate_of};
+use raftmq_broker::owed::{Fate, fate_of, is_bound, lite_place};
 
 use super::local::LocalMember;
 use super::messages::BODY_BYTES_MAX;
@@ -38,7 +38,12 @@ impl LocalMember {
         let original =
             view.as_ref().ok().filter(|_| !topic.starts_with('%') && !self.server.is_system_topic(topic));
         let mut groups = original.map(|message| self.groups_with_copies(message)).unwrap_or_default();
-        groups.extend(self.groups_of_topic(topic));
+        let replica = &self.broker().replica;
+        let is_for_others = |group: &str| {
+            is_bound(replica, group, topic)
+                && view.as_ref().is_ok_and(|message| matches!(lite_place(replica, group, message), Ok(None)))
+        };
+        groups.extend(self.groups_of_topic(topic).into_iter().filter(|group| !is_for_others(group)));
         let consumption: Vec<_> = groups.into_iter().map(consumption).collect();
         let timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
         Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption, timeline })

@@ -7,6 +7,7 @@
 //! | `backlog`, `offsets` | unconsumed messages; resets |
 //! | `messages`, `message_details`, `dead_letters`, `timeline`, `traces` | stored messages |
 //! | `leases` | popped messages in flight, and request modes |
+//! | `lite_topics` | lite topics and light queues |
 //! | `pending` | delayed messages and transactions |
 //! | `retention` | the consequences of a retention time |
 //! | `report` | the member's state |
@@ -17,6 +18,7 @@ mod clients;
 mod dead_letters;
 mod groups;
 mod leases;
+mod lite_topics;
 mod local;
 mod membership;
 mod message_details;
@@ -60,13 +62,14 @@ impl LocalMember {
     fn query(&self, call: Call) -> Result<Value, Problem> {
         let request = match call {
             Call::Report => return Ok(json!(self.report())),
-            Call::TroubledGroups => return Ok(json!(self.troubled_groups())),
+            Call::TroubledGroups => return json_of(self.troubled_groups()),
             Call::Traces { id } => return json_of(self.traced_consumptions(&id)),
             Call::Operation(request) => *request,
         };
         match request {
             Request::ListTopics(list) => json_of(self.list_topics(&list)),
             Request::GetTopic(get) => json_of(self.topic(&get.topic)),
+            Request::ListLiteTopics(list) => json_of(self.list_lite_topics(&list)),
             Request::ListMessages(list) => json_of(self.list_messages(&list)),
             Request::SearchMessages(search) => json_of(self.search_messages(&search)),
             Request::GetMessage(get) => json_of(self.message(&get)),

@@ -2,18 +2,24 @@
 
 use raftmq_api::time::Position;
 use raftmq_api::*;
+use raftmq_broker::lite::ChildPosition;
+use raftmq_broker::owed::{ChildBacklog, child_backlogs, is_bound};
 use raftmq_broker::resets::OffsetTarget;
 use raftmq_broker::retry_queues::Pair;
 use raftmq_broker::state::SubscriptionGroup;
 
+use super::lite_topics::LISTED_CHILDREN_MAX;
 use super::local::{LocalMember, not_found, problem_of};
+use super::messages::unreadable;
 
 fn target_of(reset: &ResetOffsets) -> Result<OffsetTarget, Problem> {
     Ok(match Position::parse(&reset.to)? {
         Position::First => OffsetTarget::Time(0),
         Position::Last => OffsetTarget::End,
         Position::Time(time_ms) => OffsetTarget::Time(time_ms),
-        Position::Offset(offset) if reset.queue.is_some() && reset.broker.is_some() => {
+        Position::Offset(offset)
+            if reset.lite_topic.is_some() || reset.queue.is_some() && reset.broker.is_some() =>
+        {
             OffsetTarget::Offset(offset.try_into().unwrap_or(i64::MAX))
         }
         Position::Offset(_) => {
@@ -25,7 +31,64 @@ fn target_of(reset: &ResetOffsets) -> Result<OffsetTarget, Problem> {
 }
 
 impl LocalMember {
+    fn is_lite_reset(&self, reset: &ResetOffsets) -> bool {
+        reset.lite_topic.is_some() || is_bound(&self.broker().replica, &reset.group, &reset.topic)
+    }
+
+    fn preview_lite_reset(&self, reset: &ResetOffsets) -> Result<Reset, Problem> {
+        let group = self.existing_group(&reset.group)?;
+        let topic = self.existing_topic(&reset.topic)?;
+        let lite = group.lite_for(&topic).map_err(|error| problem_of(error.into()))?;
+        let is_offset = matches!(Position::parse(&reset.to)?, Position::Offset(_));
+        if reset.queue.is_some() || is_offset && reset.lite_topic.is_none() {
+            return Err(
+                ProblemKind::Invalid.with("the consumer group is bound: name a lite topic, and no queue")
+            );
+        }
+        let position = ChildPosition::from(target_of(reset)?);
+        let replica = &self.broker().replica;
+        let named = reset.lite_topic.as_deref().map(|name| {
+            replica.store().children().find(lite.parent, name).ok_or_else(|| not_found("lite topic", name))
+        });
+        let named = named.transpose()?.map(|child| ChildBacklog::new(replica, lite, child));
+        let all = named.is_none().then(|| child_backlogs(replica, lite)).into_iter().flatten();
+        let mut effect = Reset::default();
+        for backlog in all.chain(named) {
+            let backlog = backlog.map_err(unreadable)?;
+            let after = position.offset_in(&backlog).map_err(unreadable)?;
+            let lag_after = backlog.child.offsets().end.saturating_sub(after);
+            let skipped = backlog.lag_below(after);
+            effect.repeated += lag_after.saturating_sub(backlog.lag() - skipped);
+            effect.skipped += skipped;
+            if effect.queues.len() < LISTED_CHILDREN_MAX {
+                effect.queues.push(QueueReset {
+                    broker: self.name().to_owned(),
+                    queue: backlog.child.queue_id,
+                    lite_topic: Some(backlog.child.name),
+                    before: backlog.committed,
+                    after,
+                    lag_after,
+                });
+            }
+        }
+        Ok(effect)
+    }
+
+    async fn reset_lite_topics(&self, reset: ResetOffsets) -> Result<Reset, Problem> {
+        let previewed = reset.clone();
+        let effect = self.on_thread(move |member| member.preview_lite_reset(&previewed)).await?;
+        let group = self.existing_group(&reset.group)?;
+        let position = ChildPosition::from(target_of(&reset)?);
+        let names = reset.lite_topic.map(|name| vec![name]);
+        tracing::info!(group = group.name, ?names, ?position, "offsets in lite topics reset");
+        self.broker().lite.seek(&group, names, position, true).await.map_err(problem_of)?;
+        Ok(effect)
+    }
+
     pub(super) fn preview_reset(&self, reset: &ResetOffsets) -> Result<Reset, Problem> {
+        if self.is_lite_reset(reset) {
+            return self.preview_lite_reset(reset);
+        }
         let (target, topic) = (target_of(reset)?, self.existing_topic(&reset.topic)?);
         self.existing_group(&reset.group)?;
         if self.is_broadcasting(&reset.group) {
@@ -41,7 +104,14 @@ impl LocalMember {
                 backlog.max_offset.saturating_sub(after).saturating_sub(backlog.lag() - skipped);
             effect.skipped += skipped;
             let (broker, lag_after) = (self.name().to_owned(), backlog.max_offset.saturating_sub(after));
-            effect.queues.push(QueueReset { broker, queue, before: backlog.committed, after, lag_after });
+            effect.queues.push(QueueReset {
+                broker,
+                queue,
+                lite_topic: None,
+                before: backlog.committed,
+                after,
+                lag_after,
+            });
         }
         if reset.queue.is_none() && self.broker().resets.skips_retries(&topic, target) {
             effect.skipped += self.pop_retry_count(&reset.group, &topic.name);
@@ -56,6 +126,9 @@ impl LocalMember {
 
     pub(super) async fn reset_offsets(&self, reset: ResetOffsets) -> Result<Reset, Problem> {
         self.broker().replica.wait_until_visible().await;
+        if self.is_lite_reset(&reset) {
+            return self.reset_lite_topics(reset).await;
+        }
         let (target, topic) = (target_of(&reset)?, self.existing_topic(&reset.topic)?);
         let (group, queue) = (reset.group.clone(), reset.queue.map(u32::cast_signed));
         let mut effect = self.on_thread(move |member| member.preview_reset(&reset)).await?;
@@ -76,6 +149,9 @@ impl LocalMember {
     pub(super) async fn copy_offsets(&self, copy: &CopyOffsets) -> Result<(), Problem> {
         let (term, source) = (self.leader_term()?, self.existing_group(&copy.source)?);
         copy.topic.as_deref().map(|topic| self.existing_topic(topic)).transpose()?;
+        if let Some(reason) = self.broker().resets.copy_refusal(&copy.source, &copy.group) {
+            return Err(ProblemKind::Refused.with(reason));
+        }
         if !self.state().groups.has(&copy.group) {
             raftmq_broker::names::check_group_name(&copy.group)
                 .map_err(|error| ProblemKind::Invalid.with(error))?;

@@ -65,13 +65,15 @@ impl LocalMember {
         let stored = self.broker().traffic.totals().0[0].messages_per_second();
         let (delivered, rejected) = (self.server.stats().get_tps[1], self.server.refused_sends().0[1]);
         self.history.lock().add_throughput(Throughput { time_ms, stored, delivered, rejected });
+        let offsets = &self.state().offsets;
+        let children = offsets.children.count().max(self.broker().replica.store().children().totals().0);
         let ticks_per_sample =
-            1 + (self.state().groups.count() + self.state().offsets.count()) / ENTRIES_PER_SAMPLE;
+            1 + (self.state().groups.count() + offsets.count() + children) / ENTRIES_PER_SAMPLE;
         if (time_ms / interval_ms).rem_euclid(ticks_per_sample as i64) != 0 {
             return;
         }
         let sampled = self.on_thread(move |member| {
-            let groups = member.all_group_summaries();
+            let groups = member.all_group_summaries()?;
             let troubled = member.most_troubled(&groups).into_iter().map(|group| group.name).collect();
             let mut history = member.history.lock();
             history.troubled_groups = troubled;

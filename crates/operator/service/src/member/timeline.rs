@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_api::*;
+use raftmq_broker::owed::lease_of;
 use raftmq_broker::pop::attempts_of;
 use raftmq_broker::retry_queues::{Pair, addressee, is_retry_queue, popped_topic};
 use raftmq_broker::state::{Recall, short_id};
@@ -214,8 +215,7 @@ impl LocalMember {
     }
 
     fn lease_event(&self, group: &str, record: &RecordView<'_>) -> Option<Event> {
-        let leases = self.state().pops.get(group, record.topic(), record.queue_id().unsigned_abs())?;
-        let terms = leases.get(record.queue_offset().unsigned_abs())?;
+        let (.., terms) = lease_of(&self.broker().replica, group, record).ok()??;
         let consumers = self.broker().clients.consumer_ids(group);
         Some(Event {
             attempt: Some(

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::traffic::TrafficKind;
-use raftmq_broker::{perm, state};
+use raftmq_broker::{owed, perm, state};
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX};
 use raftmq_remoting::body::TopicConfig as WireConfig;
 
 use super::backlog::Backlog;
 use super::local::{LocalMember, matcher, not_found, problem_of_refusal};
+use super::messages::unreadable;
 use crate::merge::Listed;
 
 const LISTED_QUEUES_MAX: u32 = 1024;
@@ -57,6 +58,7 @@ impl LocalMember {
     pub(super) fn groups_of_topic(&self, topic: &str) -> Vec<String> {
         let mut groups = self.state().offsets.groups_with_offsets(topic);
         groups.extend(self.broker().clients.groups_subscribing(topic));
+        groups.extend(owed::bound_groups(&self.broker().replica, topic));
         groups.sort_unstable();
         groups.dedup();
         groups.truncate(LISTED_GROUPS_MAX);
@@ -71,11 +73,14 @@ impl LocalMember {
                 max_offset.checked_sub(1).and_then(|last| lookup.store_time_at(name, queue, last));
             Queue { broker: self.name().to_owned(), queue, min_offset, max_offset, last_stored_ms }
         };
-        let consumer = |group: String| TopicConsumer {
-            lag: self.backlogs(&group, &topic).iter().map(Backlog::lag).sum::<u64>()
-                + self.pop_retry_count(&group, name),
-            group,
-        };
+        let mut groups = Vec::new();
+        for group in self.groups_of_topic(name) {
+            let lite = self.broker().consume_progress.lag_in_children(&group, name).map_err(unreadable)?;
+            let lag = self.backlogs(&group, &topic).iter().map(Backlog::lag).sum::<u64>()
+                + lite.map_or(0, |lag| lag.messages)
+                + self.pop_retry_count(&group, name);
+            groups.push(TopicConsumer { group, lag });
+        }
         let bits = topic.perm & (perm::READ | perm::WRITE);
         let config = TopicConfig {
             broker: self.name().to_owned(),
@@ -93,7 +98,7 @@ impl LocalMember {
             summary: self.topic_summary(&topic),
             configs: vec![config],
             queue_offsets: (0..topic.queues().min(LISTED_QUEUES_MAX)).map(queue).collect(),
-            groups: self.groups_of_topic(name).into_iter().map(consumer).collect(),
+            groups,
         })
     }
 
@@ -160,7 +165,7 @@ impl LocalMember {
 }
 
 /// Converts `NAME=VALUE` and `NAME=` to RocketMQ's `+NAME` and `-NAME`.
-fn attribute_changes(texts: &[String]) -> Result<BTreeMap<String, String>, Problem> {
+pub(super) fn attribute_changes(texts: &[String]) -> Result<BTreeMap<String, String>, Problem> {
     let change = |text: &String| match text.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
         Some((name, "")) => Ok((format!("-{name}"), String::new())),
         Some((name, value)) => Ok((format!("+{name}"), value.to_owned())),

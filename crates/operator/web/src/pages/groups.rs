@@ -29,6 +29,8 @@ pub(super) async fn groups(visit: &mut Visit, list: ListGroups) -> Result<View, 
             (visit.form("Create a consumer group", CreateGroup::default(), &[], html! {
                 (input("Name", "group").required())
                 (input("Max retries", "max_retries").number().hint("Empty for 16"))
+                (input("Attributes", "attributes").lines()
+                    .hint("One NAME=VALUE on each line, such as lite.bind.topic=Chats"))
             }))
         }
         (live_list(visit, "such consumer groups", list).await?)
@@ -65,6 +67,9 @@ pub(super) async fn group(visit: &mut Visit, get: GetGroup) -> Result<View, Prob
     let has_locks = queues.iter().any(|queue| queue.locked_by.is_some());
     let queue_table = Table::of(&queues).without(if has_locks { &[] } else { &["Locked by"] });
     let next_message = |at: usize| {
+        if queues[at].lite_topic.is_some() {
+            return html! {};
+        }
         let QueueProgress { topic, broker, queue, max_offset, lag, .. } = queues[at].clone();
         let next = GetMessage { topic, broker, queue, offset: max_offset - lag };
         html! { @if lag > 0 && visit.may(next.clone()) { a.short href=(url_of(next.clone())) { "Offset " (next.offset) } } }
@@ -112,7 +117,11 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             }
             (input("To", "to").required().hint("first, last, 2026-03-01 14:30, an age such as 15m, or an offset"))
             (select_name("Broker", "broker", "all", &group.summary.brokers, None))
-            (input("Queue", "queue").number().hint("Empty for all"))
+            @if group.attributes.contains_key("lite.bind.topic") {
+                (input("Lite topic", "lite_topic").hint("Empty for all"))
+            } @else {
+                (input("Queue", "queue").number().hint("Empty for all"))
+            }
         }))
         (visit.form("Change the consumer group",
             ChangeGroup { group: name(), ..Default::default() }, &["group"], html! {
@@ -121,6 +130,7 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             (input("Max retries", "max_retries").number().hint("Empty for unchanged"))
             (switch("Orderly (gRPC)", "orderly", group.orderly))
             (input("Priority factor", "priority_factor").number().hint("Empty for unchanged"))
+            (input("Attributes", "attributes").lines().hint("One NAME=VALUE on each line; NAME= removes one"))
         }))
         (visit.form("Choose pull or pop", SetRequestMode { group: name(), ..Default::default() }, &["group"], html! {
             (input("Topic", "topic").required())

@@ -20,6 +20,7 @@ pub(crate) async fn view(visit: &mut Visit, query: Request) -> Result<View, Prob
         Request::GetBroker(get) => cluster::broker(visit, get).await,
         Request::ListTopics(list) => topics::topics(visit, list).await,
         Request::GetTopic(get) => topics::topic(visit, get).await,
+        Request::ListLiteTopics(list) => topics::lite_topics(visit, list).await,
         Request::ListMessages(list) => messages::browse(visit, list).await,
         Request::SearchMessages(search) => messages::search(visit, search).await,
         Request::GetMessage(get) => messages::message(visit, get).await,

@@ -29,8 +29,27 @@ pub(super) async fn topics(visit: &mut Visit, list: ListTopics) -> Result<View, 
             }))
         }
         (live_list(visit, "such topics", list).await?)
+        @if visit.may(ListLiteTopics::default()) {
+            p.controls { a href=(url_of(ListLiteTopics::default())) { "Light queues" } }
+        }
     };
     Ok(View::new("Topics", "Topics", content))
+}
+
+pub(super) async fn lite_topics(visit: &mut Visit, list: ListLiteTopics) -> Result<View, Problem> {
+    let (title, rows) = match &list.topic {
+        Some(parent) => (format!("Lite topics of {parent}"), "such lite topics"),
+        None => ("Light queues".to_owned(), "such light queues"),
+    };
+    let content = html! {
+        (visit.filter("Filter", html! {
+            (input("Topic", "topic").value(&list.topic).hint("Empty for light queues"))
+            (input("Name", "name").value(&list.name).hint("Empty for all"))
+            (input("Consumer group", "group").value(&list.group))
+        }))
+        (live_list(visit, rows, list).await?)
+    };
+    Ok(View::new("Topics", title, content))
 }
 
 pub(super) fn topic_tabs(visit: &Visit, topic: &str, current: &str) -> Markup {
@@ -52,6 +71,7 @@ pub(super) fn send_form(visit: &Visit, topic: &str) -> Markup {
         (input("Keys", "keys").hint("Separated by spaces"))
         (input("Delay", "delay").hint("Such as 30s or 2h"))
         (input("Priority", "priority").number().hint("Only in a topic with priorities"))
+        (input("Lite topic", "lite_topic").hint("Only in a topic of the type LITE"))
         (input("Properties", "properties").lines().hint("One NAME=VALUE on each line"))
     };
     visit.form(
@@ -74,10 +94,14 @@ pub(super) async fn topic(visit: &mut Visit, get: GetTopic) -> Result<View, Prob
         };
         html! { a href=(url_of(list)) { "Browse" span.unseen { " queue " (queue) " of " (text::one_line(broker)) } } }
     };
+    let is_parent =
+        topic.configs.iter().any(|own| own.attributes.get("message.type").is_some_and(|kind| kind == "LITE"));
+    let children = ListLiteTopics { topic: Some(name.clone()), ..Default::default() };
     let may_read = visit.may(ListMessages { topic: name.clone(), ..Default::default() });
     let content = html! {
         (topic_tabs(visit, &name, "Details"))
         div #facts data-live { (facts(&topic.summary)) }
+        @if is_parent && may_read { p.controls { a href=(url_of(children)) { "Lite topics" } } }
         div.actions {
             (send_form(visit, &name))
             (visit.form("Change the topic", ChangeTopic { topic: name.clone(), ..Default::default() }, &["topic"], html! {

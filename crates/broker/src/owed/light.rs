@@ -1,0 +1,56 @@
+//! The messages that groups are owed in light queues. Neither such a queue nor a device's group has an entry
+//! in a table, so only offsets name them. Every function may block on the disk.
+
+use std::collections::BTreeMap;
+
+use raftmq_message::child::{LIGHT_QUEUE_PREFIX, is_light_queue};
+use raftmq_store::{NO_PARENT, StoreError};
+
+use super::children::{ChildBacklog, LiteLag};
+use crate::replica::Replica;
+
+/// Returns `None` if there is no light queue of this name.
+pub fn light_backlog<'a>(
+    replica: &'a Replica,
+    group: &str,
+    name: &str,
+) -> Option<Result<ChildBacklog<'a>, StoreError>> {
+    let child = is_light_queue(name).then(|| replica.store().children().find(NO_PARENT, name))??;
+    Some(ChildBacklog::of_queue(replica, (group, name, 0), child))
+}
+
+/// Returns a group's backlog in each light queue in which it has an offset.
+pub fn light_backlogs<'a>(
+    replica: &'a Replica,
+    group: &'a str,
+) -> impl Iterator<Item = Result<ChildBacklog<'a>, StoreError>> {
+    let commits = replica.state().offsets.of_group(group);
+    commits.into_iter().filter_map(move |commit| light_backlog(replica, group, &commit.topic))
+}
+
+/// Returns the lag of each group in all its light queues, named as in [`for_each_light_backlog`].
+pub(crate) fn light_lags(replica: &Replica) -> Result<BTreeMap<String, LiteLag>, StoreError> {
+    let mut lags = BTreeMap::<String, LiteLag>::new();
+    for_each_light_backlog(replica, |group, backlog| lags.entry(group.to_owned()).or_default().add(backlog))?;
+    Ok(lags)
+}
+
+/// Calls `visit` with each group and backlog, until it fails. All groups of devices get the name `%LMQ%`, as
+/// there may be a million.
+pub(crate) fn for_each_light_backlog(
+    replica: &Replica,
+    mut visit: impl FnMut(&str, &ChildBacklog<'_>) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let mut outcome = Ok(());
+    replica.state().offsets.for_each_topic(|group, topic, _| {
+        let is_device = group.starts_with(LIGHT_QUEUE_PREFIX);
+        if outcome.is_ok()
+            && let Some(backlog) = light_backlog(replica, group, topic)
+            && (is_device || replica.state().groups.has(group))
+        {
+            let name = if is_device { LIGHT_QUEUE_PREFIX } else { group };
+            outcome = backlog.and_then(|backlog| visit(name, &backlog));
+        }
+    });
+    outcome
+}
