@@ -23,6 +23,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(9);
 /// The largest answer that is read. Only the metrics of tens of thousands of topics come near it.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// A segment's snapshot has the name of every lite topic and light queue, so it has limits of its own.
+const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+
+fn is_snapshot(path: &str) -> bool {
+    !path.starts_with(raftmq_api::API_PREFIX) && path.contains("/snapshots/")
+}
 
 /// Sends a request and returns status and body of the answer. `json` is the request's body, or empty.
 pub(crate) async fn send_request(
@@ -57,7 +64,8 @@ pub(crate) async fn exchange(
     })?;
     let advice = if stream.is_encrypted() { "" } else { "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE" };
     let is_query = method == "GET";
-    let answer = timeout(if is_query { REQUEST_TIMEOUT } else { CHANGE_TIMEOUT }, ask(stream, request)).await;
+    let of_query = if is_snapshot(path) { SNAPSHOT_TIMEOUT } else { REQUEST_TIMEOUT };
+    let answer = timeout(if is_query { of_query } else { CHANGE_TIMEOUT }, ask(stream, request)).await;
     let answer = answer.unwrap_or_else(|late| Err(late.into())).and_then(|(status, body)| {
         let is_of_proxy = status == 502 || status == 504 && !body.starts_with(b"{");
         anyhow::ensure!(!is_of_proxy, "a proxy there cannot reach the node ({status})");
@@ -70,10 +78,11 @@ pub(crate) async fn exchange(
 }
 
 pub(crate) async fn ask(stream: Stream, request: Request<Full<Bytes>>) -> anyhow::Result<(u16, Bytes)> {
+    let bytes_max = if is_snapshot(request.uri().path()) { SNAPSHOT_BYTES_MAX } else { ANSWER_BYTES_MAX };
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let answer = async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(anyhow::Error::from_boxed)?;
+        let body = Limited::new(body, bytes_max).collect().await.map_err(anyhow::Error::from_boxed)?;
         Ok((head.status.as_u16(), body.to_bytes()))
     };
     // The answer reports the errors of the connection too.

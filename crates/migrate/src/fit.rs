@@ -12,7 +12,7 @@ use crate::brokers::{READ, WRITE};
 use crate::cluster::{body_of, command};
 use crate::findings::Findings;
 use crate::migration::{Migration, listed};
-use crate::profile::{Profile, QUEUES_MAX, has_priorities};
+use crate::profile::{BIND_TOPIC, Profile, QUEUES_MAX, has_priorities, is_parent};
 use crate::topic_kind::TopicKind;
 
 /// Settings, each with the value that clients may rely on and the effect of losing it.
@@ -94,6 +94,14 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
         if is_lower(name) {
             findings.note(format!("{}, so {effect} earlier", both(name)));
         }
+    }
+    if new.is_on("enableLmq") && old.blind_spots().iter().any(|(name, _)| *name == "enableLmq") {
+        let text = format!(
+            "the light queues of {} begin again on {}, without their messages and offsets; let their \
+             consumers read both brokers",
+            old.name, new.name
+        );
+        findings.differ("enableLmq", text);
     }
     if old.is_on("transRocksDBEnable") {
         findings.note(format!("`finish` cannot count the transactions that {} keeps in RocksDB", old.name));
@@ -177,6 +185,12 @@ impl Migration<'_> {
                 findings
                     .differ(setting, format!("{name} has {setting} on {old}, but not on {new}; turn it on"));
             }
+            if let Some(parent) = before.attributes.get(BIND_TOPIC)
+                && after.attributes.get(BIND_TOPIC) != Some(parent)
+            {
+                let text = format!("{name} is bound to {parent} on {old}, but not on {new}; bind it");
+                findings.differ(BIND_TOPIC, text);
+            }
             if before.retry_max_times != after.retry_max_times
                 || before.group_retry_policy != after.group_retry_policy
             {
@@ -247,6 +261,17 @@ impl Migration<'_> {
             let groups = self.old_readers(name).await?;
             offset_count += groups.len() * usize::try_from(queues).unwrap_or(0);
             readers.extend(groups);
+            if is_parent(&wanted) {
+                let text = format!(
+                    "the lite topics of {name} begin again on {broker}, without their messages, offsets and \
+                     subscriptions; pause the producers until the consumers have caught up"
+                );
+                findings.differ("lite-topics", text);
+                if present.is_some_and(|present| !is_parent(present)) {
+                    let text = format!("{name} has no lite topics on {broker}; give it message.type=LITE");
+                    findings.differ("message.type", text);
+                }
+            }
             if let Some(present) = present {
                 let needed = wanted.write_queue_nums;
                 if has_priorities(&wanted) && (!has_priorities(present) || present.write_queue_nums < needed)

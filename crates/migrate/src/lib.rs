@@ -26,6 +26,7 @@ mod cluster;
 mod findings;
 mod fit;
 mod ledger;
+mod lite_topics;
 mod migration;
 mod order;
 mod pending;

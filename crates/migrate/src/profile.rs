@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::Context;
 use raftmq_message::duration::parse_ms;
-use raftmq_message::migration::DISK_FULL_KEY;
+use raftmq_message::migration::{DISK_FULL_KEY, LIGHT_QUEUES_KEY};
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, validate_group};
 use raftmq_remoting::body::{SubscriptionGroupConfig, TopicConfig};
 
@@ -44,6 +44,22 @@ impl Cluster {
 
 pub(crate) fn has_priorities(topic: &TopicConfig) -> bool {
     topic.attributes.get("message.type").is_some_and(|name| name == "PRIORITY")
+}
+
+pub(crate) const BIND_TOPIC: &str = "lite.bind.topic";
+const LITE_ATTRIBUTES: [&str; 8] = [
+    "lite.topic.expiration",
+    BIND_TOPIC,
+    "lite.sub.model",
+    "lite.sub.reset.offset.exclusive",
+    "lite.sub.reset.offset.unsubscribe",
+    "lite.sub.client.quota",
+    "lite.sub.client.max.event.cnt",
+    "lite.sub.wildcard",
+];
+
+pub(crate) fn is_parent(topic: &TopicConfig) -> bool {
+    topic.attributes.get("message.type").is_some_and(|name| name == "LITE")
 }
 
 impl Profile {
@@ -90,6 +106,9 @@ impl Profile {
         match name {
             "dedup.window.ms" | "retention.ms" => self.is_raftmq(),
             _ if !self.is_raftmq() => true,
+            _ if LITE_ATTRIBUTES.contains(&name) || (name, value) == ("message.type", "LITE") => {
+                self.settings.contains_key("maxLiteSubscriptionCount")
+            }
             "message.type" => ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"]
                 .contains(&value),
             "queue.type" => value == "SimpleCQ",
@@ -119,7 +138,14 @@ impl Profile {
     /// Returns the reasons why the broker may have messages that cannot be counted, each with its name.
     pub(crate) fn blind_spots(&self) -> Vec<(&'static str, String)> {
         if self.is_raftmq() {
-            return Vec::new();
+            if !self.is_on("enableLmq") || self.counter(LIGHT_QUEUES_KEY).is_ok_and(|count| count == 0) {
+                return Vec::new();
+            }
+            let remedy = "check with `raftmq topic children` that their consumers are done";
+            return vec![(
+                "enableLmq",
+                format!("{} has light queues, which are not moved; {remedy}", self.name),
+            )];
         }
         let mut settings: Vec<_> = HIDING_SETTINGS.into_iter().filter(|(name, _)| self.is_on(name)).collect();
         settings.dedup_by_key(|(_, effect)| *effect);

@@ -16,6 +16,7 @@ use crate::findings::Findings;
 use crate::ledger::Fingerprint;
 use crate::migration::{Migration, listed};
 use crate::pending::{LISTED_MESSAGES_MAX, ListedMessage, MessageList, Pending};
+use crate::profile::is_parent;
 use crate::queues::{Ends, PULL_MESSAGES, length, queue};
 use crate::topic_kind::TopicKind;
 
@@ -146,7 +147,7 @@ impl Migration<'_> {
             let mut count = None;
             if let Some(ends) = ends {
                 let counted = self.count_topic(broker, name, ends, &groups, account).await;
-                count = account.findings.counted(name, counted)?;
+                count = account.findings.counted(name, counted)?.flatten();
             }
             account.left_behind.extend(count.is_none().then(|| name.clone()));
             let sum = if self.kind_of(name) == TopicKind::Retries { &mut retries } else { &mut backlog };
@@ -248,7 +249,7 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Returns the sum of a topic's backlogs. `groups` are all groups of the broker.
+    /// Returns the sum of a topic's backlogs, if it is known. `groups` are all groups of the broker.
     async fn count_topic(
         &self,
         broker: &str,
@@ -256,10 +257,10 @@ impl Migration<'_> {
         ends: &Ends,
         groups: &BTreeSet<String>,
         account: &mut Account,
-    ) -> anyhow::Result<u64> {
+    ) -> anyhow::Result<Option<u64>> {
         let kind = self.kind_of(name);
         if ends.is_empty() && kind != TopicKind::Application {
-            return Ok(0);
+            return Ok(Some(0));
         }
         let is_busy = matches!(kind, TopicKind::Application | TopicKind::Retries)
             && ends.values().any(|ends| !self.is_settled(ends.last_update_timestamp));
@@ -267,7 +268,7 @@ impl Migration<'_> {
             let text = format!("{name} on {broker} has stored a message {}", self.recently());
             account.findings.wait_for_delayed(text);
         }
-        let readers = match kind {
+        let mut readers = match kind {
             TopicKind::Traces | TopicKind::Unknown => BTreeSet::new(),
             TopicKind::Retries => self.retry_owners(broker, name, groups).await?,
             TopicKind::DeadLetters => {
@@ -275,7 +276,16 @@ impl Migration<'_> {
             }
             _ => self.cluster.subscribers(broker, name).await?,
         };
-        if readers.is_empty() {
+        let mut in_lite_topics = Some(0);
+        let has_messages = ends.values().any(|ends| ends.min_offset < ends.max_offset);
+        if has_messages && self.topic_on(broker, name).is_some_and(is_parent) {
+            let bound = self.bound_groups(broker, name).await?;
+            in_lite_topics =
+                Box::pin(self.count_lite_topics(broker, name, &bound, &mut account.findings)).await?;
+            readers.retain(|group| !bound.contains(group));
+            account.idle_groups.retain(|group| !bound.contains(group));
+            account.left_behind.insert(name.to_owned());
+        } else if readers.is_empty() {
             self.count_unread(broker, name, ends, account).await?;
         }
         let readable = self.topic_on(broker, name).filter(|config| config.perm & READ != 0);
@@ -313,7 +323,7 @@ impl Migration<'_> {
             }
             sum += backlog;
         }
-        Ok(sum)
+        Ok(in_lite_topics.map(|lite| lite + sum))
     }
 
     /// Returns the groups that get the messages of a retry topic: those with an offset there, or else those

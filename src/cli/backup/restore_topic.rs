@@ -35,8 +35,9 @@ const QUEUES_AT_ONCE: usize = 64;
 /// The name servers have this long to learn of the topic.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(30);
 const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// These properties would make a message wait again.
-const WAITING_PROPERTIES: [&str; 6] = [
+/// These properties would make a message wait again, or enter light queues that have had it.
+const SPENT_PROPERTIES: [&str; 7] = [
+    names::MULTI_DISPATCH,
     names::DELAY,
     names::TRAN_MSG,
     names::TIMER_DELAY_SEC,
@@ -99,7 +100,10 @@ pub(super) async fn run(
     let keeps_settings = args.append && !is_new || present_queues > queues;
     if skipped < incarnation.messages {
         let queues = Some(queues.max(present_queues));
-        let open = ChangeTopic { read_queues: queues, write_queues: queues, ..target.change() };
+        // A message enters its lite topic only if its topic is a parent by then.
+        let is_parent = settings.is_parent() && (is_new || !args.append);
+        let attributes = Vec::from_iter(is_parent.then(|| "message.type=LITE".to_owned()));
+        let open = ChangeTopic { read_queues: queues, write_queues: queues, attributes, ..target.change() };
         target.service.execute(open.into()).await?;
         let sent = AtomicU64::new(skipped);
         let progress =
@@ -287,7 +291,7 @@ impl Target {
     fn copy_of(&self, old: &MessageExt) -> Message {
         let mut copy = Message::new(self.topic.as_str(), old.body.clone());
         copy.flag = old.flag;
-        let kept = properties::iter(&old.properties).filter(|(name, _)| !WAITING_PROPERTIES.contains(name));
+        let kept = properties::iter(&old.properties).filter(|(name, _)| !SPENT_PROPERTIES.contains(name));
         kept.fold(copy, |copy, (name, value)| copy.with_property(name, value))
     }
 }

@@ -21,9 +21,10 @@ fn outcome(text: &str) -> String {
 fn files_of_a_host_become_settings_that_start_a_node() {
     let broker = b"\xEF\xBB\xBFbrokerClusterName = Shop\r\n# caf\xE9\r\nbrokerIP1: 10.0.0.7\r\nlistenPort 10921\r\n\
         namesrvAddr=a\\:9876;\\\r\n  b\\:9876\r\nfileReservedTime=1\r\nfileReservedTime=48\r\nmaxMessageSize=8M\r\n\
-        autoCreateTopicEnable=FALSE\r\nstorePathRootDir=/nowhere/store/\r\nsendMessageThreadPoolNums=16\r\nenableLmq=true\r\n";
+        autoCreateTopicEnable=FALSE\r\nstorePathRootDir=/nowhere/store/\r\nsendMessageThreadPoolNums=16\r\n\
+        enableLmq=true\r\nenableCompaction=true\r\n";
     let import = import(&[("broker.conf", broker), ("n.conf", b"listenPort=9877\nkvConfigPath=/k")]).unwrap();
-    assert_eq!(import.summary(), "9 converted, 3 not needed, 1 unsupported");
+    assert_eq!(import.summary(), "9 converted, 4 not needed, 1 unsupported");
     assert_eq!(
         import.report().nth(4).unwrap(),
         "broker.conf:7: fileReservedTime=1: not needed: line 8 has this key again, and the last value applies"

@@ -21,13 +21,14 @@ const NO_VALUE: &str = "\n";
 static ROWS: &[Row] = &[
     Row { keys: "brokerId brokerRole", agrees: "", reason: "the nodes in `peers` elect their leader; list the hosts of the master and its slaves there" },
     Row { keys: "enablePropertyFilter filterSupportRetry traceTopicEnable timerWheelEnable messageIndexEnable longPollingEnable \
-                 litePullMessageEnable notifyConsumerIdsChangedEnable", agrees: "", reason: "this feature is always on" },
+                 litePullMessageEnable notifyConsumerIdsChangedEnable enableLmq enableMultiDispatch",
+          agrees: "", reason: "this feature is always on" },
     Row { keys: "brokerConfigPaths", agrees: NO_VALUE, reason: "import each of these files by itself; `group` lets a node serve several groups" },
     Row { keys: "slaveReadEnable", agrees: "", reason: "the settings of each consumer group tell whether it reads from followers" },
     Row { keys: "msgTraceTopicName", agrees: "RMQ_SYS_TRACE_TOPIC", reason: "the broker creates only RMQ_SYS_TRACE_TOPIC; create other topics for traces like any topic" },
     Row { keys: "regionId", agrees: "DefaultRegion", reason: "the region is always DefaultRegion" },
     Row { keys: "rejectPullConsumerEnable disableConsumeIfConsumerReadSlowly", agrees: "false", reason: "the broker serves every consumer whose group is enabled" },
-    Row { keys: "enableLmq enableMultiDispatch enableCompaction", agrees: "false", reason: "there are no light message queues and no compacted topics" },
+    Row { keys: "enableCompaction", agrees: "false", reason: "there are no compacted topics" },
     Row { keys: "recallMessageEnable", agrees: "true", reason: "delayed messages can always be recalled" },
     Row { keys: "defaultPopShareQueueNum", agrees: "-1", reason: "consumers pop all queues, unless mqadmin's setConsumeMode has set a number for their group" },
     Row { keys: "serverLoadBalancerEnable", agrees: "true", reason: "the broker assigns queues to every consumer that asks for that" },

@@ -8,3 +8,5 @@ pub const LOCK_HOLDER: &str = "raftmq-migration";
 pub const OPEN_TRANSACTIONS_KEY: &str = "raftOpenTransactions";
 /// The key of a broker's runtime information that has the reason while its disks take no messages.
 pub const DISK_FULL_KEY: &str = "raftDiskFull";
+/// The key of a broker's runtime information that has its number of light queues.
+pub const LIGHT_QUEUES_KEY: &str = "raftLightQueues";
