@@ -120,6 +120,7 @@ fn every_operation_answers_as_the_description_says() {
 
     call("PUT /groups/mail/modes/Orders", json!({ "mode": "pop" }), 200);
     assert_eq!(shop.get("/groups/mail")["popped_topics"], json!(["Orders"]));
+    assert_eq!(call("GET /lite-topics", none(), 200)["items"], json!([]));
     assert_eq!(call("GET /groups/mail/in-flight", none(), 200)["items"], json!([]));
     call("POST /groups/mail/in-flight/Orders/broker-a/0/0", json!({ "end": "release" }), 404);
 

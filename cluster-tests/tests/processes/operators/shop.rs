@@ -85,7 +85,7 @@ impl Shop {
         let mut group = Group::start(&options).unwrap();
         let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
         let is_current = |name, id| {
-            group.status_of(name, id).is_some_and(|status| status.ready && status.feature_level >= 6)
+            group.status_of(name, id).is_some_and(|status| status.ready && status.feature_level >= 8)
         };
         wait_until("both brokers", || {
             NODE_IDS.into_iter().all(|id| is_current("broker-a", id) && is_current("broker-b", id))

@@ -1,0 +1,85 @@
+//! The commands for lite topics, light queues and priorities.
+
+use raftmq_remoting::codes::request;
+use serde_json::json;
+
+use super::http_api::{all_items, column};
+use super::shop::{Shop, http};
+use crate::folder::wait_until;
+use crate::share_machine;
+
+#[track_caller]
+fn run(shop: &Shop, command: &str, expected: &str) {
+    shop.folder.expect(&format!("{command} --addr {}", shop.address), 0, expected);
+}
+
+#[track_caller]
+fn assert_refused(shop: &Shop, command: &str, reason: &str) {
+    let (status, output) = shop.folder.run(&format!("{command} --addr {}", shop.address));
+    assert!(status != 0 && output.contains(reason), "{command}: {output}");
+}
+
+#[track_caller]
+fn wait_for_lag(shop: &Shop, lag: u64, in_flight: u64) {
+    wait_until("the lag", || {
+        let group = shop.get("/groups/agents");
+        group["lag"] == lag && group["in_flight"] == in_flight
+    });
+}
+
+#[test]
+fn operators_see_and_change_lite_topics_and_priorities() {
+    let _shared = share_machine();
+    let mut shop = Shop::start();
+    run(&shop, "topic create Jobs --queues 4 --broker broker-a --attribute message.type=PRIORITY", "Jobs");
+    run(&shop, "group create urgent --priority-factor 80", "urgent");
+    assert_eq!(shop.get("/groups/urgent")["priority_factor"], 80);
+    assert_refused(&shop, "group change urgent --priority-factor 101 --yes", "0 to 100");
+    run(&shop, "message send Jobs now --priority 2", "broker-a/2 offset 0");
+
+    run(&shop, "topic create Chats --attribute message.type=LITE --attribute lite.topic.expiration=60", "");
+    run(&shop, "group create agents --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=1", "");
+    run(&shop, "group create idle --attribute lite.bind.topic=Chats", "");
+    assert_refused(&shop, "group create wrong --attribute lite.sub.model=Mine", "Exclusive");
+    assert_refused(&shop, "message send Chats hi --lite-topic a.b", "ASCII letters");
+    for name in ["ann", "bob", "ann"] {
+        run(&shop, &format!("message send Chats hi --lite-topic {name}"), "broker-a/0");
+    }
+    wait_for_lag(&shop, 3, 0);
+    assert_eq!(column(&shop.get("/topics/Chats")["groups"], "lag"), json!([3, 0]));
+    let children = json!(all_items(&shop, "/lite-topics?topic=Chats&group=agents", 1));
+    assert_eq!(column(&children, "name"), json!(["ann", "bob"]));
+    assert_eq!(column(&children, "lag"), json!([2, 1]));
+    run(&shop, "topic children Chats --name bob", "bob");
+    run(&shop, "group show agents", "broker-a/ann");
+    assert_refused(&shop, "topic children Chats --group urgent", "lite.bind.topic");
+    let page = http(shop.address, "GET /ui/lite-topics?topic=Chats", "Accept-Language: zh-CN\r\n", "").body;
+    assert!(page.contains("的轻量主题") && page.contains("bob"), "{page}");
+
+    run(&shop, "offset reset agents Chats --to last --preview", "skips 3 messages");
+    run(&shop, "offset reset agents Chats --lite-topic ann --to 2 --yes", "skips 2 messages");
+    wait_for_lag(&shop, 1, 0);
+    let pop = json!({
+        "clientId": "c", "consumerGroup": "agents", "topic": "Chats", "maxMsgNum": "1", "attemptId": "1",
+        "invisibleTime": "3600000", "pollTime": "5000", "bornTime": "0",
+    });
+    shop.call(0, request::POP_LITE_MESSAGE, pop, "");
+    wait_for_lag(&shop, 1, 1);
+    run(&shop, "group in-flight agents", "bob");
+    let message = shop.get("/topics/Chats/messages/broker-a/0/0");
+    assert_eq!(column(&message["consumption"], "state"), json!(["consumed"]));
+    run(&shop, "group acknowledge agents Chats broker-a/0/1 --yes", "");
+    wait_for_lag(&shop, 0, 0);
+    let reset = json!({ "topic": "Chats", "group": "agents", "timestamp": "0" });
+    shop.call(0, request::INVOKE_BROKER_TO_RESET_OFFSET, reset, "");
+    wait_for_lag(&shop, 3, 0);
+    assert_refused(&shop, "offset copy agents other --yes", "reset to a time");
+    assert_refused(&shop, "dlq resend agents --all --yes", "read no retries");
+
+    shop.send("Orders", 0, "INNER_MULTI_DISPATCH=%LMQ%door;", "open");
+    wait_until("the light queue", || shop.get("/lite-topics")["items"][0]["name"] == "%LMQ%door");
+    let metrics = http(shop.address, "GET /metrics", "", "").body;
+    for (name, value) in [("raftmq_lite_topics{", " 2"), ("raftmq_light_queues{", " 1")] {
+        assert!(metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value)), "{name}");
+    }
+}
