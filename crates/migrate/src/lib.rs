@@ -11,7 +11,7 @@
 //! | `users` | copies users and their permissions |
 //! | `order` | keeps orderly consumers from the new queues until they have read the old ones |
 //! | `switch` | sends a topic's producers to the new queues |
-//! | `status`, `topic_kind` | account for every queue of the old brokers |
+//! | `status`, `topic_kind`, `lite_topics` | account for every queue of the old brokers |
 //! | `pending`, `popped` | find their half messages, delayed messages and messages in flight |
 //! | `findings` | the obstacles to a step, and their waivers |
 //! | `carry`, `ledger` | copy delayed messages and dead letters, and remember which |

@@ -265,7 +265,8 @@ async fn send_lines(
                 None => is_reading = false,
                 Some((place, line)) => match line.and_then(|line| args.message(line)) {
                     Ok(message) => {
-                        if message.property(names::SHARDING_KEY).or(message.property(names::LITE_TOPIC)).is_some() {
+                        let key = message.property(names::SHARDING_KEY);
+                        if key.or(message.property(names::LITE_TOPIC)).is_some() {
                             in_flight_max = 1;
                         }
                         last_read = Some(place.clone());

@@ -61,7 +61,7 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     wait_for_lag(&shop, 1, 0);
     let pop = json!({
         "clientId": "c", "consumerGroup": "agents", "topic": "Chats", "maxMsgNum": "1", "attemptId": "1",
-        "invisibleTime": "3600000", "pollTime": "5000", "bornTime": "0",
+        "invisibleTime": "3600000", "pollTime": "5000", "bornTime": "4102444800000",
     });
     shop.call(0, request::POP_LITE_MESSAGE, pop, "");
     wait_for_lag(&shop, 1, 1);
