@@ -99,6 +99,9 @@ impl ConfigManager {
             }
         }
         for group in groups {
+            if self.replica.is_device_group(&group) {
+                continue;
+            }
             if let Err(error) = self.create_group(&group).await {
                 tracing::debug!(group, %error, "a consumer group cannot be created");
             }
@@ -379,6 +382,10 @@ impl ConfigManager {
             return Err(Error::TooManyQueues { queues, max });
         }
         let topics = &self.replica.state().topics;
+        if !topics.has(&topic.name) && self.replica.store().children().get(&topic.name, 0).is_some() {
+            let why = format!("{} is a light queue: delete it, or choose another name", topic.name);
+            return Err(Error::ChangeRejected(why));
+        }
         let bytes = topics.registration_bytes();
         if bytes >= REGISTRATION_BYTES_MAX && !topics.has(&topic.name) {
             return Err(LimitReached::RegistrationBytes(bytes).into());

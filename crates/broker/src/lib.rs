@@ -16,6 +16,7 @@
 //! | [`clients`] | connected producers and consumers by group, with their subscriptions |
 //! | [`queues`], [`message_search`] | reads from queues, and search for messages by key or tag |
 //! | [`owed`] | the backlog and the retries of each consumer group |
+//! | [`light_queues`] | topics and groups that exist without an entry in a table |
 //! | `retry_names`, [`retry_queues`] | names and owners of retry queues |
 //! | `readers` | the topics that groups pull and pop |
 //! | [`consume_progress`], [`report`] | consumer lag, and a report on a consumer group |
@@ -57,6 +58,7 @@ pub mod filter_cache;
 mod group_cleaner;
 mod group_clock;
 pub mod lag;
+pub mod light_queues;
 pub mod limits;
 pub mod lite;
 pub mod locks;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_message::record::store_timestamp_ms;
-use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
+use raftmq_store::{Boundary, ChildQueue, FrameKind, LogSlice, Store, StoreError, Unit};
 
 use crate::error::Error;
 use crate::offsets::NewGroupQueue;
@@ -31,7 +31,7 @@ impl QueueLookup {
     /// Validates the queue id in a request. Returns `None` unless the topic has this queue, or had it before its number of
     /// queues was reduced.
     pub fn existing_queue_id(&self, topic: &str, queue_id: i32) -> Option<u32> {
-        let topic = self.replica.state().topics.get(topic)?;
+        let topic = self.replica.topic_or_light_queue(topic).ok()?;
         let queue_id = u32::try_from(queue_id).ok()?;
         let existed = || self.store().queue(&topic.name, queue_id).is_some();
         (queue_id < topic.queues() || existed()).then_some(queue_id)
@@ -44,8 +44,22 @@ impl QueueLookup {
         (offsets.start, offsets.end)
     }
 
+    /// Returns the offset of a queue's first message. In a light queue it may be that of an expired one,
+    /// if the search would need the disk and `may_block` is false.
+    pub fn first_offset(&self, topic: &str, queue_id: u32, may_block: bool) -> u64 {
+        let exact = self.child(topic, queue_id).and_then(|child| child.unexpired_from(0, may_block).ok());
+        exact.unwrap_or_else(|| self.offset_bounds(topic, queue_id).0)
+    }
+
+    fn child(&self, topic: &str, queue_id: u32) -> Option<ChildQueue<'_>> {
+        self.store().children().get(topic, queue_id).filter(|_| self.store().queue(topic, queue_id).is_none())
+    }
+
     /// Returns the store time of the message at an offset, in ms since the epoch.
     pub fn store_time_at(&self, topic: &str, queue_id: u32, offset: u64) -> Option<i64> {
+        if let Some(child) = self.child(topic, queue_id) {
+            return Some(child.units(offset..offset.saturating_add(1), true).ok()?.pop()?.store_timestamp_ms);
+        }
         let unit = self.store().queue(topic, queue_id)?.get(offset)?;
         store_time(self.store(), unit).ok()?
     }
@@ -78,6 +92,10 @@ impl QueueLookup {
         timestamp_ms: i64,
         boundary: Boundary,
     ) -> Result<u64, Error> {
+        if let Some(child) = self.child(topic, queue_id) {
+            let found = child_offset_at_time(&child, timestamp_ms, boundary);
+            return found.map_err(|error| Error::Store(error.to_string()));
+        }
         let Some(queue) = self.store().queue(topic, queue_id) else { return Ok(0) };
         let found = queue.offset_by_time(timestamp_ms, boundary, |unit| store_time(self.store(), unit));
         found.map_err(|error| Error::Store(error.to_string()))
@@ -94,7 +112,10 @@ impl QueueLookup {
         let queue_id = self.existing_queue_id(topic, queue_id)?;
         let end = self.store().dispatched_physical_offset();
         let Some(queue) = self.store().queue(topic, queue_id) else {
-            return Some(NewGroupQueue { min_offset: 0, max_offset: 0, bytes_behind: 0 });
+            let (min_offset, max_offset) = self.offset_bounds(topic, queue_id);
+            let first = self.child(topic, queue_id).and_then(|child| child.units(0..1, false).ok()?.pop());
+            let bytes_behind = first.map_or(u64::MAX, |unit| end.saturating_sub(unit.physical_offset));
+            return Some(NewGroupQueue { min_offset, max_offset, bytes_behind });
         };
         let first = queue.get(0);
         Some(NewGroupQueue {
@@ -129,6 +150,14 @@ impl QueueLookup {
         let Some(queue) = self.store().queue(topic, queue_id) else { return Some(0) };
         Some(queue.offset_from(consumed.min(unconsumed)).unwrap_or_else(|_| queue.min_offset()))
     }
+}
+
+fn child_offset_at_time(child: &ChildQueue<'_>, ms: i64, boundary: Boundary) -> Result<u64, StoreError> {
+    if matches!(boundary, Boundary::Lower) {
+        return Ok(child.offset_at_time(ms)?);
+    }
+    let later = child.offset_at_time(ms.saturating_add(1))?;
+    Ok(child.unexpired_from(later.saturating_sub(1), true)?)
 }
 
 /// Returns the offset to store for a consumer's commit. One beyond the end of a retry queue is from before

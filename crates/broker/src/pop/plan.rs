@@ -163,8 +163,8 @@ impl<'a> SubscriptionPlan<'a> {
     /// Returns the messages for a receive; `None` if there are none. The random number `turn` chooses the first queue.
     pub(super) fn plan(&mut self, receive: &Receive, turn: u64) -> Result<Option<Planned>, Error> {
         let (sources, state) = (self.sources, self.sources.replica.state());
-        let group = state.groups.get(self.group).ok_or_else(|| Error::NoGroup(self.group.to_owned()))?;
-        let topic = readable_topic(state, &sources.dynamic_config, &group, self.topic)?;
+        let group = sources.replica.popping_group(self.group, self.topic)?;
+        let topic = readable_topic(&sources.replica, &sources.dynamic_config, &group, self.topic)?;
         let queues = topic.read_queues;
         if let Some(queue_id) = receive.queue_id.filter(|queue_id| *queue_id >= queues) {
             return Err(Error::NoReadQueue {

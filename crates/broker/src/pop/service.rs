@@ -81,7 +81,8 @@ impl PopService {
     /// # Errors
     /// The receive is invalid or not permitted, or this member does not lead or has ceased to.
     pub async fn receive(&self, mut receive: Receive) -> Result<Option<Popped>, Error> {
-        receive.is_orderly |= receive.is_lite;
+        // The messages of children are never carried or retried by a copy.
+        receive.is_orderly |= receive.is_lite || self.parts.sources.replica.is_light_queue(&receive.topic);
         check_request(&receive.topic, receive.max_messages)?;
         check_invisible_time(receive.invisible)?;
         self.parts.sources.replica.require_feature_level(POP_FEATURE_LEVEL, "pop consumption").await?;
@@ -107,8 +108,9 @@ impl PopService {
             };
             let retry_topic = batch.is_retry.then(|| self.retry_queue(&group, &topic)).flatten();
             let read = retry_topic.as_deref().unwrap_or(&topic);
+            let (reader, read) = self.parts.sources.replica.counted_names(&group, read);
             let queue_id = if is_child(batch.queue_id) { 0 } else { batch.queue_id };
-            self.traffic.add((read, queue_id), TrafficKind::Got(&group), got);
+            self.traffic.add((read, queue_id), TrafficKind::Got(reader), got);
             batch.records.iter().take(1).for_each(|first| self.traffic.record_delivery(read, first));
         }
         Ok(popped)
@@ -277,8 +279,8 @@ impl PopService {
         let sources = &self.parts.sources;
         let (state, store) = (sources.replica.state(), sources.replica.store());
         check_request(topic, max_messages)?;
-        let settings = state.groups.get(group).ok_or_else(|| Error::NoGroup(group.to_owned()))?;
-        let config = readable_topic(state, &sources.dynamic_config, &settings, topic)?;
+        let settings = sources.replica.popping_group(group, topic)?;
+        let config = readable_topic(&sources.replica, &sources.dynamic_config, &settings, topic)?;
         let queues = config.read_queues;
         if let Some(queue_id) = queue_id.filter(|queue_id| *queue_id >= queues) {
             return Err(Error::NoReadQueue {

@@ -41,6 +41,7 @@ use crate::replica::{ReadRole, Replica};
 use crate::state::SubscriptionGroup;
 use crate::tasks::Task;
 use crate::traffic::Traffic;
+use crate::whole_queue::WholeQueue;
 
 /// Pulls that wait for a disk read may exceed the limits on held pulls by this number. This lets consumers with a backlog make
 /// progress even when pulls that wait for new messages have filled the table.
@@ -343,7 +344,9 @@ impl PullService {
         let (group, topic) = (&pull.group.name, pull.topic);
         let offset = offset_to_commit(self.validator.replica.store(), topic, queue_id, offset);
         if self.offsets.get(group, topic, queue_id).is_none_or(|committed| committed < offset) {
-            validate_group(group)?;
+            if !self.validator.replica.is_device_group(group) {
+                validate_group(group)?;
+            }
             // If the commit fails because there are too many offsets, the client repeats it with its next pull.
             let _ = self.offsets.commit_offset(group, topic, queue_id, offset);
         }
@@ -417,8 +420,7 @@ impl PullService {
             // `messages_arrived` locks `hold_table` after the queue has grown, so either it finds the pull, or the new max offset
             // is visible here. The same reasoning applies to offset resets, changes of this member's role and closed connections.
             let replica = &self.validator.replica;
-            let queue = replica.store().queue(&topic.name, queue_id);
-            let max_offset = queue.map_or(0, |queue| queue.max_offset());
+            let max_offset = WholeQueue::new(replica, &topic.name, queue_id).unexpired().end;
             let is_reset = self.offsets.is_reset(&group.name, &topic.name, queue_id);
             let is_gone = || self.hold_table.lock().get(id).is_some_and(|held| held.waiter.is_client_gone());
             if max_offset <= offset && !is_reset && replica.read_role(&group).is_ok() && !is_gone() {

@@ -19,7 +19,7 @@ use crate::filter_cache::FilterCache;
 use crate::limits::PULL_BYTES_MAX;
 use crate::perm;
 use crate::replica::{ReadRole, Replica};
-use crate::state::{State, SubscriptionGroup, Topic};
+use crate::state::{SubscriptionGroup, Topic};
 use crate::traffic::{Traffic, TrafficCounts, TrafficKind};
 
 /// The subscriptions of consumer groups, as their members have registered them.
@@ -94,6 +94,8 @@ pub struct PullResult {
     pub messages: u64,
     /// The records of the messages, as slices of the commit log, in order.
     pub records: Vec<LogSlice>,
+    /// The light queue that the records are from, and their offsets in it.
+    pub light_queue: Option<(Arc<Topic>, Vec<u64>)>,
 }
 
 /// A pull that has passed validation, with its limits and filter.
@@ -119,7 +121,7 @@ impl ValidPull {
 
 /// Returns a topic if the broker, the group and the topic permit reading it.
 pub(crate) fn readable_topic(
-    state: &State,
+    replica: &Replica,
     dynamic_config: &DynamicConfigStore,
     group: &SubscriptionGroup,
     name: &str,
@@ -130,7 +132,7 @@ pub(crate) fn readable_topic(
     if !group.consume_enable {
         return Err(Error::GroupMayNotConsume(group.name.clone()));
     }
-    let topic = state.topics.existing_topic(name)?;
+    let topic = replica.topic_or_light_queue(name)?;
     if topic.perm & perm::READ == 0 {
         return Err(Error::TopicNotReadable(name.to_owned()));
     }
@@ -147,10 +149,12 @@ pub(super) struct PullValidator {
 }
 
 impl PullValidator {
-    /// Returns a consumer group's settings. The groups of RocketMQ's tools always exist.
+    /// Returns a consumer group's settings. The groups of RocketMQ's tools and of devices always exist.
     pub(super) fn group(&self, name: &str) -> Option<Arc<SubscriptionGroup>> {
-        let system_group = || is_system_group(name).then(|| Arc::new(SubscriptionGroup::new(name)));
-        self.replica.state().groups.get(name).or_else(system_group)
+        self.replica.state().groups.get(name).or_else(|| {
+            let always_exists = is_system_group(name) || self.replica.is_device_group(name);
+            always_exists.then(|| Arc::new(SubscriptionGroup::new(name)))
+        })
     }
 
     /// Returns the settings of the group of a held pull. If the group has been deleted meanwhile but automatic creation is on,
@@ -171,7 +175,8 @@ impl PullValidator {
                     Ok(self.filters.parse(expression, expression_type)?)
                 }
             })?;
-        self.traffic.record_pull((&group.name, pull.topic, queue_id), pull.connection);
+        let (reader, read) = self.replica.counted_names(&group.name, pull.topic);
+        self.traffic.record_pull((reader, read, queue_id), pull.connection);
         let max_bytes =
             pull.max_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
         let messages_max = self.dynamic_config.current().pull_messages_max();
@@ -214,7 +219,7 @@ impl PullValidator {
         queue_id: i32,
         filter: impl FnOnce() -> Result<Filter, Error>,
     ) -> Result<(Arc<Topic>, u32, Filter), Error> {
-        let topic = readable_topic(self.replica.state(), &self.dynamic_config, group, name)?;
+        let topic = readable_topic(&self.replica, &self.dynamic_config, group, name)?;
         let queues = topic.read_queues;
         let queue = u32::try_from(queue_id).ok().filter(|id| *id < queues);
         let none = || Error::NoReadQueue { topic: name.to_owned(), queue_id, queues };
@@ -254,6 +259,7 @@ impl PullValidator {
             group_sys_flag: valid_pull.group.group_sys_flag,
             messages: found.messages,
             records: Vec::new(),
+            light_queue: None,
         };
         if reader == ReadRole::Follower && result.action == PullAction::OffsetMoved {
             // The offset may be outside the queue only because this follower lags behind. The client repeats the pull
@@ -269,12 +275,17 @@ impl PullValidator {
                         operations: 1,
                         took_ms: found.elapsed.as_millis() as u64,
                     };
-                    let queue = (valid_pull.topic.name.as_str(), valid_pull.queue_id);
-                    self.traffic.add(queue, TrafficKind::Got(&valid_pull.group.name), got);
+                    let (group, topic) =
+                        self.replica.counted_names(&valid_pull.group.name, &valid_pull.topic.name);
+                    let queue = (topic, valid_pull.queue_id);
+                    self.traffic.add(queue, TrafficKind::Got(group), got);
                     if let Some(first) = records.first() {
                         self.traffic.record_delivery(queue.0, first);
                     }
                     result.records = records;
+                    if !found.child_offsets.is_empty() {
+                        result.light_queue = Some((valid_pull.topic.clone(), found.child_offsets.clone()));
+                    }
                 }
                 None => {
                     // The records expired between the search and this read.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
+use raftmq_message::child::is_light_queue;
 use raftmq_raft::{FIRST_LEVEL, FeatureLevel, Table};
 use raftmq_store::StoreError;
 use serde::{Deserialize, Serialize};
@@ -96,7 +97,7 @@ pub struct OffsetsImage {
 }
 
 impl Offsets {
-    /// Creates an empty table. It keeps offsets only for topics that exist in `topics`.
+    /// Creates an empty table. It keeps offsets only for light queues and the topics in `topics`.
     pub fn new(topics: Arc<Topics>) -> Self {
         Self {
             topics,
@@ -170,7 +171,12 @@ impl Offsets {
     /// Returns false if the topic was deleted while the commit was in flight. Such a commit is dropped, because otherwise a
     /// new topic of that name would start with the old offset.
     fn has_topic(&self, commit: &OffsetCommit) -> bool {
-        self.topics.has(&commit.topic)
+        self.keeps_offsets_of(&commit.topic)
+    }
+
+    /// A light queue has offsets even before its first message.
+    fn keeps_offsets_of(&self, topic: &str) -> bool {
+        self.topics.has(topic) || is_light_queue(topic)
     }
 
     /// Sets the consumer offsets and records each as a pending reset, which blocks commits for its queue until it is cleared.
@@ -202,7 +208,7 @@ impl Offsets {
 
     /// Stores an offset, unless its topic has been deleted.
     pub(super) fn set(&self, group: &str, topic: &str, queue_id: u32, offset: u64) {
-        if !self.topics.has(topic) {
+        if !self.keeps_offsets_of(topic) {
             return;
         }
         if is_child(queue_id) {

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
+use raftmq_broker::light_queues::named_light_queues;
 use raftmq_broker::retry_queues::{Pair, popped_topic, require_topic};
 use raftmq_broker::state::State;
+use raftmq_message::batch::BatchIter;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::RecordView;
 use raftmq_message::topic::reply_topic;
@@ -111,8 +113,9 @@ impl Authorization<'_> {
                 if is_reply && topic == reply_topic(&self.context.config.cluster) {
                     require(Need::Reply(&topic))?;
                 } else {
-                    require_topic(state, (&topic, None), actions, require)?;
+                    require_topic(state, (&topic, None), actions, &mut *require)?;
                 }
+                for_each_light_queue(command, |name| require(Need::topic(name, actions)))?;
             }
             ProtectedResource::Group
             | ProtectedResource::GroupAndTopic
@@ -207,6 +210,20 @@ impl Authorization<'_> {
         );
         Refusal::new(response::NO_PERMISSION, denial.to_string())
     }
+}
+
+/// Calls `require` for each light queue that a send names. Its handler refuses one that cannot be decoded.
+fn for_each_light_queue(
+    command: &Command,
+    mut require: impl FnMut(&str) -> Result<(), Denial>,
+) -> Result<(), Denial> {
+    let Ok(header) = SendHeader::decode(command) else { return Ok(()) };
+    if header.batch {
+        for message in BatchIter::new(&command.body).flatten() {
+            named_light_queues(&header.topic, &message.properties).try_for_each(&mut require)?;
+        }
+    }
+    named_light_queues(&header.topic, &header.properties).try_for_each(require)
 }
 
 /// Calls `require` for each topic and group in a request's body, which is parsed as its handler parses it.

@@ -1,5 +1,5 @@
-//! Appends answers with messages or large bodies. A large message is never copied, so a client that does not
-//! read it holds no memory.
+//! Appends answers with messages or large bodies. A large message is copied only if it has to be rewritten,
+//! so a client that does not read it holds no memory.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -46,6 +46,17 @@ impl<S: Sink> Channel<S> {
         if encoded.is_ok() && !self.is_closed() {
             records.iter().for_each(|slice| output.append_shared(slice.clone().into()));
         }
+        encoded
+    }
+
+    /// Appends an answer whose records differ from those in the log.
+    pub(crate) fn append_rewritten(
+        &self,
+        encode_header: impl FnOnce(&mut BytesMut) -> Result<(), EncodeError>,
+        records: &[u8],
+    ) -> Result<(), EncodeError> {
+        let mut encoded = Ok(());
+        self.append(|out| encoded = encode_header(out).map(|()| out.extend_from_slice(records)));
         encoded
     }
 

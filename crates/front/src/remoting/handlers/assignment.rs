@@ -40,6 +40,9 @@ pub(crate) async fn query_assignment(context: Arc<GroupContext>, command: Comman
 
 /// Returns the sorted queues of a topic on all brokers; `None` if there are none, or no name server answers.
 async fn readable_queues(context: &GroupContext, topic: &str) -> Option<Vec<MessageQueue>> {
+    if context.replica.is_light_queue(topic) {
+        return Some(vec![context.message_queue(topic, 0)]);
+    }
     let others = context
         .other_groups
         .queues(
@@ -118,11 +121,11 @@ pub(crate) async fn put_request_mode(context: &GroupContext, mode: MessageReques
             format!("a retry topic has no request mode of its own: {topic}"),
         ));
     }
-    if !context.state.topics.has(&topic) {
+    if !context.state.topics.has(&topic) && !context.replica.is_light_queue(&topic) {
         return Err(Refusal::no_topic(&topic));
     }
     // The group need not exist, because its first request creates it. Only its name has to be valid.
-    if !context.state.groups.has(&consumer_group) {
+    if context.replica.popping_group(&consumer_group, &topic).is_err() {
         check_group_name(&consumer_group)
             .map_err(|error| Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, error.to_string()))?;
     }

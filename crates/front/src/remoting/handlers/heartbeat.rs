@@ -96,7 +96,9 @@ pub(crate) async fn create_missing_groups(
     groups: Vec<String>,
 ) -> Result<(), Refusal> {
     let mut created = Ok(());
-    for group in groups.iter().filter(|group| !is_system_group(group)) {
+    for group in
+        groups.iter().filter(|group| !is_system_group(group) && !context.replica.is_device_group(group))
+    {
         if context.leader_term().is_ok() {
             created = created.and(context.create_group(group).await.map(drop));
         }
@@ -129,7 +131,7 @@ pub(crate) fn join_consumer_group(
 
 /// Returns an error unless the consumer group exists or can be created automatically.
 pub(crate) fn check_consumer_group(context: &GroupContext, group: &str) -> Result<(), Error> {
-    if context.state.groups.has(group) {
+    if context.state.groups.has(group) || context.replica.is_device_group(group) {
         return Ok(());
     }
     check_group_name(group)?;

@@ -8,6 +8,7 @@
 //! | `broker_config`, `kv_config` | settings of the broker and of the embedded name servers |
 //! | `broker_stats`, `runtime_info` | statistics and runtime values for tools |
 //! | `call_consumer` | operators' requests that only a consumer can answer |
+//! | `child_records` | records as the readers of light queues and lite topics need them |
 //! | `cleaning` | immediate removal of expired data |
 //! | `convert` | conversion between protocol bodies and broker types |
 //! | `group_info` | members, subscriptions and lag of consumer groups |
@@ -29,6 +30,7 @@ pub(crate) mod attributes;
 pub(crate) mod broker_config;
 pub(crate) mod broker_stats;
 pub(crate) mod call_consumer;
+mod child_records;
 pub(crate) mod cleaning;
 pub(crate) mod convert;
 pub(crate) mod group_info;

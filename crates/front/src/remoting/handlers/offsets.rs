@@ -69,7 +69,8 @@ pub(crate) fn update_consumer_offset(
 ) -> Result<impl Future<Output = HandlerResult> + Send + use<>, Refusal> {
     let header = UpdateConsumerOffsetHeader::decode(command)?;
     let (group, topic) = (&header.consumer_group, &header.topic);
-    let needs_no_creation = is_system_group(group) && check_group_name(group).is_ok();
+    let needs_no_creation =
+        is_system_group(group) && check_group_name(group).is_ok() || context.replica.is_device_group(group);
     if context.state.groups.get(group).is_none() && !needs_no_creation {
         return Err(Refusal::new(
             response::SUBSCRIPTION_GROUP_NOT_EXIST,
@@ -78,8 +79,10 @@ pub(crate) fn update_consumer_offset(
     }
     // Queue ids beyond the topic's current queue count are accepted: after a topic shrinks, a client keeps committing offsets for
     // the removed queues until it notices.
-    let queues_max = context.process.limits.group.queues_per_topic;
-    let queue_id = context.state.topics.existing_topic(topic)?.possible_queue(header.queue_id, queues_max)?;
+    let queues_max =
+        if context.replica.is_light_queue(topic) { 1 } else { context.process.limits.group.queues_per_topic };
+    let queue_id =
+        context.replica.topic_or_light_queue(topic)?.possible_queue(header.queue_id, queues_max)?;
     let committed = u64::try_from(header.commit_offset)
         .map_err(|_| Refusal::error(format!("commitOffset[{}] is below 0", header.commit_offset)))?;
     let commit_outcome = context.broker.commit_offset(group, topic, queue_id, committed)?;
@@ -106,7 +109,8 @@ pub(crate) fn update_consumer_offset(
 fn queue_bounds(context: &GroupContext, command: &Command) -> Result<(u64, u64), Refusal> {
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
     let queues = &context.broker.queues;
-    Ok(queues.existing_queue_id(&topic, queue_id).map_or((0, 0), |id| queues.offset_bounds(&topic, id)))
+    let bounds = |id| (queues.first_offset(&topic, id, false), queues.offset_bounds(&topic, id).1);
+    Ok(queues.existing_queue_id(&topic, queue_id).map_or((0, 0), bounds))
 }
 
 /// Handles request 30: returns the offset after a queue's last committed message.
@@ -127,7 +131,7 @@ pub(crate) async fn earliest_store_time(context: &Arc<GroupContext>, command: &C
     let first = move |context: &GroupContext| {
         let queues = &context.broker.queues;
         let id = queues.existing_queue_id(&topic, queue_id)?;
-        queues.store_time_at(&topic, id, queues.offset_bounds(&topic, id).0)
+        queues.store_time_at(&topic, id, queues.first_offset(&topic, id, true))
     };
     let timestamp = context.run_lookup(first).await?.unwrap_or(-1);
     Reply::with_fields(EarliestStoreTimeResponse { timestamp }.to_ext())

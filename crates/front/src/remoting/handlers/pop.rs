@@ -21,6 +21,7 @@ use crate::group::group_context::GroupContext;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, BULK_BYTES_MIN};
 use crate::network::channel::Channel;
 use crate::network::shares::{Account, Budget};
+use crate::remoting::handlers::child_records::ReadFrom;
 use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
 
 fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
@@ -41,7 +42,7 @@ async fn probe_of(
     header: PeekHeader,
 ) -> Result<Receive, Refusal> {
     let (state, group) = (&context.state, header.consumer_group);
-    if !state.groups.has(&group) || state.unused_groups.has(&group) {
+    if context.replica.popping_group(&group, &header.topic).is_err() || state.unused_groups.has(&group) {
         Box::pin(context.create_group(&group)).await?;
     }
     let filter = context
@@ -87,6 +88,7 @@ pub(crate) async fn pop(
     command: Command,
 ) -> HandlerResult {
     let header = PopHeader::decode(&command)?;
+    let child = context.replica.is_light_queue(&header.topic).then_some(ReadFrom::LightQueue(&header.topic));
     let receive = Receive {
         max_messages: message_count(header.max_msg_nums)?,
         invisible: duration_of("invisibleTime", header.invisible_time)?,
@@ -101,31 +103,53 @@ pub(crate) async fn pop(
             .member(&header.consumer_group, channel.id)
             .map(|(client, _)| client.id.to_string()),
         // A client that has merely lost its connection may still work on its messages, which must not overtake each other.
-        ends_with_client: !header.order,
+        ends_with_client: !header.order && child.is_none(),
         ..probe_of(&context, &channel, PeekHeader::decode(&command)?).await?
     };
-    let popped = match receive_within_share(&context, channel.account(), receive).await {
-        Ok(Some(popped)) => popped,
-        Ok(None) | Err(Error::NotServing(_)) => {
-            context.stats.count_missed_get();
-            return Err(Refusal::no_popped_message());
-        }
-        Err(Error::LimitReached(limit @ LimitReached::WaitingReceives(_))) => {
-            return Err(Refusal::new(response::POLLING_FULL, limit.to_string()).because(RefusalReason::Busy));
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let popped = pop_or_refuse(&context, &channel, receive).await?;
     let answer =
         Command::response_to(&command, response::SUCCESS).with_ext(response_for(&header, &popped).to_ext());
+    write_popped(&context, &channel, &answer, popped, child).await
+}
+
+pub(super) async fn pop_or_refuse(
+    context: &GroupContext,
+    channel: &Channel,
+    receive: Receive,
+) -> Result<Popped, Refusal> {
+    match receive_within_share(context, channel.account(), receive).await {
+        Ok(Some(popped)) => Ok(popped),
+        Ok(None) | Err(Error::NotServing(_)) => {
+            context.stats.count_missed_get();
+            Err(Refusal::no_popped_message())
+        }
+        Err(Error::LimitReached(limit @ LimitReached::WaitingReceives(_))) => {
+            Err(Refusal::new(response::POLLING_FULL, limit.to_string()).because(RefusalReason::Busy))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(super) async fn write_popped(
+    context: &GroupContext,
+    channel: &Arc<Channel>,
+    answer: &Command,
+    mut popped: Popped,
+    child: Option<ReadFrom<'_>>,
+) -> HandlerResult {
     let len = popped.batches.iter().map(PoppedBatch::bytes).sum();
     context.stats.count_get(popped.batches.iter().map(|batch| batch.messages.len() as u64).sum(), len as u64);
-    let records: Vec<_> = popped.batches.into_iter().flat_map(|batch| batch.records).collect();
+    let records: Vec<_> =
+        popped.batches.iter_mut().flat_map(|batch| std::mem::take(&mut batch.records)).collect();
     if len >= BULK_BYTES_MIN {
         channel.account().wait_for_turn().await;
     }
     channel.wait_to_write().await;
-    let appended =
-        channel.append_records(command.opaque, |out| encode_header(&answer, len, out), &records, len);
+    let offsets = popped.batches.iter().flat_map(|batch| &batch.messages).map(|(offset, _)| *offset);
+    let appended = match child.map(|child| child.rewrite(&records, offsets)) {
+        Some(body) => channel.append_rewritten(|out| encode_header(answer, body.len(), out), &body),
+        None => channel.append_records(answer.opaque, |out| encode_header(answer, len, out), &records, len),
+    };
     appended.map_err(|error| Refusal::error(format!("the answer cannot be sent: {error}")))?;
     channel.flush();
     Reply::empty()
@@ -174,7 +198,7 @@ fn existing_queue(
     queue_id: i32,
 ) -> Result<PopQueue, Refusal> {
     let queues_max = context.process.limits.group.queues_per_topic;
-    let popped = context.state.topics.existing_topic(popped_topic(&group, &topic))?;
+    let popped = context.replica.topic_or_light_queue(popped_topic(&group, &topic))?;
     let queue_id = popped.possible_queue(queue_id, queues_max)?;
     Ok(PopQueue { group, topic, queue_id })
 }
@@ -299,7 +323,7 @@ pub(crate) async fn notify(
 /// Handles request 200055.
 pub(crate) async fn polling_info(context: &GroupContext, command: &Command) -> HandlerResult {
     let PeekHeader { consumer_group, topic, queue_id, .. } = PeekHeader::decode(command)?;
-    context.state.topics.existing_topic(&topic)?;
+    context.replica.topic_or_light_queue(&topic)?;
     let waiting =
         context.broker.pop_service.waiting_count(&consumer_group, &topic, queue_id.try_into().ok()).await?;
     Reply::with_fields(PollingInfoResponse { waiting: waiting.try_into().unwrap_or(i32::MAX) }.to_ext())

@@ -16,6 +16,7 @@ use crate::group::group_context::GroupContext;
 use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
 use crate::network::shares::{Account, Budget, Claim};
+use crate::remoting::handlers::child_records::ReadFrom;
 use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
@@ -262,10 +263,18 @@ impl ReplyTarget {
             group_sys_flag: Some(result.group_sys_flag),
             ..PullResponse::default()
         };
+        let rewritten = result.light_queue.as_ref().map(|(queue, offsets)| {
+            ReadFrom::LightQueue(&queue.name).rewrite(&result.records, offsets.iter().copied())
+        });
+        let len = rewritten.as_ref().map_or(len, Vec::len);
         let header = |out: &mut BytesMut| {
             write_pull_response_header(out, serialization, opaque, code, Some(remark), &fields, len)
         };
-        if let Err(error) = channel.append_records(opaque, header, &result.records, len) {
+        let appended = match rewritten {
+            Some(records) => channel.append_rewritten(header, &records),
+            None => channel.append_records(opaque, header, &result.records, len),
+        };
+        if let Err(error) = appended {
             let refusal = Refusal::error(format!("the answer with the messages cannot be encoded: {error}"));
             channel.append(|out| refusal.write(out, serialization, opaque));
         }

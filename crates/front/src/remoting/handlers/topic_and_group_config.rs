@@ -140,7 +140,7 @@ pub(crate) async fn delete_named_topic(context: &GroupContext, topic: &str) -> H
         return Err(Refusal::invalid_parameter(format!("The topic[{topic}] is conflict with system topic.")));
     }
     let term = context.leader_term()?;
-    if context.state.topics.has(topic) {
+    if context.state.topics.has(topic) || context.replica.is_light_queue(topic) {
         remove_topic(context, term, topic).await?;
     }
     Reply::empty()
@@ -153,7 +153,14 @@ pub(crate) async fn remove_topic(context: &GroupContext, term: u64, topic: &str)
         // Consumer offsets committed before the deletion completes must not carry over to a new topic of the same name.
         let _commit_pause = context.broker.offsets.pause_proposals().await;
         context.broker.offsets.discard_topic(topic);
-        let outcome = Box::pin(context.broker.retries.delete_topic(term, topic)).await;
+        // The remains of a topic with such a name still have their queues.
+        let has_queues =
+            || context.broker.views.derived.queues().topics().into_iter().any(|own| *own == *topic);
+        let outcome = if context.replica.is_light_queue(topic) && !has_queues() {
+            context.broker.lite.delete_light_queue(term, topic).await
+        } else {
+            Box::pin(context.broker.retries.delete_topic(term, topic)).await
+        };
         context.broker.offsets.discard_topic(topic);
         outcome
     };
@@ -350,7 +357,10 @@ pub(crate) async fn delete_named_group(
     clean_offsets: bool,
 ) -> HandlerResult {
     let (term, state) = (context.leader_term()?, &context.state);
-    if state.groups.get(name).is_some() || clean_offsets && !state.offsets.of_group(name).is_empty() {
+    // A device's group consists of its offsets, which may all be pending.
+    let is_device = context.replica.is_device_group(name);
+    let clean_offsets = clean_offsets || is_device;
+    if is_device || state.groups.has(name) || clean_offsets && !state.offsets.of_group(name).is_empty() {
         tracing::info!(group = name, clean_offsets, "deleting a subscription group");
         // An offset commit that reached the log after the deletion would recreate the group. Acknowledged commits are in the log
         // already. Wait for those being written, and discard the rest, including any that arrive during the deletion.
