@@ -368,9 +368,13 @@ impl PullService {
                 pending.map(|reset| reset.offset)
             }
         }?;
-        let queue = replica.store().queue(&topic.name, *queue_id);
-        let (min, max) = queue.map_or((0, 0), |queue| (queue.min_offset(), queue.max_offset()));
-        Some(ScanResult::empty(PullStatus::OffsetReset, offset as i64, min as i64, max as i64))
+        let stored = WholeQueue::new(replica, &topic.name, *queue_id).unexpired();
+        Some(ScanResult::empty(
+            PullStatus::OffsetReset,
+            offset as i64,
+            stored.start as i64,
+            stored.end as i64,
+        ))
     }
 
     /// Searches for the messages of a pull. Returns `None` if they have to be read from the disk and `may_block` is false.

@@ -13,8 +13,8 @@ use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::RecordView;
 use raftmq_message::topic::reply_topic;
 use raftmq_remoting::body::{
-    AssignmentQuery, BatchAckRequest, HeartbeatData, LockBatchRequest, SubscriptionGroupConfig,
-    SubscriptionGroupList, TopicConfigList,
+    AssignmentQuery, BatchAckRequest, HeartbeatData, LiteSubscriptionRequest, LockBatchRequest,
+    SubscriptionGroupConfig, SubscriptionGroupList, TopicConfigList,
 };
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::SendHeader;
@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
-use crate::remoting::requests::{Handler, ProtectedResource, RequestSpec};
+use crate::remoting::requests::{Handler, ProtectedResource, RequestSpec, is_pop};
 use crate::reply::{Refusal, RefusalReason};
 
 /// The header fields in which requests name consumer groups. All that a request has are checked.
@@ -138,6 +138,17 @@ impl Authorization<'_> {
                 require(Need::group(&group, actions))?;
                 require(Need::topic(popped_topic(&group, &topic), actions))?;
             }
+            ProtectedResource::ParentTopic => {
+                require(Need::topic(&ext.get("parentTopic").unwrap_or_default(), actions))?
+            }
+            ProtectedResource::GroupAndParent => {
+                let group = ext.get("group").unwrap_or_default();
+                require(Need::group(&group, actions))?;
+                let settings = state.groups.get(&group);
+                if let Some(lite) = settings.as_ref().and_then(|own| own.lite()) {
+                    require(Need::topic(lite.parent, actions))?;
+                }
+            }
             ProtectedResource::NamedInBody => for_each_need_of_body(state, command, actions, require)?,
         }
         Ok(())
@@ -148,7 +159,7 @@ impl Authorization<'_> {
         let code = match spec.handler {
             // Consumers pause after this code, and producers try again after the other.
             Handler::Pull => response::FLOW_CONTROL,
-            _ if matches!(spec.code, request::POP_MESSAGE | request::PEEK_MESSAGE) => response::FLOW_CONTROL,
+            _ if is_pop(spec.code) || spec.code == request::PEEK_MESSAGE => response::FLOW_CONTROL,
             _ if spec.stores_messages() || spec.looks_up_messages() => response::SERVICE_NOT_AVAILABLE,
             _ => return Ok(()),
         };
@@ -254,6 +265,12 @@ fn for_each_need_of_body(
             for ack in parse::<BatchAckRequest>(command)?.acks {
                 require(Need::group(&ack.consumer_group, actions))?;
                 require(Need::topic(popped_topic(&ack.consumer_group, &ack.topic), actions))?;
+            }
+        }
+        request::LITE_SUBSCRIPTION_CTL => {
+            for entry in parse::<LiteSubscriptionRequest>(command)?.subscription_set {
+                require(Need::group(&entry.group, actions))?;
+                require(Need::topic(&entry.topic, actions))?;
             }
         }
         request::QUERY_ASSIGNMENT => {

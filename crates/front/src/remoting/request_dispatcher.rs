@@ -15,7 +15,7 @@ use crate::remoting::answers::{claim_body, write_answer};
 use crate::remoting::authorization::{Authorization, Rejection};
 use crate::remoting::handlers::send_batch::SendBatch;
 use crate::remoting::handlers::subscription_refresh;
-use crate::remoting::requests::{self, Handler, RequestSpec, ServedBy};
+use crate::remoting::requests::{self, Handler, RequestSpec, ServedBy, is_pop};
 use crate::remoting::send_dispatcher::SendDispatcher;
 use crate::reply::{HandlerResult, Refusal, may_be_refused};
 
@@ -253,7 +253,7 @@ impl RequestDispatcher {
             };
             let result = claim_body(&channel, result);
             // A pop writes its messages itself, as they are slices of the log.
-            let is_answered = request.code == request::POP_MESSAGE && result.is_ok();
+            let is_answered = is_pop(request.code) && result.is_ok();
             if let Err(refusal) = &result
                 && is_local
                 && (refusal.is_withheld(request.code) || (follows_the_leader && refusal.needs_leader))

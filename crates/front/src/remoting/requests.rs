@@ -17,9 +17,10 @@ use crate::{
     remoting::handlers::admin, remoting::handlers::assignment, remoting::handlers::broker_config,
     remoting::handlers::broker_stats, remoting::handlers::call_consumer, remoting::handlers::cleaning,
     remoting::handlers::group_info, remoting::handlers::heartbeat, remoting::handlers::kv_config,
-    remoting::handlers::locks, remoting::handlers::offset_admin, remoting::handlers::offsets,
-    remoting::handlers::plain_acl, remoting::handlers::pop, remoting::handlers::queries,
-    remoting::handlers::recall, remoting::handlers::replies, remoting::handlers::runtime_info,
+    remoting::handlers::lite, remoting::handlers::lite_admin, remoting::handlers::locks,
+    remoting::handlers::offset_admin, remoting::handlers::offsets, remoting::handlers::plain_acl,
+    remoting::handlers::pop, remoting::handlers::queries, remoting::handlers::recall,
+    remoting::handlers::replies, remoting::handlers::runtime_info,
     remoting::handlers::topic_and_group_config, remoting::handlers::transactions, remoting::handlers::users,
 };
 
@@ -46,6 +47,10 @@ pub(crate) enum ProtectedResource {
     GroupAndTopic,
     /// The consumer group in the header, and the topic that it pops. The header may name the retry topic for that.
     GroupAndPoppedTopic,
+    /// The topic in the header's `parentTopic`.
+    ParentTopic,
+    /// The consumer group in the header, and the topic to which it is bound.
+    GroupAndParent,
     /// The topic of the stored message that the header names.
     MessageTopic,
     GroupAndMessageTopic,
@@ -118,8 +123,13 @@ impl RequestSpec {
     /// Returns true if the request can safely run twice, even after newer requests of the same client.
     pub(crate) fn is_idempotent(&self) -> bool {
         /// Requests that could undo the effect of a newer request if they ran again.
-        const OVERWRITING_CODES: [i32; 4] =
-            [UNLOCK_BATCH_MQ, UPDATE_CONSUMER_OFFSET, INVOKE_BROKER_TO_RESET_OFFSET, CLONE_GROUP_OFFSET];
+        const OVERWRITING_CODES: [i32; 5] = [
+            UNLOCK_BATCH_MQ,
+            UPDATE_CONSUMER_OFFSET,
+            INVOKE_BROKER_TO_RESET_OFFSET,
+            CLONE_GROUP_OFFSET,
+            LITE_SUBSCRIPTION_CTL,
+        ];
         let changes_users = self.permission.0 == Users && self.is_change();
         !self.stores_messages() && !changes_users && !OVERWRITING_CODES.contains(&self.code)
     }
@@ -136,7 +146,7 @@ impl RequestSpec {
 
     /// Returns true if the request may wait for messages, so that its answer takes long on purpose.
     pub(crate) fn is_long_poll(&self) -> bool {
-        matches!(self.handler, Handler::Pull) || matches!(self.code, POP_MESSAGE | NOTIFICATION)
+        matches!(self.handler, Handler::Pull) || is_pop(self.code) || self.code == NOTIFICATION
     }
 
     /// Returns true if the request is forwarded when this member ceases to lead before it has answered.
@@ -172,6 +182,11 @@ pub(crate) fn is_send(code: i32) -> bool {
     find_spec(code).is_ok_and(|spec| matches!(spec.handler, Handler::Send))
 }
 
+/// Returns true if requests with this code lease messages.
+pub(crate) fn is_pop(code: i32) -> bool {
+    matches!(code, POP_MESSAGE | POP_LITE_MESSAGE)
+}
+
 macro_rules! immediate {
     ($handler:path, context) => {
         Handler::Immediate(|context, _, _| $handler(context))
@@ -193,6 +208,15 @@ macro_rules! ordered {
     };
     ($handler:path, channel) => {
         Handler::Ordered(|context, channel, command| Box::pin($handler(context, channel, command)))
+    };
+}
+
+macro_rules! report {
+    ($handler:path) => {
+        Handler::Ordered(|context, _, command| {
+            let command = command.with_own_memory();
+            Box::pin(context.run_report(move |context| $handler(context, &command)))
+        })
     };
 }
 
@@ -264,6 +288,21 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         (Cluster, &[Get]),
         immediate!(assignment::request_modes, context),
     ),
+    // Lite topics.
+    RequestSpec::new(POP_LITE_MESSAGE, Leader, (GroupAndTopic, &[Sub]), background!(lite::pop, channel)),
+    RequestSpec::new(LITE_SUBSCRIPTION_CTL, Leader, (NamedInBody, &[Sub]), ordered!(lite::subscribe))
+        .with_body_max(HEARTBEAT_BYTES_MAX),
+    RequestSpec::new(GET_BROKER_LITE_INFO, Any, (Cluster, &[Get]), report!(lite_admin::broker_info)),
+    RequestSpec::new(GET_PARENT_TOPIC_INFO, Leader, (Topic, &[Get]), report!(lite_admin::parent_info)),
+    RequestSpec::new(GET_LITE_TOPIC_INFO, Leader, (ParentTopic, &[Get]), report!(lite_admin::topic_info)),
+    RequestSpec::new(
+        GET_LITE_CLIENT_INFO,
+        Leader,
+        (GroupAndParent, &[Get]),
+        report!(lite_admin::client_info),
+    ),
+    RequestSpec::new(GET_LITE_GROUP_INFO, Leader, (GroupAndParent, &[Get]), report!(lite_admin::group_info)),
+    RequestSpec::new(TRIGGER_LITE_DISPATCH, Leader, (GroupAndParent, &[Sub]), report!(lite_admin::dispatch)),
     // Consuming messages.
     RequestSpec::new(PULL_MESSAGE, Reader, (GroupAndTopic, &[Sub]), Handler::Pull),
     RequestSpec::new(LITE_PULL_MESSAGE, Reader, (GroupAndTopic, &[Sub]), Handler::Pull),
@@ -584,15 +623,7 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::unsupported(GET_COLD_DATA_FLOW_CTR_INFO, NO_COLD_READ_LIMIT),
     RequestSpec::unsupported(SET_COMMITLOG_READ_MODE, "the operating system controls read-ahead of the log"),
     RequestSpec::unsupported(POP_ROLLBACK, "there is only one store for popped messages"),
-    RequestSpec::unsupported(POP_LITE_MESSAGE, NO_LITE_TOPICS),
-    RequestSpec::unsupported(LITE_SUBSCRIPTION_CTL, NO_LITE_TOPICS),
-    RequestSpec::unsupported(ACK_LITE_MESSAGE, NO_LITE_TOPICS),
-    RequestSpec::unsupported(GET_BROKER_LITE_INFO, NO_LITE_TOPICS),
-    RequestSpec::unsupported(GET_PARENT_TOPIC_INFO, NO_LITE_TOPICS),
-    RequestSpec::unsupported(GET_LITE_TOPIC_INFO, NO_LITE_TOPICS),
-    RequestSpec::unsupported(GET_LITE_CLIENT_INFO, NO_LITE_TOPICS),
-    RequestSpec::unsupported(GET_LITE_GROUP_INFO, NO_LITE_TOPICS),
-    RequestSpec::unsupported(TRIGGER_LITE_DISPATCH, NO_LITE_TOPICS),
+    RequestSpec::unsupported(ACK_LITE_MESSAGE, "requests 200051 and 200053 take the field liteTopic instead"),
 ];
 
 const REPLY_HANDLER: Handler = Handler::Background(|context, channel, command| {
@@ -602,7 +633,6 @@ const REPLY_HANDLER: Handler = Handler::Background(|context, channel, command| {
 
 /// The reason given when a request about RocketMQ's cold data flow control is refused.
 const NO_COLD_READ_LIMIT: &str = "reads of old messages cannot be limited for a consumer group";
-const NO_LITE_TOPICS: &str = "lite topics are not supported";
 
 #[cfg(test)]
 mod tests {
@@ -614,7 +644,8 @@ mod tests {
 
     fn describe(resource: ProtectedResource) -> &'static str {
         match resource {
-            Topic | SentTopic => "the topic",
+            Topic | SentTopic | ParentTopic => "the topic",
+            GroupAndParent => "the group and its parent topic",
             Group => "the group",
             GroupAndTopic | GroupAndPoppedTopic => "the group and the topic",
             MessageTopic => "the message's topic",

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use raftmq_remoting::codes::{request, response};
+use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::encode_command;
 use raftmq_remoting::frame::RawFrame;
 use raftmq_remoting::{Command, Ext, frame};
@@ -26,6 +26,7 @@ use crate::network::pieces::ANSWER_IN_PIECES;
 use crate::remoting::forwarding::queue::ForwardQueue;
 use crate::remoting::forwarding::request::{OpenRequestGuard, Request};
 use crate::remoting::leader_replies::LeaderReplies;
+use crate::remoting::requests::is_pop;
 use crate::reply::{Refusal, may_be_refused};
 
 /// A client's stream to a member that leads or has led the group.
@@ -149,7 +150,7 @@ impl InFlightRequests {
         let mut lost: Vec<_> = std::mem::take(&mut self.unanswered).into_values().collect();
         lost.sort_unstable_by_key(|request| request.number);
         // A pop's second wait could outlast the client's timeout, and lease messages to nobody.
-        lost.extract_if(.., |request| request.is_idempotent && request.reply_to.code != request::POP_MESSAGE)
+        lost.extract_if(.., |request| request.is_idempotent && !is_pop(request.reply_to.code))
             .for_each(|request| queue.requeue(request.for_next_leader()));
         lost
     }
@@ -227,7 +228,7 @@ fn refuse_pulls(queue: &ForwardQueue, in_flight: &Mutex<InFlightRequests>) {
 fn refuse_lost(queue: &ForwardQueue, lost: Vec<Request>) {
     for request in lost {
         let refusal = match request.reply_to.code {
-            request::POP_MESSAGE => Refusal::no_popped_message(),
+            code if is_pop(code) => Refusal::no_popped_message(),
             _ => Refusal::leader_gone(),
         };
         queue.refuse(&request.reply_to, &refusal);

@@ -13,6 +13,7 @@
 //! | `convert` | conversion between protocol bodies and broker types |
 //! | `group_info` | members, subscriptions and lag of consumer groups |
 //! | `heartbeat`, `subscription_refresh` | registrations and subscriptions of clients |
+//! | `lite`, `lite_admin` | pops of lite topics and subscriptions; mqadmin's commands about them |
 //! | `locks` | queue locks |
 //! | `offsets`, `offset_admin` | queue and consumer offsets, and their reset by operators |
 //! | `pop` | pops and their acknowledgements |
@@ -36,6 +37,8 @@ pub(crate) mod convert;
 pub(crate) mod group_info;
 pub(crate) mod heartbeat;
 pub(crate) mod kv_config;
+pub(crate) mod lite;
+pub(crate) mod lite_admin;
 pub(crate) mod locks;
 pub(crate) mod offset_admin;
 pub(crate) mod offsets;

@@ -11,8 +11,8 @@ use raftmq_remoting::body::{BatchAck, BatchAckRequest};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::encode_header;
 use raftmq_remoting::header::{
-    AckHeader, NotificationResponse, ORDERLY_REVIVE_QUEUE, PeekHeader, PollingInfoResponse, PopHeader,
-    PopResponse,
+    AckHeader, LITE_TOPIC_FIELD, NotificationResponse, ORDERLY_REVIVE_QUEUE, PeekHeader, PollingInfoResponse,
+    PopHeader, PopResponse,
 };
 use raftmq_remoting::{Command, fastjson};
 use raftmq_store::LogSlice;
@@ -24,13 +24,13 @@ use crate::network::shares::{Account, Budget};
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
 
-fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
+pub(super) fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
     u64::try_from(ms)
         .map(Duration::from_millis)
         .map_err(|_| Refusal::invalid_parameter(format!("{field} is {ms}, below 0")))
 }
 
-fn message_count(max_msg_nums: i32) -> Result<usize, Refusal> {
+pub(super) fn message_count(max_msg_nums: i32) -> Result<usize, Refusal> {
     let count = usize::try_from(max_msg_nums).ok().filter(|count| *count > 0);
     count.ok_or_else(|| Refusal::invalid_parameter(format!("maxMsgNums is {max_msg_nums}, must be above 0")))
 }
@@ -203,11 +203,20 @@ fn existing_queue(
     Ok(PopQueue { group, topic, queue_id })
 }
 
-fn receipt_of(context: &GroupContext, header: AckHeader) -> Result<(PopQueue, Receipt), Refusal> {
+fn receipt_of(
+    context: &GroupContext,
+    command: &Command,
+    header: AckHeader,
+) -> Result<(PopQueue, Receipt), Refusal> {
     let popped_ms = header
         .pop_time()
         .ok_or_else(|| Refusal::invalid_parameter("extraInfo is not the receipt of a popped message"))?;
-    let queue = existing_queue(context, header.consumer_group, header.topic, header.queue_id)?;
+    let mut queue = existing_queue(context, header.consumer_group, header.topic, header.queue_id)?;
+    let is_bound = || context.state.groups.get(&queue.group).is_some_and(|group| group.lite().is_some());
+    if let Some(name) = command.ext.get(LITE_TOPIC_FIELD).filter(|name| !name.is_empty() && is_bound()) {
+        let child = context.replica.store().children().find(&queue.topic, &name);
+        queue.queue_id = child.ok_or_else(not_in_flight)?.queue_id;
+    }
     let receipt = Receipt { offset: header.offset.try_into().map_err(|_| not_in_flight())?, popped_ms };
     Ok((context.broker.pop_service.accept_receipt(queue, receipt), receipt))
 }
@@ -221,7 +230,7 @@ fn not_in_flight() -> Refusal {
 
 /// Handles request 200051.
 pub(crate) async fn acknowledge(context: Arc<GroupContext>, command: Command) -> HandlerResult {
-    let (queue, receipt) = receipt_of(&context, AckHeader::decode(&command)?)?;
+    let (queue, receipt) = receipt_of(&context, &command, AckHeader::decode(&command)?)?;
     if context.broker.pop_service.acknowledge(&queue, &[receipt]).await? {
         Reply::empty()
     } else {
@@ -271,7 +280,7 @@ pub(crate) async fn change_invisible_time(context: Arc<GroupContext>, command: C
         header.invisible_time.ok_or_else(|| Refusal::invalid_parameter("invisibleTime is missing"))?;
     let (invisible, is_attempt) = (duration_of("invisibleTime", invisible)?, !header.suspend);
     let revive_queue_id = header.revive_queue_id().unwrap_or(0);
-    let (queue, receipt) = receipt_of(&context, header)?;
+    let (queue, receipt) = receipt_of(&context, &command, header)?;
     let visible_ms =
         context.broker.pop_service.change_invisible_time(queue, receipt, invisible, is_attempt).await?;
     let invisible_time = visible_ms.ok_or_else(not_in_flight)?.saturating_sub(receipt.popped_ms);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `client` | heartbeats, subscriptions, connections, consumer ids |
 //! | `queue` | message queues, locks, statistics keyed by queue |
+//! | `lite` | subscriptions to lite topics |
 //! | `pop` | request modes, assignments, batches of acknowledgements |
 //! | `route` | routes, cluster, topic lists |
 //! | `running` | a consumer's report about its work |
@@ -22,6 +23,7 @@ use serde::de::{Error, Unexpected, Visitor};
 mod access;
 mod client;
 mod config;
+mod lite;
 mod pop;
 mod queue;
 mod route;
@@ -31,6 +33,7 @@ mod stats;
 pub use access::*;
 pub use client::*;
 pub use config::*;
+pub use lite::*;
 pub use pop::*;
 pub use queue::*;
 pub use route::*;

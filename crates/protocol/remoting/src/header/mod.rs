@@ -10,6 +10,7 @@
 //! | `broker` | 100, 102, 103, 104, 315, 904 |
 //! | `transaction` | 37, 39 |
 //! | `reply` | 326 |
+//! | `lite` | 200070, 200076 to 200079 |
 //! | `pop` | 200050 to 200055 |
 //! | `recall` | 370 |
 //!
@@ -18,6 +19,7 @@
 
 mod broker;
 mod group;
+mod lite;
 mod offset;
 mod pop;
 mod pull;
@@ -29,6 +31,7 @@ mod transaction;
 
 pub use broker::*;
 pub use group::*;
+pub use lite::*;
 pub use offset::*;
 pub use pop::*;
 pub use pull::*;
