@@ -17,6 +17,9 @@ pub(super) enum Kind {
     /// A topic that the request may change or delete. A's other requests do not need it.
     ScratchTopic,
     ScratchGroup,
+    /// The topic and the group of a request about lite topics.
+    Parent,
+    LiteGroup,
     ClientId,
     PhysicalOffset,
     /// An offset message id, or a unique key.

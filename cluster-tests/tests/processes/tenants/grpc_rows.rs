@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use raftmq_grpc::pb::LiteSubscriptionAction::{CompleteRemove, PartialAdd};
 use raftmq_grpc::{Method, ProtoMessage, ReceiptHandle, duration_of, pb};
 use raftmq_message::properties;
 
+use super::children::B_LITE_TOPIC;
 use super::choices::{Chooser, Kind, Row};
 use super::client::Attempt;
 use super::scene::{B_CLIENT, BROKER};
@@ -125,8 +127,11 @@ fn request_of(method: Method, c: &mut Chooser) -> Vec<u8> {
         }
         Method::GetOffset => encoded!(GetOffsetRequest { group: group(c), message_queue: queue(c) }),
         Method::QueryOffset => encoded!(QueryOffsetRequest { message_queue: queue(c) }),
-        Method::SyncLiteSubscription => {
-            encoded!(SyncLiteSubscriptionRequest { topic: topic(c), group: group(c) })
-        }
+        Method::SyncLiteSubscription => encoded!(SyncLiteSubscriptionRequest {
+            action: c.one_of(&[PartialAdd, CompleteRemove]).into(),
+            topic: Some(pb::Resource::named(c.value(Kind::Parent))),
+            group: Some(pb::Resource::named(c.value(Kind::LiteGroup))),
+            lite_topic_set: vec![B_LITE_TOPIC.into()],
+        }),
     }
 }

@@ -4,7 +4,7 @@
 //! | module | content |
 //! |---|---|
 //! | `client` | one user's requests in all three protocols |
-//! | `scene` | the data of both tenants, and B's state |
+//! | `scene`, `children` | the data of both tenants, and B's state |
 //! | `choices` | the values that A tries in each field |
 //! | `remoting_rows`, `grpc_rows`, `http_rows` | A's requests, from the table of each protocol |
 //! | `rates` | tests of the rate limits |
@@ -12,6 +12,7 @@
 //!
 //! `TENANTS_SEED=N` selects another order of the requests, and other combinations of values.
 
+mod children;
 mod choices;
 mod client;
 mod grpc_rows;
@@ -24,6 +25,7 @@ mod scene;
 use raftmq_checks::rng::Rng;
 
 use crate::share_machine;
+use children::{B_FURTHER_TOPICS, B_LIGHT_QUEUE, B_LITE_GROUP};
 use choices::{Chooser, Row};
 use client::{Attempt, pull};
 use scene::{A_CLIENT, A_GROUP, B_POP_GROUP, B_PULL_GROUP, B_TOPIC, Scene, has_marker};
@@ -43,7 +45,7 @@ fn check_isolation(allow: &[&str], deny: &[&str]) {
     let _shared = share_machine();
     let seed = std::env::var("TENANTS_SEED").map_or(1, |seed| seed.parse().unwrap());
     let scene = Scene::start();
-    let groups = [B_PULL_GROUP, B_POP_GROUP].map(|group| format!("Group:{group}=All"));
+    let groups = [B_PULL_GROUP, B_POP_GROUP, B_LITE_GROUP].map(|group| format!("Group:{group}=All"));
     let deny = [deny, &groups.each_ref().map(String::as_str)].concat();
     let tenant = scene.add_user("a", allow, &deny, 0);
     let rows = all_rows(&scene, seed);
@@ -77,8 +79,12 @@ fn check_isolation(allow: &[&str], deny: &[&str]) {
     assert!(failures.is_empty(), "with TENANTS_SEED={seed}:\n{}", failures.join("\n"));
 
     // The same requests do find the marker for a user who may read it.
-    assert!(has_marker(&scene.root.run(&Attempt::Broker(pull(A_GROUP, B_TOPIC, 0))).bytes));
-    for name in ["VIEW_MESSAGE_BY_ID", "QUERY_MESSAGE", "gRPC PullMessage", "HTTP SearchMessages"] {
+    for topic in [B_TOPIC, B_LIGHT_QUEUE] {
+        assert!(has_marker(&scene.root.run(&Attempt::Broker(pull(A_GROUP, topic, 0))).bytes));
+    }
+    for name in
+        ["VIEW_MESSAGE_BY_ID", "QUERY_MESSAGE", "POP_LITE_MESSAGE", "gRPC PullMessage", "HTTP SearchMessages"]
+    {
         let row = rows.iter().find(|row| row.name == name).unwrap();
         assert!(row.attempts.iter().any(|attempt| has_marker(&scene.root.run(attempt).bytes)), "{name}");
     }
@@ -91,7 +97,8 @@ fn tenant_with_rights_to_its_prefixes_reaches_nothing_of_another() {
 
 #[test]
 fn tenant_with_rights_to_all_that_is_not_denied_reaches_nothing_of_another() {
-    let topics = [B_TOPIC.to_owned(), format!("%DLQ%{B_PULL_GROUP}")];
-    let deny = topics.map(|topic| format!("Topic:{topic}=Pub,Sub,Create,Update,Delete"));
-    check_isolation(&["Topic:*=All", "Group:*=All"], &deny.each_ref().map(String::as_str));
+    let dead_letters = format!("%DLQ%{B_PULL_GROUP}");
+    let topics = [B_TOPIC, dead_letters.as_str()].into_iter().chain(B_FURTHER_TOPICS);
+    let deny: Vec<_> = topics.map(|topic| format!("Topic:{topic}=Pub,Sub,Create,Update,Delete")).collect();
+    check_isolation(&["Topic:*=All", "Group:*=All"], &Vec::from_iter(deny.iter().map(String::as_str)));
 }

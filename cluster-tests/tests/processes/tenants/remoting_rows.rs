@@ -53,6 +53,9 @@ fn vary(name: &str, value: &Value, chooser: &mut Chooser) -> Value {
     json!(match (name, text) {
         ("groupName", "Scratch") => chooser.value(Kind::ScratchGroup),
         ("topic" | "topicName", "Scratch") => chooser.value(Kind::ScratchTopic),
+        (_, "Sessions") => chooser.value(Kind::Parent),
+        (_, "Chat") => chooser.value(Kind::LiteGroup),
+        ("action", "PARTIAL_ADD") => chooser.one_of(&["COMPLETE_REMOVE", "PARTIAL_ADD"]).into(),
         (_, "Billing" | "Copy" | "Online" | "Popping") | ("group" | "consumerGroup", _) => {
             chooser.value(Kind::Group)
         }

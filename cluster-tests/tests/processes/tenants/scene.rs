@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftmq_message::RecordParts;
+use raftmq_message::child::lite_queue_name;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::patch_positions;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
@@ -11,6 +12,7 @@ use raftmq_remoting::header::RecallHandle;
 use raftmq_remoting::{Command, Ext};
 use serde_json::{Value, json};
 
+use super::children::{self, A_LITE_GROUP, B_FURTHER_TOPICS, B_LIGHT_QUEUE, B_LITE_GROUP, B_PARENT};
 use super::choices::{Kind, Values};
 use super::client::{Attempt, Client, PRODUCER_GROUP, command, property_list, pull, send, send_back};
 use crate::folder::wait_until;
@@ -28,7 +30,7 @@ pub(super) const B_KEY: &str = "b-key";
 pub(super) const B_CLIENT: &str = "b-client";
 const SECRET: &str = "the-secret-of-all-users";
 /// The body of B's messages. It repeats, so that its Base64 has the same part at any alignment.
-const MARKER: &str = "secret!secret!secret!secret!secret!";
+pub(super) const MARKER: &str = "secret!secret!secret!secret!secret!";
 const MARKER_IN_BASE64: &str = "c2VjcmV0IXNlY3Jl";
 const HOUR_MS: i64 = 3_600_000;
 /// These topics hold the waiting messages of all tenants.
@@ -145,6 +147,7 @@ impl Scene {
         root.call_ok(command(request::UPDATE_CONSUMER_OFFSET, &commit));
         let pop_time = self.pop_one(HOUR_MS);
         self.pop_one(100);
+        children::store(root);
         self.renew_consumer_of_b();
 
         let mut offsets = [own, forged, half, timer, delayed].map(|id| id.physical_offset).to_vec();
@@ -213,9 +216,10 @@ impl Scene {
         offset().unwrap()
     }
 
-    /// Keeps the registration and the queue lock of B's consumer from expiring.
+    /// Keeps the registration, the queue lock and the subscriptions of B's consumer from expiring.
     fn renew_consumer_of_b(&self) {
         self.root.join(B_PULL_GROUP, B_CLIENT);
+        children::renew_subscriptions(&self.root);
         let queue = json!({"brokerName": BROKER, "topic": B_TOPIC, "queueId": 0});
         let body = json!({"consumerGroup": B_PULL_GROUP, "clientId": B_CLIENT, "mqSet": [queue]});
         self.root.call_ok(Command::request(request::LOCK_BATCH_MQ, Ext::new()).with_body(body.to_string()));
@@ -253,7 +257,8 @@ impl Scene {
             }
             (path, value)
         };
-        let state = topics.chain(others).map(read).collect();
+        let of_children = ("children".to_owned(), children::state(&self.root));
+        let state = topics.chain(others).map(read).chain([of_children]).collect();
         self.renew_consumer_of_b();
         state
     }
@@ -272,6 +277,7 @@ impl Scene {
         let is_other = |topic: &String| {
             !topics_of_b().contains(topic)
                 && !holds_popped_retries(topic)
+                && !B_FURTHER_TOPICS.contains(&&**topic)
                 && !MIXED_TOPICS.contains(&&**topic)
         };
         let has_copy = |topic: &String| {
@@ -290,8 +296,19 @@ impl Scene {
 
 /// Returns the values that A can derive from B's names.
 fn names() -> Values {
-    let lookalikes = [format!("%RETRY%{A_GROUP}_{B_TOPIC}"), format!(" {B_TOPIC}"), String::new()];
-    let topics = [&topics_of_b()[..], &MIXED_TOPICS.map(String::from), &lookalikes].concat();
+    let lookalikes = [
+        format!("%RETRY%{A_GROUP}_{B_TOPIC}"),
+        format!(" {B_TOPIC}"),
+        lite_queue_name(B_PARENT, children::B_LITE_TOPIC),
+        String::new(),
+    ];
+    let topics = [
+        &topics_of_b()[..],
+        &MIXED_TOPICS.map(String::from),
+        &B_FURTHER_TOPICS.map(String::from),
+        &lookalikes,
+    ]
+    .concat();
     // The third group's retry topic has the same name as the topic of B's popped retries.
     let groups = [B_PULL_GROUP.into(), B_POP_GROUP.into(), format!("{B_POP_GROUP}_{B_TOPIC}"), String::new()];
     let own_and = |own: &str, others: &[String]| [&[own.to_owned()], others].concat();
@@ -299,7 +316,8 @@ fn names() -> Values {
         "REAL_TOPIC={B_TOPIC} REAL_QID=0 RETRY_TOPIC={B_TOPIC} ORIGIN_GROUP={B_POP_GROUP} TIMER_OUT_MS=1"
     );
     let half = format!("UNIQ_KEY=b-half TRAN_MSG=true PGROUP={PRODUCER_GROUP}");
-    let properties = ["UNIQ_KEY=b-plain", "DELAY=18", "UNIQ_KEY=b-timer TIMER_DELAY_MS=1", &half];
+    let dispatch = format!("INNER_MULTI_DISPATCH={B_LIGHT_QUEUE}");
+    let properties = ["UNIQ_KEY=b-plain", "DELAY=18", "UNIQ_KEY=b-timer TIMER_DELAY_MS=1", &half, &dispatch];
     let recall = |topic: &str| {
         let unique_key = "b-timer".to_owned();
         RecallHandle { topic: topic.into(), broker_name: BROKER.into(), position: 0, unique_key }.encode()
@@ -309,6 +327,8 @@ fn names() -> Values {
         (Kind::ScratchTopic, own_and("a-scratch", &topics)),
         (Kind::Group, own_and(A_GROUP, &groups)),
         (Kind::ScratchGroup, own_and("shop-scratch", &groups)),
+        (Kind::Parent, vec![A_TOPIC.into(), B_PARENT.into()]),
+        (Kind::LiteGroup, vec![A_LITE_GROUP.into(), B_LITE_GROUP.into()]),
         (Kind::ClientId, vec![A_CLIENT.into(), B_CLIENT.into()]),
         (Kind::Properties, own_and("", &properties.map(|own| property_list(&format!("{own} {forged}"))))),
         (Kind::RecallHandle, vec![recall(A_TOPIC), recall(B_TOPIC)]),

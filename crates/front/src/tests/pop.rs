@@ -7,6 +7,7 @@ use super::test_cluster::TestCluster;
 use super::*;
 
 mod carrying;
+mod children;
 mod full_disk;
 mod priorities;
 mod retries;
@@ -339,14 +340,12 @@ async fn topic_with_a_type_takes_only_such_messages() {
         Command::request(request::UPDATE_AND_CREATE_TOPIC, fields.into_iter().chain(more).collect())
     };
     let sends = [("NORMAL", ""), ("FIFO", "__SHARDINGKEY=k;"), ("DELAY", "DELAY=1;")];
-    for kind in ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"] {
+    for kind in ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE", "MIXED"] {
         client.call_ok(put_topic(&format!("+message.type={kind}"))).await;
         for (sent, properties) in sends {
             let is_stored = client.call_for_code(send_with(properties, "x")).await == response::SUCCESS;
             assert_eq!(is_stored, kind == sent || kind == "MIXED", "{sent} to {kind}");
         }
     }
-    let remark = client.call(put_topic("+message.type=LITE")).await.remark.unwrap();
-    assert!(remark.to_lowercase().contains("lite"), "{remark}");
     f.stop().await;
 }

@@ -1,0 +1,61 @@
+//! The part of the scene with B's lite topic, light queue and topic with priorities.
+
+use raftmq_remoting::codes::request;
+use raftmq_remoting::{Command, Ext};
+use serde_json::{Value, json};
+
+use super::client::{Client, command, send};
+use super::scene::{A_CLIENT, B_CLIENT, B_KEY, MARKER};
+
+pub(super) const B_PARENT: &str = "b-sessions";
+const B_PRIORITY_TOPIC: &str = "b-urgent";
+pub(super) const B_LIGHT_QUEUE: &str = "%LMQ%b-inbox";
+pub(super) const B_FURTHER_TOPICS: [&str; 3] = [B_PARENT, B_PRIORITY_TOPIC, B_LIGHT_QUEUE];
+pub(super) const B_LITE_TOPIC: &str = "child";
+pub(super) const B_LITE_GROUP: &str = "shop-lite";
+/// This group of A is bound to B's parent, and has a subscription as if A had once had the right to it.
+pub(super) const A_LITE_GROUP: &str = "shop-bound";
+
+pub(super) fn store(root: &Client) {
+    for (topic, kind, properties) in [
+        (B_PARENT, "LITE", format!("__LITE_TOPIC={B_LITE_TOPIC}")),
+        (B_PRIORITY_TOPIC, "PRIORITY", format!("_SYS_MSG_PRIORITY_=0 INNER_MULTI_DISPATCH={B_LIGHT_QUEUE}")),
+    ] {
+        let fields = format!(
+            "topic={topic} defaultTopic=TBW102 readQueueNums=2 writeQueueNums=2 perm=6 order=false \
+             topicFilterType=SINGLE_TAG attributes=+message.type={kind}"
+        );
+        root.call_ok(command(request::UPDATE_AND_CREATE_TOPIC, &fields));
+        root.store(send(topic, &format!("KEYS={B_KEY} {properties}"), MARKER));
+    }
+    for group in [A_LITE_GROUP, B_LITE_GROUP] {
+        let body = json!({"groupName": group, "attributes": {"+lite.bind.topic": B_PARENT}});
+        root.call_ok(with_body(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, &body));
+    }
+}
+
+pub(super) fn renew_subscriptions(root: &Client) {
+    let entries = [(A_LITE_GROUP, A_CLIENT), (B_LITE_GROUP, B_CLIENT)].map(|(group, client)| {
+        json!({
+            "action": "PARTIAL_ADD", "clientId": client, "group": group, "topic": B_PARENT,
+            "liteTopicSet": [B_LITE_TOPIC],
+        })
+    });
+    root.call_ok(with_body(request::LITE_SUBSCRIPTION_CTL, &json!({"subscriptionSet": entries})));
+}
+
+/// Returns the ends of the queues, the subscribers of the lite topic, and B's progress in it.
+pub(super) fn state(root: &Client) -> Value {
+    let ends = B_FURTHER_TOPICS.map(|topic| {
+        let answer = root.call_ok(command(request::GET_MAX_OFFSET, &format!("topic={topic} queueId=0")));
+        answer.ext.get_i64("offset").unwrap()
+    });
+    let fields = format!("parentTopic={B_PARENT} liteTopic={B_LITE_TOPIC} group={B_LITE_GROUP}");
+    let reports = [request::GET_LITE_TOPIC_INFO, request::GET_LITE_GROUP_INFO]
+        .map(|code| String::from_utf8_lossy(&root.call_ok(command(code, &fields)).body).into_owned());
+    json!([ends, reports])
+}
+
+fn with_body(code: i32, body: &Value) -> Command {
+    Command::request(code, Ext::new()).with_body(body.to_string())
+}
