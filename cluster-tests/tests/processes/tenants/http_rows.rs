@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::children::B_LIGHT_QUEUE;
 use super::choices::{Chooser, Kind, Row};
 use super::client::Attempt;
 use super::scene::{B_POP_GROUP, B_TOPIC, BROKER, percent_encoded};
@@ -74,11 +75,14 @@ impl Operation<'_> {
             ("from" | "to", _) => vec![json!("first")],
             ("positions", _) => vec![json!([format!("{BROKER}/0/0")])],
             ("properties", _) => {
-                vec![json!([
-                    "DELAY=18",
-                    format!("REAL_TOPIC={B_TOPIC}"),
-                    format!("ORIGIN_GROUP={B_POP_GROUP}")
-                ])]
+                vec![
+                    json!([
+                        "DELAY=18",
+                        format!("REAL_TOPIC={B_TOPIC}"),
+                        format!("ORIGIN_GROUP={B_POP_GROUP}")
+                    ]),
+                    json!([format!("INNER_MULTI_DISPATCH={B_LIGHT_QUEUE}")]),
+                ]
             }
             (_, Some("integer")) => vec![json!(0), json!(1)],
             (_, Some("boolean")) => vec![json!(false), json!(true)],
