@@ -8,7 +8,6 @@ use raftmq_store::StoreError;
 use crate::clients::{ClientRegistry, Connection};
 use crate::offsets::PendingOffsets;
 use crate::owed::{self, Backlog, LiteLag};
-use crate::perm;
 use crate::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::retry_queues::{Pair, is_retry_queue_of};
@@ -82,13 +81,6 @@ impl<C: Connection> ConsumeProgress<C> {
         let group = self.replica.state().groups.get(group);
         let lite = group.as_ref().and_then(|group| group.lite()).filter(|lite| lite.parent == topic);
         lite.map(|lite| LiteLag::of(&self.replica, lite)).transpose()
-    }
-
-    /// Returns a topic, or one with a single queue that stands for the light queue of this name.
-    pub fn topic_or_light_queue(&self, name: &str) -> Option<Arc<Topic>> {
-        let light = || self.replica.store().children().get(name, 0);
-        let topic = self.replica.state().topics.get(name);
-        topic.or_else(|| light().map(|_| Arc::new(Topic::new(name, 1, perm::READ))))
     }
 
     /// Returns the topics that the connected members of a group subscribe to, including its retry topics. If no member is

@@ -64,7 +64,9 @@ impl<'a> WholeQueue<'a> {
     /// Returns the record at a queue offset; `None` if it has expired or does not exist.
     pub(crate) fn unexpired_message(&self, offset: u64) -> Result<Option<LogSlice>, StoreError> {
         if let Some(child) = self.child() {
-            let Some(unit) = child.units(offset..offset + 1, true)?.pop() else { return Ok(None) };
+            let Some(unit) = child.units(offset..offset.saturating_add(1), true)?.pop() else {
+                return Ok(None);
+            };
             let slice = self.store.indexed_record(unit.physical_offset)?;
             let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
             let is_kept = record.map_or(Ok(false), |record| self.store.is_in_queue(&record))?;

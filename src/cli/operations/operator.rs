@@ -6,6 +6,7 @@ use clap::Args;
 use raftmq_api::table::Table;
 use raftmq_api::text::{counted, many_lines, safe_json};
 use raftmq_api::*;
+use raftmq_message::child::is_light_queue;
 use raftmq_world::World;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -229,6 +230,7 @@ impl Operator {
     /// Says how much a destructive action concerns, and fails if its object does not exist.
     async fn extent(&self, request: &Request) -> Result<Option<String>, Problem> {
         Ok(Some(match request.clone() {
+            Request::DeleteTopic(DeleteTopic { topic, .. }) if is_light_queue(&topic) => return Ok(None),
             Request::DeleteTopic(DeleteTopic { topic, .. })
             | Request::ChangeTopic(ChangeTopic { topic, .. }) => {
                 let own = split_answer::<Topic>(&self.fetch(GetTopic { topic }).await?)?.0.summary;

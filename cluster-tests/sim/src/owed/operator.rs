@@ -205,6 +205,7 @@ pub(super) async fn reset(
             to: text,
             broker: Some(BROKER.to_owned()),
             queue: place.map(|(queue, _)| queue),
+            lite_topic: None,
             preview: false,
         };
         session.act(reset).await?

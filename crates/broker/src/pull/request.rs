@@ -13,7 +13,7 @@ use raftmq_store::LogSlice;
 use super::scan::{PullAction, PullStatus, QueueSearch, ScanResult};
 use crate::clients::{ClientRegistry, Connection, TopicFilter};
 use crate::dynamic_config::DynamicConfigStore;
-use crate::error::Error;
+use crate::error::{ChildError, Error};
 use crate::filter::{Filter, FilterError};
 use crate::filter_cache::FilterCache;
 use crate::limits::PULL_BYTES_MAX;
@@ -220,6 +220,9 @@ impl PullValidator {
         filter: impl FnOnce() -> Result<Filter, Error>,
     ) -> Result<(Arc<Topic>, u32, Filter), Error> {
         let topic = readable_topic(&self.replica, &self.dynamic_config, group, name)?;
+        if group.lite().is_some_and(|lite| lite.parent == name) {
+            return Err(ChildError::Bound(group.name.clone()).into());
+        }
         let queues = topic.read_queues;
         let queue = u32::try_from(queue_id).ok().filter(|id| *id < queues);
         let none = || Error::NoReadQueue { topic: name.to_owned(), queue_id, queues };

@@ -1,6 +1,9 @@
 //! The attributes of topics and groups that concern lite topics.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use raftmq_access::{Action, Actions, Need};
 
 use super::groups::SubscriptionGroup;
 use super::topics::{MESSAGE_TYPE, MessageType, Topic};
@@ -17,6 +20,12 @@ pub const WILDCARD: &str = "lite.sub.wildcard";
 const DEFAULT_CLIENT_QUOTA: usize = 2000;
 /// RocketMQ keeps an idle lite topic for this long whatever the attribute says, and users may rely on that.
 const EXPIRATION_MINUTES_MIN: u64 = 15;
+
+/// Returns the right for changes of attributes that bind a group, which can then hold back the parent's expiry.
+pub fn binding_need(changes: &BTreeMap<String, String>) -> Option<Need<'_>> {
+    let parent = changes.get(&format!("+{BIND_TOPIC}"))?;
+    Some(Need::topic(parent, Actions::of(&[Action::Sub, Action::Create])))
+}
 
 /// The settings of a group that consumes lite topics.
 #[derive(Clone, Copy, Debug)]

@@ -148,6 +148,12 @@ impl Call {
             let reason = format!("the queue does not belong to {own_name}: call the endpoints in its route");
             return Err(Failure::new(Code::BadRequest, reason));
         }
+        if self.context.replica.is_light_queue(raftmq_grpc::name_of(&queue.topic)) {
+            return Err(Failure::new(
+                Code::Unsupported,
+                "a light queue needs a remoting client: use lite topics",
+            ));
+        }
         Ok(queue)
     }
 

@@ -8,6 +8,7 @@ use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
 use raftmq_broker::light_queues::named_light_queues;
 use raftmq_broker::retry_queues::{Pair, popped_topic, require_topic};
 use raftmq_broker::state::State;
+use raftmq_broker::state::lite_attributes::binding_need;
 use raftmq_message::batch::BatchIter;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::RecordView;
@@ -237,6 +238,10 @@ fn for_each_light_queue(
     named_light_queues(&header.topic, &header.properties).try_for_each(require)
 }
 
+fn needs_of_group(group: &SubscriptionGroupConfig, actions: Actions) -> impl Iterator<Item = Need<'_>> {
+    std::iter::once(Need::group(&group.group_name, actions)).chain(binding_need(&group.attributes))
+}
+
 /// Calls `require` for each topic and group in a request's body, which is parsed as its handler parses it.
 fn for_each_need_of_body(
     state: &State,
@@ -285,11 +290,11 @@ fn for_each_need_of_body(
             })?;
         }
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => {
-            require(Need::group(&parse::<SubscriptionGroupConfig>(command)?.group_name, actions))?;
+            needs_of_group(&parse(command)?, actions).try_for_each(require)?;
         }
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => {
             let groups = parse::<SubscriptionGroupList>(command)?.group_config_list;
-            groups.iter().try_for_each(|group| require(Need::group(&group.group_name, actions)))?;
+            groups.iter().flat_map(|group| needs_of_group(group, actions)).try_for_each(require)?;
         }
         _ => require(Need::SuperUser)?,
     }

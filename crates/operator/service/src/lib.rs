@@ -17,8 +17,10 @@
 //! | `overview`, `findings` | the state of the cluster; what needs attention, and its remedy |
 //! | `consumption` | the consumers and the pace of a consumer group |
 //! | `member` | one member's part of each operation |
+//! | `attributes` | the attributes that an operation sets |
 //! | `history` | lag and throughput of the last hour |
 
+mod attributes;
 mod brokers;
 mod call;
 mod cluster;

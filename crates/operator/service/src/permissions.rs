@@ -2,14 +2,18 @@
 
 use std::net::SocketAddr;
 
-use raftmq_access::{AccessControl, Actions, Denial, Need, Principal, Role};
+use raftmq_access::{AccessControl, Action, Actions, Denial, Need, Principal, Role};
 use raftmq_api::text::name_of;
-use raftmq_api::{Message, Permission, Request, UserRole};
+use raftmq_api::{ChangeGroup, CreateGroup, Message, Permission, Request, UserRole};
 use raftmq_broker::retry_queues::{Pair, is_retry_queue, require_topic};
+use raftmq_broker::state::lite_attributes::binding_need;
+use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;
 use raftmq_message::topic::dlq_topic;
 
+use crate::attributes::attribute_changes;
 use crate::node::NodeParts;
+use crate::sender::message_of;
 
 /// The sender of an operation.
 #[derive(Clone, Debug)]
@@ -25,6 +29,27 @@ pub(crate) fn role_of(role: Option<Role>) -> UserRole {
         Some(Role::View) => UserRole::View,
         Some(Role::Operate) => UserRole::Operate,
         Some(Role::Own) => UserRole::Own,
+    }
+}
+
+/// Checks the light queues that a send names, and the parent to which a group gets bound.
+fn require_children(
+    request: &Request,
+    require: impl Fn(Need<'_>) -> Result<(), Denial>,
+) -> Result<(), Denial> {
+    match request {
+        Request::SendMessage(send) => {
+            // The node refuses a message that cannot be built.
+            let Ok(message) = message_of(send) else { return Ok(()) };
+            let mut queues =
+                light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default()).into_iter();
+            queues.try_for_each(|name| require(Need::topic(name, Actions::of(&[Action::Pub]))))
+        }
+        Request::CreateGroup(CreateGroup { attributes, .. })
+        | Request::ChangeGroup(ChangeGroup { attributes, .. }) => {
+            binding_need(&attribute_changes(attributes).unwrap_or_default()).map_or(Ok(()), require)
+        }
+        _ => Ok(()),
     }
 }
 
@@ -71,6 +96,7 @@ impl Caller {
         let parameters = request.parameters();
         let named = |name: &str| parameters.get(name).and_then(|value| value.as_str());
         let require = |need: Need<'_>| principal.require(need, self.address.ip());
+        require_children(request, require)?;
         let require_named_topic = |name: &str, actions| {
             let members = node.members.iter().filter(|_| is_retry_queue(name));
             let mut servers: Vec<_> = members.filter_map(|member| member.server().ok()).collect();

@@ -76,7 +76,7 @@ impl Sender {
     }
 }
 
-fn message_of(send: &SendMessage) -> Result<Message, Problem> {
+pub(crate) fn message_of(send: &SendMessage) -> Result<Message, Problem> {
     let body = match send.is_base64 {
         true => STANDARD
             .decode(&send.body)

@@ -23,7 +23,9 @@ pub(crate) fn get_broker_config(context: &GroupContext) -> HandlerResult {
 }
 
 /// Settings with constant values. Tools read them, and some tools fail if one is missing.
-const FIXED_SETTINGS: [(&str, &str); 9] = [
+const FIXED_SETTINGS: [(&str, &str); 11] = [
+    ("enableLmq", "true"),
+    ("enableMultiDispatch", "true"),
     ("enablePropertyFilter", "true"),
     ("filterServerNums", "0"),
     ("longPollingEnable", "true"),

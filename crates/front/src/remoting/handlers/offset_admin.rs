@@ -16,7 +16,7 @@ use crate::reply::{HandlerResult, Refusal, Reply, body};
 /// Handles request 222: resets a group's offsets in a topic to a time, to an offset or to the end.
 pub(crate) async fn reset_offset(context: &GroupContext, command: &Command) -> HandlerResult {
     let header = ResetOffsetHeader::decode(command)?;
-    let topic = context.broker.consume_progress.topic_or_light_queue(&header.topic).ok_or_else(|| {
+    let topic = context.replica.topic_or_light_queue(&header.topic).map_err(|_| {
         Refusal::new(response::TOPIC_NOT_EXIST, format!("Topic {} does not exist", header.topic))
     })?;
     let group = context.state.groups.get(&header.group);

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_message::migration::{DISK_FULL_KEY, OPEN_TRANSACTIONS_KEY};
+use raftmq_message::migration::{DISK_FULL_KEY, LIGHT_QUEUES_KEY, OPEN_TRANSACTIONS_KEY};
 use raftmq_raft::GroupStatus;
 use raftmq_remoting::body::KvTable;
+use raftmq_store::NO_PARENT;
 
 use crate::group::group_context::GroupContext;
 use crate::reply::{HandlerResult, json};
@@ -59,6 +60,9 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
     table.extend(status.group_id.map(|group| (GROUP_KEY.to_owned(), group)));
     let disk_full = context.replica.group().check_disk_space().err();
     table.extend(disk_full.map(|reason| (DISK_FULL_KEY.to_owned(), reason.to_string())));
+    let parents = context.replica.store().children().parents();
+    let light_queues = parents.iter().find(|(parent, _)| **parent == *NO_PARENT).map_or(0, |own| own.1);
+    table.insert(LIGHT_QUEUES_KEY.to_owned(), light_queues.to_string());
     table.extend(traffic_table(context));
     // Tools expect statistics about RocketMQ's thread pool queues. This broker has no such queues, so all values are 0.
     for name in ["send", "pull", "query", "ack", "litePull"] {

@@ -17,7 +17,7 @@ use super::backlog::Backlog;
 use super::lite_topics::LISTED_CHILDREN_MAX;
 use super::local::{LocalMember, matcher, problem_of, problem_of_refusal};
 use super::messages::unreadable;
-use super::topics::attribute_changes;
+use crate::attributes::attribute_changes;
 use crate::findings::{OVERVIEW_GROUPS_MAX, needs_attention};
 use crate::merge::Listed;
 

@@ -1,7 +1,5 @@
 //! Lists, shows and changes the topics of one broker.
 
-use std::collections::BTreeMap;
-
 use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::traffic::TrafficKind;
@@ -12,6 +10,7 @@ use raftmq_remoting::body::TopicConfig as WireConfig;
 use super::backlog::Backlog;
 use super::local::{LocalMember, matcher, not_found, problem_of_refusal};
 use super::messages::unreadable;
+use crate::attributes::attribute_changes;
 use crate::merge::Listed;
 
 const LISTED_QUEUES_MAX: u32 = 1024;
@@ -156,21 +155,12 @@ impl LocalMember {
     }
 
     pub(super) async fn delete_topic(&self, name: &str) -> Result<(), Problem> {
-        self.existing_topic(name)?;
+        if self.broker().replica.store().children().get(name, 0).is_none() {
+            self.existing_topic(name)?;
+        }
         if self.server.is_system_topic(name) {
             return Err(ProblemKind::Refused.with(format!("{name} is a system topic, which brokers need")));
         }
         self.server.delete_topic(name).await.map_err(problem_of_refusal)
     }
-}
-
-/// Converts `NAME=VALUE` and `NAME=` to RocketMQ's `+NAME` and `-NAME`.
-pub(super) fn attribute_changes(texts: &[String]) -> Result<BTreeMap<String, String>, Problem> {
-    let change = |text: &String| match text.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
-        Some((name, "")) => Ok((format!("-{name}"), String::new())),
-        Some((name, value)) => Ok((format!("+{name}"), value.to_owned())),
-        None => Err(ProblemKind::Invalid
-            .with(format!("the attribute {} is not of the form NAME=VALUE", quoted(text)))),
-    };
-    texts.iter().map(change).collect()
 }
