@@ -157,7 +157,9 @@ impl Actors {
                 ensure!(session.tell(TOOL, command(code, &[])).await?, "{code} is refused")
             }
             Step::Wait { .. }
+            | Step::Lite(_)
             | Step::ExpireLog
+            | Step::ExpireLogBefore(_)
             | Step::Sleep { .. }
             | Step::Restart { .. }
             | Step::ChangeLeader { .. } => {

@@ -8,6 +8,7 @@
 //! | `model`, `debt`, `lifetimes` | the state of each message for each group, which events change |
 //! | `reports`, `comparison`, `violation` | the broker's reports, and their comparison with the model |
 //! | `run`, `controller` | one sequence with a broker of its own, whose simulation it controls |
+//! | `lite` | the steps, the clients and the model for lite topics |
 //! | `scripts` | the same clients with full disks, wrong clocks and long delays |
 //! | `under_faults` | the same steps in a run of the cluster simulator |
 //! | `outliving_timers` | timers whose segments expire in such a run |
@@ -22,6 +23,7 @@ mod debt;
 mod event;
 mod generators;
 mod lifetimes;
+mod lite;
 mod model;
 mod operator;
 mod outliving_timers;

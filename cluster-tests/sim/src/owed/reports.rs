@@ -130,9 +130,17 @@ pub(super) async fn read_group(session: &mut Session, group: usize) -> Result<Op
 }
 
 pub(super) async fn read_metrics(session: &Session) -> Result<[GroupMetrics; GROUPS]> {
+    let groups = std::array::from_fn(|group| session.names.group(group));
+    read_metrics_of(session, groups).await
+}
+
+pub(super) async fn read_metrics_of<const N: usize>(
+    session: &Session,
+    groups: [String; N],
+) -> Result<[GroupMetrics; N]> {
     let text = session.http("GET /metrics", "").await?.context("the metrics are refused")?;
-    Ok(std::array::from_fn(|group| {
-        let label = format!("consumer_group=\"{}\"", session.names.group(group));
+    Ok(groups.map(|group| {
+        let label = format!("consumer_group=\"{group}\"");
         let sum = |family: &str| {
             let series = text.lines().filter(|line| line.starts_with(family) && line.contains(&label));
             series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>() as u64

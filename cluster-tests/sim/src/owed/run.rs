@@ -13,9 +13,10 @@ use super::consumer::Consumer;
 use super::controller::{Controller, LEADER_TIMEOUT_S, one_group};
 use super::generators::RESTRICTING_SETTINGS;
 use super::lifetimes::HOUR_MS;
+use super::lite::LiteActors;
 use super::model::Model;
 use super::operator::{self, put_topic};
-use super::producer::{FILLER_TOPIC, SEGMENT_BYTES};
+use super::producer::{FILLER_TOPIC, SEGMENT_BYTES, fill_segment};
 use super::reports::{read_group, read_log_extent, read_metrics, read_topic};
 use super::session::{BROKER, Session};
 use super::step::*;
@@ -30,6 +31,10 @@ const COMPARISON_PAUSES_MS: [u64; 3] = [100, 700, 1700];
 /// The pauses of healthy consumers at the end. Their sum exceeds all of the broker's timeouts.
 const DRAIN_PAUSES_S: [u32; 8] = [6, 10, 20, 20, 20, 40, 40, 40];
 const EXPIRY_TIMEOUT_S: u32 = 60;
+/// The leader looks for expired lite topics within this time.
+const LITE_SCAN_S: u32 = 35;
+/// All members know the leader after this time, so that no call for lite topics may fail.
+const LITE_RECOVERY_S: u32 = 2;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
@@ -43,6 +48,7 @@ pub struct Outcome {
 struct Run {
     actors: Actors,
     model: Model,
+    lite: Box<LiteActors>,
     ignored: Vec<Rule>,
     members: usize,
     controller: Controller,
@@ -63,6 +69,7 @@ pub fn run(sequence: Sequence, ignored: Vec<Rule>) -> Outcome {
         let mut run = Run {
             actors: Actors::new(Session::new(world, sequence.names, members)),
             model: Model::default(),
+            lite: Box::default(),
             ignored,
             members,
             controller,
@@ -72,7 +79,8 @@ pub fn run(sequence: Sequence, ignored: Vec<Rule>) -> Outcome {
             busy_groups: Vec::new(),
         };
         let failure = Box::pin(run.execute_all(sequence.steps)).await.err();
-        let failure = failure.map(|error| Rule::Service.broken(format!("{error:#}")));
+        let unserved = |error: anyhow::Error| Rule::Service.broken(format!("{error:#}"));
+        let failure = failure.map(|error| error.downcast::<Violation>().unwrap_or_else(unserved));
         let violation = run.model.violations.into_iter().next().or(failure);
         Outcome { violation, steps: run.steps, used: run.actors.session.used }
     });
@@ -115,6 +123,9 @@ impl Run {
         put_topic(&mut self.actors.session, FILLER_TOPIC.to_owned(), (1, 1), READ_WRITE, Via::Remoting)
             .await?;
         self.compare().await?;
+        if steps.iter().any(|step| matches!(step, Step::Lite(_) | Step::ExpireLogBefore(_))) {
+            return Box::pin(self.execute_with_lite_topics(steps)).await;
+        }
         for step in steps {
             self.steps += 1;
             self.await_near_deliveries().await?;
@@ -123,6 +134,23 @@ impl Run {
             self.compare().await?;
         }
         Box::pin(self.drain()).await
+    }
+
+    async fn execute_with_lite_topics(&mut self, steps: Vec<Step>) -> Result<()> {
+        self.lite.open(&mut self.actors.session).await?;
+        for step in steps {
+            self.steps += 1;
+            let mut pause_s = 0;
+            if !matches!(step, Step::Lite(_)) {
+                Box::pin(self.lite.prepare_for(&mut self.actors.session, &step)).await?;
+                pause_s = if step.may_expire_messages() { LITE_SCAN_S } else { LITE_RECOVERY_S };
+            }
+            Box::pin(self.execute(step)).await?;
+            self.wait(pause_s).await?;
+            self.require_no_violation()?;
+            Box::pin(self.lite.compare(&mut self.actors.session)).await?;
+        }
+        Box::pin(self.lite.drain(&mut self.actors.session)).await
     }
 
     /// Waits until the new group accepts a setting, which needs its feature level.
@@ -150,7 +178,20 @@ impl Run {
         match step {
             Step::Wait { seconds } => self.wait(seconds).await,
             Step::Sleep { hours } => self.sleep(hours).await,
-            Step::ExpireLog => self.expire_log().await,
+            Step::Lite(step) => Box::pin(self.lite.execute(&mut self.actors.session, step)).await,
+            Step::ExpireLog => {
+                let end = read_log_extent(&self.actors.session).await?.ends_at;
+                self.expire_log(end).await
+            }
+            Step::ExpireLogBefore(step) => {
+                let end = read_log_extent(&self.actors.session).await?.ends_at;
+                for _ in 0..2 {
+                    fill_segment(&mut self.actors.session).await?;
+                }
+                self.wait(5).await?;
+                Box::pin(self.lite.execute(&mut self.actors.session, step)).await?;
+                self.expire_log(end).await
+            }
             Step::Restart { loses_power } => {
                 let end = if loses_power { ProcessEnd::PowerLost } else { ProcessEnd::Killed };
                 self.kill(0..self.members, end).await?;
@@ -170,6 +211,7 @@ impl Run {
 
     async fn kill(&mut self, nodes: std::ops::Range<HostId>, end: ProcessEnd) -> Result<()> {
         self.expired[nodes.clone()].fill([0; GROUPS]);
+        self.lite.expired[nodes.clone()].fill(Default::default());
         self.controller.control(move |cluster| nodes.for_each(|node| cluster.kill(node, end, true))).await?;
         self.actors.disconnect_all();
         self.find_leader().await?;
@@ -191,8 +233,7 @@ impl Run {
         operator::set(&mut self.actors.session, key.to_owned(), value.to_owned(), Via::Api).await
     }
 
-    async fn expire_log(&mut self) -> Result<()> {
-        let end = read_log_extent(&self.actors.session).await?.ends_at;
+    async fn expire_log(&mut self, end: u64) -> Result<()> {
         self.set("retain_unconsumed_hours", "0").await?;
         self.set("retention_ms", "4000").await?;
         for _ in 0..EXPIRY_TIMEOUT_S / 2 {
@@ -231,6 +272,7 @@ impl Run {
                 self.actors.for_each_consumer(Consumer::crash);
                 self.actors.disconnect_all();
                 self.expired[next] = [0; GROUPS];
+                self.lite.expired[next].fill(0);
                 self.controller
                     .control(move |cluster| {
                         cluster.kill(next, ProcessEnd::Killed, true);

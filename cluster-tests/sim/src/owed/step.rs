@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::lite::LiteStep;
+
 pub(super) const GROUPS: usize = 2;
 pub(super) const TOPICS: usize = 2;
 pub(super) const CONSUMERS_PER_GROUP: usize = 2;
@@ -171,6 +173,7 @@ pub enum Step {
     Clean {
         code: i32,
     },
+    Lite(LiteStep),
 
     Wait {
         seconds: u32,
@@ -181,12 +184,20 @@ pub enum Step {
     },
     /// Lets all segments so far expire, whatever is pending in them. Then messages are kept for days again.
     ExpireLog,
+    /// Does the same, but first makes a step in a later segment.
+    ExpireLogBefore(LiteStep),
     Restart {
         loses_power: bool,
     },
     ChangeLeader {
         how: LeaderChange,
     },
+}
+
+impl Step {
+    pub(super) fn may_expire_messages(&self) -> bool {
+        matches!(self, Self::Sleep { .. } | Self::ExpireLog | Self::ExpireLogBefore(_))
+    }
 }
 
 /// The interface of a step. A step that an interface does not offer uses remoting.

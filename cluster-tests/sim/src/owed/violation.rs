@@ -1,5 +1,7 @@
 //! The rules that a broker can break in a sequence.
 
+use std::fmt::{self, Display, Formatter};
+
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +40,14 @@ pub struct Violation {
     pub rule: Rule,
     pub what: String,
 }
+
+impl Display for Violation {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.rule, self.what)
+    }
+}
+
+impl std::error::Error for Violation {}
 
 impl Rule {
     pub fn broken(self, what: impl Into<String>) -> Violation {

@@ -23,6 +23,7 @@ const REASONS: &[(&str, &str)] = &[
     ("store_replies trace", "they concern only system topics"),
     ("rocketmq_limits", "it only refuses calls and shortens pulls, which the front's tests cover"),
     ("queue.type cleanup.policy reserve.time", "the broker accepts only the default"),
+    ("lite.sub.client.max.event.cnt", "it sizes a list that only RocketMQ has"),
     ("topicName groupName attributes", "they hold names, and the attributes that have rows of their own"),
     ("topicFilterType topicSysFlag groupSysFlag", "the broker only stores them for clients"),
     ("brokerId whichBrokerWhenConsumeSlowly", "they suggest a member, and the consumers here ask any"),
@@ -31,6 +32,24 @@ const REASONS: &[(&str, &str)] = &[
 fn table_rows(page: &str) -> impl Iterator<Item = Vec<&str>> {
     let rows = page.lines().filter_map(|line| line.strip_prefix("| ")).skip(1);
     rows.map(|row| row.split(" | ").map(|cell| cell.trim_matches('`')).collect())
+}
+
+/// A name in this table is a text, a constant for lite topics, or a constant that spells it.
+fn attributes() -> Vec<String> {
+    let table = include_str!("../../../../crates/front/src/remoting/handlers/attributes.rs");
+    let constants = include_str!("../../../../crates/broker/src/state/lite_attributes.rs");
+    let rows = table.lines().map(str::trim_start).filter_map(|line| {
+        line.strip_prefix("name: ").or_else(|| Some(line.strip_prefix("Attribute::")?.split_once('(')?.1))
+    });
+    let names = rows.filter_map(|row| row.split(',').next()).filter(|name| !name.starts_with('&'));
+    let spell = |name: &str| match name.strip_prefix("lite_attributes::") {
+        Some(constant) => {
+            let (_, definition) = constants.split_once(&format!("const {constant}:")).unwrap();
+            definition.split('"').nth(1).unwrap().to_owned()
+        }
+        None => name.trim_matches('"').to_lowercase().replace('_', "."),
+    };
+    names.map(spell).collect()
 }
 
 fn tables() -> [Vec<String>; 5] {
@@ -42,17 +61,12 @@ fn tables() -> [Vec<String>; 5] {
     let (_, settings) = include_str!("../../../../docs/reference/configuration.md")
         .split_once("## Settings of a group")
         .unwrap();
-    // A name in this table is a text, or a constant that spells it.
-    let attributes =
-        include_str!("../../../../crates/front/src/remoting/handlers/attributes.rs").split("Attribute {\n");
-    let attributes = attributes.filter_map(|row| row.trim_start().strip_prefix("name: ")?.split(',').next());
-    let attributes = attributes.filter(|name| !name.starts_with('&'));
     let configs = [json!(TopicConfig::default()), json!(SubscriptionGroupConfig::default())];
     [
         actions.collect(),
         requests.map(|row| row[0].to_owned()).collect(),
         table_rows(settings).map(|row| row[0].to_owned()).collect(),
-        attributes.map(|name| name.trim_matches('"').to_lowercase().replace('_', ".")).collect(),
+        attributes(),
         configs.iter().flat_map(|config| config.as_object().unwrap().keys().cloned()).collect(),
     ]
 }

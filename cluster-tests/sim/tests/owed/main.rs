@@ -12,17 +12,28 @@ use std::time::{Duration, Instant, SystemTime};
 use raftmq_sim::owed::Sequence;
 
 const FIXED_SEEDS: u64 = 200;
+const FIXED_LITE_SEEDS: u64 = 15;
+const LITE_ONE_IN: u64 = 7;
 
 #[test]
 fn random_sequences_agree_with_the_model() {
     let Ok(seconds) = std::env::var("RAFTMQ_MODEL_SECONDS") else {
-        return coverage::assert_complete(&search::run_all((0..FIXED_SEEDS).map(Sequence::of_seed)));
+        let lite = (0..FIXED_LITE_SEEDS).map(Sequence::of_lite_topics);
+        let sequences = lite.chain((0..FIXED_SEEDS).map(Sequence::of_seed));
+        return coverage::assert_complete(&search::run_all(sequences));
     };
     let end =
         Instant::now() + Duration::from_secs(seconds.parse().expect("RAFTMQ_MODEL_SECONDS is a number"));
     let first = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     println!("the seeds begin at {first}");
-    search::run_all((first..).take_while(|_| Instant::now() < end).map(Sequence::of_seed));
+    let draw = |seed: u64| {
+        if seed.is_multiple_of(LITE_ONE_IN) {
+            Sequence::of_lite_topics(seed)
+        } else {
+            Sequence::of_seed(seed)
+        }
+    };
+    search::run_all((first..).take_while(|_| Instant::now() < end).map(draw));
 }
 
 #[test]
