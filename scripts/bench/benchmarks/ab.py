@@ -91,7 +91,7 @@ def judge(results: Results, selected: list[Load], rounds: int) -> bool:
             ratio = f"{one}/{other} {median(ratios):.3f} ({ratios[0]:.3f}–{ratios[-1]:.3f})"
             rows.append([load.name, figure, *medians, ratio, "slower" * is_slower])
     print(table(["load", "figure", "old", "new", "median ratio (interval)", "verdict"], rows))
-    print(f"{loads.LEGEND}; fanout: sends a second x pulls that each completes x body")
+    print(f"{loads.LEGEND}; pop: the same; fanout: sends a second x pulls that each completes x body")
     print(f"A higher ratio is better, except for CPU time. An interval has the true median with {cover:.1%}.")
     if cover < 0.95:
         print("At least 6 rounds are needed to distinguish a slower build from chance.")
@@ -106,7 +106,8 @@ def judge(results: Results, selected: list[Load], rounds: int) -> bool:
 
 def main(args: Namespace) -> bool:
     fanout = Load("fanout 60 x 250 x 128 B", f"{FANOUT} --seconds {args.seconds}", ("p50_us",), "get_found")
-    selected = loads.select(args.loads, args.seconds, fanout)
+    pop = Load("pop 16 x 32 x 128 B", "pop --topic drain --messages 300000", counter="get_messages")
+    selected = loads.select(args.loads, args.seconds, fanout, pop)
     # All revisions are resolved before the first build, as one such as HEAD may change meanwhile.
     given = {"new": resolve(args.NEW), "old": resolve(args.OLD)}
     given |= {"load": resolve(args.load)} if args.load else {}
@@ -123,7 +124,7 @@ def main(args: Namespace) -> bool:
             with new_folder() as data, raftmq(starter, data, "", args.port_offset, builds[side]) as system:
                 system.generator = builds.get("load", builds[side])
                 system.run(f"{loads.WARM_UP} --seconds {args.warm_up} {QUEUES}")
-                if any(load.name.startswith("drain") for load in selected):
+                if any(load.name.startswith(("drain", "pop")) for load in selected):
                     system.run(f"{loads.DRAIN} {QUEUES}")
                 for load in selected:
                     figures = measure(system, builds[side], load, args.port_offset)
