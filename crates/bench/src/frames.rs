@@ -4,6 +4,8 @@
 //! The generator shares its machine with the server that it measures, so it must use little CPU: for each message it only copies
 //! the template and writes some digits. The requests look like a Java client's: `SEND_MESSAGE_V2` with a JSON header.
 
+use raftmq_message::properties::names::LITE_TOPIC;
+
 /// Consumer and producer group names start with this.
 pub(super) const GROUP_NAME_PREFIX: &str = "raftmq-bench";
 
@@ -48,6 +50,10 @@ pub(super) enum MessageKind {
     Keyed {
         hits: u64,
     },
+    /// Messages that are spread over this many lite topics.
+    Lite {
+        children: u32,
+    },
 }
 
 /// Prefix of the keys that several messages share.
@@ -58,6 +64,23 @@ const ESCAPED_KEYS_PROPERTY: &str = "KEYS\\u0001";
 const SHARED_KEY_DIGITS: usize = 12;
 /// The number of leading digits that all unique keys of a run have in common.
 const UNIQUE_KEY_PREFIX_DIGITS: usize = UNIQUE_KEY_DIGITS - UNIQUE_KEY_COUNTER_DIGITS;
+
+/// With its number, the name of a lite topic is as long as a UUID.
+const CHILD_PREFIX: &str = "raftmq-bench-conversation-";
+const CHILD_DIGITS: usize = 10;
+
+/// Scatters messages over lite topics. Any `children` messages in a row reach each of them once.
+fn child_of(message: u64, children: u32) -> u64 {
+    /// This prime is above any number of children.
+    const STRIDE: u64 = 6_949_618_073;
+    let children = u64::from(children);
+    (message % children) * (STRIDE % children) % children
+}
+
+/// Formats the lite topic of a message.
+pub(super) fn child_name(message: u64, children: u32) -> String {
+    format!("{CHILD_PREFIX}{:0CHILD_DIGITS$}", child_of(message, children))
+}
 
 /// Formats the unique key of a message.
 pub(super) fn unique_key(prefix: &[u8; UNIQUE_KEY_PREFIX_DIGITS], counter: u64) -> String {
@@ -78,6 +101,8 @@ pub(super) struct SendTemplate {
     counter_at: usize,
     /// For `MessageKind::Keyed`: the position in `frame` of the shared key's digits, and the number of messages per key.
     group: Option<(usize, u64)>,
+    /// For `MessageKind::Lite`: the position of the lite topic's digits, and the number of lite topics.
+    child: Option<(usize, u32)>,
 }
 
 impl SendTemplate {
@@ -86,6 +111,9 @@ impl SendTemplate {
         let RequestShape { group, topic, queue_id, default_queues, kind, .. } = shape;
         let (sys_flag, more) = match kind {
             MessageKind::Plain => (0, String::new()),
+            MessageKind::Lite { children } => {
+                (0, format!("{LITE_TOPIC}\\u0001{}\\u0002", child_name(0, *children)))
+            }
             MessageKind::Transactional => {
                 (4, format!("TRAN_MSG\\u0001true\\u0002PGROUP\\u0001{group}\\u0002"))
             }
@@ -111,9 +139,17 @@ impl SendTemplate {
                     .position(|window| window == ESCAPED_KEYS_PROPERTY.as_bytes());
                 key.map(|at| (at + ESCAPED_KEYS_PROPERTY.len() + SHARED_KEY_PREFIX.len(), *hits))
             }
-            MessageKind::Plain | MessageKind::Transactional => None,
+            MessageKind::Plain | MessageKind::Transactional | MessageKind::Lite { .. } => None,
         };
-        Ok(Self { frame, opaque_at, timestamp_at, counter_at, group })
+        let child = match kind {
+            MessageKind::Lite { children } => {
+                let mut windows = frame[key_at..].windows(CHILD_PREFIX.len());
+                let name = windows.position(|window| window == CHILD_PREFIX.as_bytes());
+                name.map(|at| (key_at + at + CHILD_PREFIX.len(), *children))
+            }
+            _ => None,
+        };
+        Ok(Self { frame, opaque_at, timestamp_at, counter_at, group, child })
     }
 
     /// Returns the digits with which all unique keys of the run begin.
@@ -140,6 +176,9 @@ impl SendTemplate {
         put_hex(&mut frame[self.counter_at..self.counter_at + UNIQUE_KEY_COUNTER_DIGITS], counter);
         if let Some((at, hits)) = self.group {
             put_decimal(&mut frame[at..at + SHARED_KEY_DIGITS], counter / hits);
+        }
+        if let Some((at, children)) = self.child {
+            put_decimal(&mut frame[at..at + CHILD_DIGITS], child_of(counter, children));
         }
     }
 }
@@ -366,6 +405,21 @@ mod tests {
         assert_eq!(fields["g"], "1795248168603");
         let key = format!("{}{:016X}", "A".repeat(16), 0xBEEF);
         assert_eq!(fields["i"], format!("UNIQ_KEY\u{1}{key}\u{2}WAIT\u{1}true\u{2}"));
+    }
+
+    #[test]
+    fn messages_in_a_row_reach_every_lite_topic() {
+        let shape = RequestShape { kind: MessageKind::Lite { children: 1000 }, ..plain_request_shape(b"") };
+        let template = SendTemplate::new(&shape).unwrap();
+        let mut names = std::collections::BTreeSet::new();
+        for counter in u64::MAX - 1000..u64::MAX {
+            let name = child_name(counter, 1000);
+            let mut out = Vec::new();
+            template.write(&mut out, OPAQUE_MIN, &timestamp_digits(0), counter);
+            assert!(String::from_utf8_lossy(&out).contains(&format!("{LITE_TOPIC}\\u0001{name}\\u0002")));
+            names.insert(name);
+        }
+        assert_eq!(names.len(), 1000);
     }
 
     #[test]

@@ -16,11 +16,11 @@ use raftmq_grpc::{Connection, Method, ProtoMessage, duration_of, timestamp_of};
 use raftmq_world::World;
 
 use super::connection::now_ms;
+use super::frames::child_name;
 use super::tally::{SendReport, Tally};
 use super::thread::{current_thread_runtime, thread_cpu_ns};
 use super::wire::STALL_TIMEOUT;
 
-const BATCH: i32 = 32;
 const INVISIBLE: Duration = Duration::from_secs(600);
 /// Push consumers wait this long for a message.
 const POLL: Duration = Duration::from_secs(20);
@@ -51,6 +51,12 @@ pub(super) struct GrpcArgs {
     /// Messages to send or receive
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     messages: u64,
+    /// Messages that a receive asks for
+    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(i32).range(1..=32))]
+    batch: i32,
+    /// Spread sends over this many lite topics. Receives then need a group with lite.sub.wildcard
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    children: Option<u32>,
     /// Duration of the load `wait`
     #[arg(long, default_value_t = 60)]
     seconds: u32,
@@ -148,7 +154,9 @@ async fn send_settings(connection: &Connection, args: &GrpcArgs) -> anyhow::Resu
             subscriptions,
             ..Default::default()
         };
-        (pb::ClientType::SimpleConsumer, pb::settings::PubSub::Subscription(subscription))
+        let kind =
+            args.children.map_or(pb::ClientType::SimpleConsumer, |_| pb::ClientType::LiteSimpleConsumer);
+        (kind, pb::settings::PubSub::Subscription(subscription))
     };
     let settings =
         pb::Settings { client_type: Some(client_type.into()), pub_sub: Some(pub_sub), ..Default::default() };
@@ -205,7 +213,12 @@ impl Load<'_> {
         let number = self.args.messages - self.left.replace(self.left.get() - 1);
         let system = pb::SystemProperties {
             message_id: format!("01{:016X}{:08X}{:08X}", self.run, (now_ms() / 1000) as u32, number as u32),
-            message_type: pb::MessageType::Normal.into(),
+            message_type: self
+                .args
+                .children
+                .map_or(pb::MessageType::Normal, |_| pb::MessageType::Lite)
+                .into(),
+            lite_topic: self.args.children.map(|children| child_name(number, children)),
             born_timestamp: Some(timestamp_of(now_ms().cast_signed())),
             ..Default::default()
         };
@@ -225,7 +238,7 @@ impl Load<'_> {
             group: Some(Resource::named(&self.args.group)),
             message_queue: Some(self.queue.clone()),
             filter_expression: every_message(),
-            batch_size: BATCH,
+            batch_size: self.args.batch,
             invisible_duration: Some(duration_of(INVISIBLE)),
             long_polling_timeout: Some(duration_of(POLL)),
             ..Default::default()

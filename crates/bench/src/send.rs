@@ -43,6 +43,9 @@ pub(super) struct SendArgs {
     /// Bytes of each body
     #[arg(long, default_value_t = 128)]
     body_size: usize,
+    /// Spread the messages over this many lite topics; the topic needs message.type=LITE
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    children: Option<u32>,
     #[command(flatten)]
     times: RunDuration,
     /// Threads that generate the load
@@ -67,7 +70,8 @@ pub(super) fn run(args: &SendArgs, world: &World) -> anyhow::Result<()> {
 fn measure(args: &SendArgs, world: &World) -> anyhow::Result<SendReport> {
     validate_group(GROUP_NAME_PREFIX)?;
     let target = current_thread_runtime()?.block_on(Target::find(&args.target, world))?;
-    let templates = plain_templates(&target, args.body_size)?;
+    let kind = args.children.map_or(MessageKind::Plain, |children| MessageKind::Lite { children });
+    let templates = templates_of_kind(&target, args.body_size, kind)?;
     let epoch = Instant::now();
     let measure_from = epoch + Duration::from_secs_f64(args.times.warmup);
     let window = MeasurementWindow {

@@ -1,0 +1,208 @@
+"""Measures a group with a million lite topics: its memory, failover, start, sends and receives.
+
+Each figure is compared in alternating rounds with a second group or with an ordinary topic. The default takes
+about four minutes; `--children 2000 --rounds 1` only shows that it works.
+"""
+
+import os
+import signal
+import threading
+import time
+from argparse import Namespace
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+from bench.rounds import Results, in_turn, with_range
+from bench.systems import PORT_OFFSET, System, admin_address, client_port, from_status, new_folder, raftmq
+from bench.usage import CpuMeter, measure_sends, memory_mib
+from lib.commands import Failure, find_raftmq, note, run
+from lib.reports import publish, table
+
+OPTIONS = {"--children": 1_000_000, "--rounds": 5, "--write": False}
+NODES = (1, 2, 3)
+SECOND_OFFSET = PORT_OFFSET + 400
+PARENT = "chats"
+ORDINARY = "ordinary"
+READER = "everything"
+ACTIVE_CHILDREN = 1000
+RECEIVES = 10_000
+GRPC_SENDS = 20_000
+REMOTING_SECONDS = 1
+ALONE = "--connections 1 --in-flight 1"
+BUSY = "--connections 4 --in-flight 64"
+WAIT_SECONDS = 120
+POLL_SECONDS = 0.01
+MEMORY_MIB_MAX = 300
+
+
+class Row(NamedTuple):
+    title: str
+    baseline: str
+    load: str
+    figure: str
+    at_least: float | None = None
+    at_most: float | None = None
+
+
+ROWS = [
+    Row("kill to the first send, in ms", "empty group", "failover", "send_ms", at_most=1.5),
+    Row("kill to the first receive, in ms", "empty group", "failover", "receive_ms", at_most=1.5),
+    Row("start until the node is ready, in ms", "empty group", "failover", "start_ms"),
+    Row("gRPC sends a second", "ordinary topic", "grpc", "rate", at_least=0.7),
+    Row("remoting sends a second", "ordinary topic", "remoting", "rate", at_least=0.7),
+    # The margin is for noise. A cost that grew with the children would be far above it.
+    Row("nodes' CPU time for a receive, in µs", f"{ACTIVE_CHILDREN:,} lite topics", "receive", "servers_us",
+        at_most=1.2),
+]
+
+
+def repeat_until_done(action: Callable[[], object]) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS
+    while time.monotonic() < deadline:
+        with suppress(Failure):
+            action()
+            return
+        time.sleep(POLL_SECONDS)
+    action()
+
+
+@dataclass
+class Group:
+    """Three nodes with a parent, and a consumer group that reads all its lite topics."""
+
+    system: System
+    folder: Path
+    offset: int
+
+    def command(self, line: str, node: int = 1) -> None:
+        run(self.system.generator, *line.split(), "--addr", admin_address(node, self.offset))
+
+    def grpc(self, load: str, node: int | None = None) -> float:
+        """Runs a load, by default on the leader, and returns its rate."""
+        address = f"127.0.0.1:{client_port(node or self.system.leader + 1, self.offset)}"
+        return float(replace(self.system, address=address, address_flag="--addr").run(load)["acked_per_s"])
+
+    def lite(self, load: str, children: int, messages: int, node: int | None = None) -> float:
+        names = f"--topic {PARENT} --group {READER}"
+        return self.grpc(f"grpc {names} --children {children} --messages {messages} --load {load}", node)
+
+    def fill(self, children: int) -> None:
+        for load in (f"send {BUSY}", "receive"):
+            note(f"{children:,} lite topics, {load}: {self.lite(load, children, children):,.0f} a second")
+
+    def memory_mib(self) -> float:
+        """Returns the memory of the largest node. The files name a node even while it starts."""
+        sizes = []
+        for node in NODES:
+            with suppress(Failure, OSError, IndexError):
+                sizes.append(memory_mib(int((self.folder / f"n{node}.pid").read_text().split()[0])))
+        if not sizes:
+            raise Failure(f"no node in {self.folder} runs; see their logs")
+        return max(sizes)
+
+    def measure_receives(self) -> dict[str, float]:
+        self.lite(f"send {BUSY}", ACTIVE_CHILDREN, RECEIVES)
+        meter = CpuMeter(self.system)
+        self.lite("receive --batch 1", ACTIVE_CHILDREN, RECEIVES)
+        meter.stop()
+        return meter.per_message(RECEIVES)
+
+    def measure_failover(self) -> dict[str, float]:
+        leader = self.system.leader + 1
+        survivor = leader % len(NODES) + 1
+        cluster = [self.system.generator, "cluster", "--dir", self.folder]
+        killed = time.monotonic()
+        os.kill(self.system.pids[self.system.leader], signal.SIGKILL)
+        repeat_until_done(lambda: self.lite(f"send {ALONE}", 1, 1, survivor))
+        sent = time.monotonic()
+        repeat_until_done(lambda: self.lite(f"receive {ALONE}", 1, 1, survivor))
+        received = time.monotonic()
+        run(*cluster, "start", leader)
+        repeat_until_done(lambda: self.command("admin ready", leader))
+        seconds = {"send": sent - killed, "receive": received - killed, "start": time.monotonic() - received}
+        # The new leader's pass over the lite topics must not slow down the next round.
+        self.lite(f"wait --seconds 2 {ALONE}", 1, 1, survivor)
+        self.system = from_status(self.system.generator, 9876 + self.offset, run(*cluster, "status"))
+        return {f"{name}_ms": 1000 * value for name, value in seconds.items()}
+
+
+@contextmanager
+def new_group(binary: Path, offset: int) -> Iterator[Group]:
+    with new_folder() as folder, raftmq(binary, folder, offset=offset) as system:
+        group = Group(system, folder, offset)
+        group.command(f"topic create {ORDINARY}")
+        group.command(f"topic create {PARENT} --attribute message.type=LITE")
+        wildcard = f"--attribute lite.bind.topic={PARENT} --attribute lite.sub.wildcard=true"
+        group.command(f"group create {READER} {wildcard}")
+        yield group
+
+
+@contextmanager
+def sample_memory(group: Group) -> Iterator[list[float]]:
+    """Yields a list that grows during the block. The kernel's own peak would include mapped files."""
+    samples = [group.memory_mib()]
+    is_over = threading.Event()
+
+    def sample() -> None:
+        while not is_over.wait(2 * POLL_SECONDS):
+            samples.append(group.memory_mib())
+
+    thread = threading.Thread(target=sample)
+    thread.start()
+    try:
+        yield samples
+    finally:
+        is_over.set()
+        thread.join()
+
+
+def compare(full: Group, children: int, rounds: int) -> Results:
+    results = Results()
+    with new_group(full.system.generator, SECOND_OFFSET) as small:
+        small.fill(ACTIVE_CHILDREN)
+        groups = {"lite": full, "baseline": small}
+        for side in in_turn(groups, rounds):
+            results.add(side, "receive", groups[side].measure_receives())
+    with new_group(full.system.generator, SECOND_OFFSET) as empty:
+        groups = {"lite": full, "baseline": empty}
+        for side in in_turn(groups, rounds):
+            results.add(side, "failover", groups[side].measure_failover())
+    # Sends come last, as they leave a backlog.
+    loads = {"lite": f"--topic {PARENT} --children {children}", "baseline": f"--topic {ORDINARY}"}
+    for side in in_turn(loads, rounds):
+        results.add(side, "grpc", {"rate": full.grpc(f"grpc {loads[side]} {BUSY} --messages {GRPC_SENDS}")})
+        results.add(side, "remoting", measure_sends(full.system, f"{loads[side]} {BUSY}", REMOTING_SECONDS))
+    return results
+
+
+def cells_of(row: Row, results: Results) -> list[str]:
+    ratios = results.ratios("lite", "baseline", row.load, row.figure)
+    limit = "–"
+    if row.at_least:
+        limit = f"at least {row.at_least}" + ", missed" * (median(ratios) < row.at_least)
+    elif row.at_most:
+        limit = f"at most {row.at_most}" + ", missed" * (median(ratios) > row.at_most)
+    own, other = (f"{results.median(side, row.load, row.figure):,.0f}" for side in ("lite", "baseline"))
+    return [row.title, own, f"{row.baseline}: {other}", with_range(ratios, ".2f"), limit]
+
+
+def main(args: Namespace) -> bool:
+    if args.children < ACTIVE_CHILDREN:
+        raise Failure(f"--children needs at least {ACTIVE_CHILDREN}, as the receives use that many")
+    with new_group(find_raftmq(), PORT_OFFSET) as full, sample_memory(full) as samples:
+        full.fill(args.children)
+        consumed = full.memory_mib()
+        results = compare(full, args.children, args.rounds)
+    rows = [
+        [f"memory {when}, in MiB", f"{mib:,.0f}", f"empty group: {samples[0]:,.0f}", "–",
+         f"under {MEMORY_MIB_MAX} MiB" + ", missed" * (mib >= MEMORY_MIB_MAX)]
+        for when, mib in (("when all is consumed", consumed), ("at its peak", max(consumed, *samples)))
+    ]
+    rows += [cells_of(row, results) for row in ROWS]
+    heading = ["figure", f"{args.children:,} lite topics", "compared with", "median ratio (range)", "goal"]
+    publish(table(heading, rows), "bench-lite-topics", args.write)
+    return not any(row[-1].endswith("missed") for row in rows)
