@@ -158,19 +158,16 @@ impl LiteService {
             let _ids_stay = self.retries.copying.lock().await;
             let Some(rule) = self.rule_for(&parent) else { break };
             let expired = self.read(move |replica| rule.scan(replica, from)).await?;
+            // This comes first, as the removal may be committed although this member gets no outcome.
+            for (group, (messages, example)) in &expired.losses {
+                tracing::warn!(group, topic = &*parent, messages, example, "unconsumed lite topics expire");
+            }
             if !expired.ends.is_empty() {
                 self.remove(term, &Removal::LiteTopics { parent: parent.to_string(), ends: expired.ends })
                     .await?;
             }
-            for (group, (messages, example)) in expired.losses {
-                tracing::warn!(
-                    group,
-                    topic = &*parent,
-                    example,
-                    "idle lite topics have expired before they were consumed"
-                );
-                retention.add_losses(vec![UnconsumedLoss { group, topic: parent.to_string(), messages }]);
-            }
+            let loss = |(group, (messages, _))| UnconsumedLoss { group, topic: parent.to_string(), messages };
+            retention.add_losses(expired.losses.into_iter().map(loss).collect());
             next = expired.next;
             step.advance();
         }

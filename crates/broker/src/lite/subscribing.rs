@@ -64,7 +64,9 @@ impl LiteService {
         }
         for names in added.chunks(CHILDREN_PER_COMMAND_MAX) {
             evictions.extend(self.add(term, subscriber, lite, names).await?);
-            self.pops.wake_subscriber(subscriber);
+            let existing =
+                names.iter().filter_map(|name| self.replica.store().children().find(lite.parent, name));
+            self.pops.wake_children(lite, existing.map(|child| child.queue_id));
         }
         if change == SubscriptionChange::Remove && lite.resets_on_unsubscribe {
             self.seek(&group, Some(removed), ChildPosition::FIRST, true).await?;

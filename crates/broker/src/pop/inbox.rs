@@ -42,8 +42,6 @@ pub(super) enum Input {
     ChildrenGrown(Arc<str>, Vec<u32>),
     /// These queues may have messages for one group, as its leases or offsets there have changed.
     Unblocked(Vec<PopQueue>),
-    /// A client has subscribed to more lite topics.
-    Subscribed(Subscription),
     /// A thread has loaded the next messages of a queue of the subscription: of its retry topic if the flag is set.
     Loaded(Subscription, Option<(bool, u32)>),
     /// Ends the receives of a push consumer for a queue, or for all queues.

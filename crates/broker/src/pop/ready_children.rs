@@ -2,13 +2,14 @@
 //! so a receive never looks at idle ones. Only a new list has to go through all of its children, once.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_store::ChildQueues;
 use raftmq_world::hash::HashSet;
 use tokio::time::Instant;
 
-use crate::state::LiteNames;
+use crate::state::{LiteNames, SubscriptionGroup};
 
 /// A list is kept for this long after its last receive.
 const UNUSED_TIME_MAX: Duration = Duration::from_secs(600);
@@ -25,6 +26,8 @@ pub(super) struct ReadyChildren {
     /// The subscriptions whose children have been added.
     pub(super) names: LiteNames,
     pub(super) used_at: Instant,
+    /// The settings under which the list was filled.
+    group: Option<Arc<SubscriptionGroup>>,
 }
 
 impl ReadyChildren {
@@ -36,6 +39,7 @@ impl ReadyChildren {
             pass_from: is_wildcard.then_some(0),
             names: LiteNames::default(),
             used_at: Instant::now(),
+            group: None,
         }
     }
 
@@ -62,8 +66,16 @@ impl ReadyChildren {
         std::iter::from_fn(|| self.line.pop_front()).find(|queue_id| self.ready.remove(queue_id))
     }
 
+    /// Goes through all children again if the group has changed, as it may have lost its offsets.
+    pub(super) fn follow_group(&mut self, group: &Arc<SubscriptionGroup>) {
+        if self.group.replace(group.clone()).is_some_and(|earlier| !Arc::ptr_eq(&earlier, group)) {
+            self.pass_from = self.is_wildcard.then_some(0);
+            self.names = LiteNames::default();
+        }
+    }
+
     /// Adds the children of new subscriptions.
-    pub(super) fn follow(&mut self, names: LiteNames, children: &ChildQueues, parent: &str) {
+    pub(super) fn follow_names(&mut self, names: LiteNames, children: &ChildQueues, parent: &str) {
         if !LiteNames::ptr_eq(&names, &self.names) {
             let earlier = std::mem::replace(&mut self.names, names.clone());
             let new = names.difference(&earlier).filter_map(|name| children.find(parent, name));

@@ -118,7 +118,6 @@ impl<'a> Rounds<'a> {
             Input::Unblocked(queues) => {
                 queues.iter().for_each(|queue| self.waiting.mark_queue_due(replica, queue))
             }
-            Input::Subscribed(subscription) => self.waiting.mark_due(&subscription),
             Input::Loaded(subscription, loaded) => {
                 if let Some(receivers) = self.waiting.get_mut(&subscription) {
                     (receivers.is_loading, receivers.loaded, receivers.looks_again) = (false, loaded, true);

@@ -33,9 +33,7 @@ use crate::pull::{QueueSearch, find, readable_topic};
 use crate::queues::QueueLookup;
 use crate::replica::{PROPOSE_TIMEOUT, Replica};
 use crate::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
-use crate::state::{
-    LiteGroup, POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, Subscriber, is_child, short_id,
-};
+use crate::state::{LiteGroup, POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, is_child, short_id};
 use crate::traffic::{Traffic, TrafficCounts, TrafficKind};
 
 /// Even a receive that does not wait for new messages waits this long for those on the disk.
@@ -332,11 +330,6 @@ impl PopService {
     pub fn wake_children(&self, group: LiteGroup<'_>, queue_ids: impl Iterator<Item = u32>) {
         let queue = |queue_id| PopQueue { group: group.name.into(), topic: group.parent.into(), queue_id };
         self.parts.inbox.unblock(queue_ids.map(queue).collect());
-    }
-
-    pub(crate) fn wake_subscriber(&self, subscriber: &Subscriber) {
-        // No receive waits after the end of the term.
-        let _ = self.parts.inbox.send(Input::Subscribed(Subscription::of_subscriber(subscriber)));
     }
 
     pub(crate) fn child_messages_arrived(&self, arrivals: &[Arrival]) {

@@ -49,7 +49,7 @@ impl Subscription {
         Self::new(scope, &receive.topic, &receive.group)
     }
 
-    pub(super) fn of_subscriber(Subscriber { group, parent, client_id }: &Subscriber) -> Self {
+    fn of_subscriber(Subscriber { group, parent, client_id }: &Subscriber) -> Self {
         Self::new(Scope::ChildrenOf(client_id.clone()), parent, group)
     }
 }

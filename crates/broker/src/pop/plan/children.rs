@@ -1,5 +1,7 @@
 //! Plans a receive of lite topics. Each child that is ready is read like an orderly queue.
 
+use std::sync::Arc;
+
 use raftmq_store::ChildQueue;
 
 use super::{Collection, Planned, QUEUE_COST, SubscriptionPlan};
@@ -13,7 +15,7 @@ impl SubscriptionPlan<'_> {
     pub(super) fn plan_children(
         &mut self,
         receive: &Receive,
-        group: &SubscriptionGroup,
+        group: &Arc<SubscriptionGroup>,
         parent: &Topic,
     ) -> Result<Option<Planned>, Error> {
         let lite = group.lite_for(parent)?;
@@ -21,10 +23,11 @@ impl SubscriptionPlan<'_> {
         let Some(mut ready) = self.children.take_if(|ready| ready.is_wildcard == lite.is_wildcard) else {
             return Ok(None);
         };
+        ready.follow_group(group);
         if let Some(client_id) = receive.client_id.clone().filter(|_| !lite.is_wildcard) {
             let replica = &self.sources.replica;
             let subscriber = Subscriber { group: group.name.clone(), parent: parent.name.clone(), client_id };
-            ready.follow(
+            ready.follow_names(
                 replica.state().lite_subscriptions.names_of(&subscriber),
                 replica.store().children(),
                 self.topic,
