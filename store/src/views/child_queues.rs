@@ -38,11 +38,7 @@ use families::{Child, Family};
 
 pub use child_queue::ChildQueue;
 pub use entry::ChildUnit;
-
-/// No ConsumeQueue has an id as high as this one.
-pub const FIRST_CHILD_ID: u32 = 1 << 31;
-/// Stands for the parent of children without one.
-pub const NO_PARENT: &str = "";
+pub use families::{FIRST_CHILD_ID, NO_PARENT};
 
 const DIRECTORY: &str = "children";
 const FILE_BYTES: u64 = 4 << 20;

@@ -1,7 +1,7 @@
 //! Changes the subscriptions of a client. Only differences are proposed, as clients repeat their whole list.
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftmq_message::child::is_lite_name;
@@ -48,28 +48,67 @@ impl LiteService {
         let Difference { added, removed, mut evictions } =
             self.difference(subscriber, lite, change, &names, members_of);
         self.check_limits(subscriber, lite, added.len(), removed.len())?;
-        // Offsets move first, so that no message is delivered from the earlier place.
+        self.unsubscribe(term, subscriber, &removed).await?;
+        // Offsets move while no client has a name, so that the new one alone gets messages from the new place.
+        let kept = names.iter().filter(|_| change != SubscriptionChange::Remove).map(|name| name.to_string());
+        let denied: BTreeSet<_> = evictions.iter().map(|own| own.name.clone()).collect();
+        let kept: Vec<_> = kept.filter(|name| !denied.contains(name)).collect();
+        let evicted = self.evict_rivals(term, subscriber, lite, &kept).await?;
         if let SubscriptionChange::Add(Some(position)) = change {
-            self.seek(&group, Some(added.clone()), position, true).await?;
+            self.seek(&group, Some(kept), position, true).await?;
         } else if lite.resets_on_eviction {
-            let taken = added.iter().filter(|name| !self.rivals(subscriber, lite, name).is_empty());
-            self.seek(&group, Some(taken.cloned().collect()), ChildPosition::FIRST, true).await?;
+            let taken = evicted.iter().map(|own| own.name.clone()).collect();
+            self.seek(&group, Some(taken), ChildPosition::FIRST, true).await?;
         }
-        for names in removed.chunks(CHILDREN_PER_COMMAND_MAX) {
+        evictions.extend(evicted);
+        for names in added.chunks(CHILDREN_PER_COMMAND_MAX) {
+            evictions.extend(self.add(term, subscriber, lite, names).await?);
+            self.pops.wake_children(lite, self.ids_of(lite, names));
+        }
+        if change == SubscriptionChange::Remove && lite.resets_on_unsubscribe {
+            self.seek(&group, Some(removed), ChildPosition::FIRST, true).await?;
+        }
+        Ok(evictions)
+    }
+
+    fn ids_of(&self, lite: LiteGroup<'_>, names: &[String]) -> impl Iterator<Item = u32> {
+        names
+            .iter()
+            .filter_map(move |name| Some(self.replica.store().children().find(lite.parent, name)?.queue_id))
+    }
+
+    async fn unsubscribe(&self, term: u64, subscriber: &Subscriber, names: &[String]) -> Result<(), Error> {
+        for names in names.chunks(CHILDREN_PER_COMMAND_MAX) {
             let remove =
                 LiteSubscriptionCommand::Remove { subscriber: subscriber.clone(), names: names.to_vec() };
             self.replica
                 .change_table_in_term::<LiteSubscriptions>(Purpose::Consumption, term, &remove)
                 .await?;
         }
-        for names in added.chunks(CHILDREN_PER_COMMAND_MAX) {
-            evictions.extend(self.add(term, subscriber, lite, names).await?);
-            let existing =
-                names.iter().filter_map(|name| self.replica.store().children().find(lite.parent, name));
-            self.pops.wake_children(lite, existing.map(|child| child.queue_id));
+        Ok(())
+    }
+
+    async fn evict_rivals(
+        &self,
+        term: u64,
+        subscriber: &Subscriber,
+        lite: LiteGroup<'_>,
+        names: &[String],
+    ) -> Result<Vec<Eviction>, Error> {
+        let mut by_rival: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for name in names {
+            for rival in self.rivals(subscriber, lite, name) {
+                by_rival.entry(rival).or_default().push(name.clone());
+            }
         }
-        if change == SubscriptionChange::Remove && lite.resets_on_unsubscribe {
-            self.seek(&group, Some(removed), ChildPosition::FIRST, true).await?;
+        let mut evictions = Vec::new();
+        for (client_id, names) in by_rival {
+            let rival = Subscriber { client_id, ..subscriber.clone() };
+            self.unsubscribe(term, &rival, &names).await?;
+            let queue_ids = self.ids_of(lite, &names).collect();
+            self.pops.limit_leases(&rival, queue_ids).await?;
+            evictions
+                .extend(names.into_iter().map(|name| Eviction { client_id: rival.client_id.clone(), name }));
         }
         Ok(evictions)
     }

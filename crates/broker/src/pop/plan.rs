@@ -342,6 +342,7 @@ impl<'a> SubscriptionPlan<'a> {
             self.has_more = true;
         }
         if from >= max {
+            self.looks_again |= from > max && !is_complete;
             return Ok(());
         }
         if self.round.cost >= ROUND_COST_MAX + PULL_COST_MAX {

@@ -19,7 +19,7 @@ use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, PULL_BYTES_MAX, RECEIVES_PER_LINE_MAX};
 use crate::pull::{QueueSearch, find};
 use crate::retry_queues::is_retry_queue;
-use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, is_child};
+use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
 use crate::tasks::Task;
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
@@ -221,6 +221,7 @@ impl<'a> Rounds<'a> {
                         if round.changed.insert(queue.clone()) && leases.is_orderly && leases.count() > 1 {
                             self.plan_proofs(round, queue, &leases);
                         }
+                        plan_suspension(round, &command, &leases);
                     }
                     Some(_) => {}
                     None => {
@@ -348,6 +349,25 @@ impl<'a> Rounds<'a> {
             if let Some(receivers) = self.waiting.get_mut(&subscription) {
                 receivers.looks_again = true;
             }
+        }
+    }
+}
+
+/// A suspended message of a lite topic takes the rest of its batch along, which could otherwise outlast it.
+fn plan_suspension(round: &mut RoundPlan, command: &PopCommand, leases: &QueueLeases) {
+    if let &PopCommand::Postpone { ref queue, receipt, since_ms, invisible_ms, is_attempt: false } = command
+        && is_child(queue.queue_id)
+        && leases.get(receipt.offset).is_some_and(|terms| terms.popped_ms == receipt.popped_ms)
+    {
+        for (offset, _) in leases.messages_from(receipt.offset + 1) {
+            let receipt = Receipt { offset, ..receipt };
+            round.push(PopCommand::Postpone {
+                queue: queue.clone(),
+                receipt,
+                since_ms,
+                invisible_ms,
+                is_attempt: false,
+            });
         }
     }
 }

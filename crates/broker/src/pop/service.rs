@@ -1,5 +1,6 @@
 //! The operations of pop consumption. Only the leader executes them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +34,9 @@ use crate::pull::{QueueSearch, find, readable_topic};
 use crate::queues::QueueLookup;
 use crate::replica::{PROPOSE_TIMEOUT, Replica};
 use crate::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
-use crate::state::{LiteGroup, POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, is_child, short_id};
+use crate::state::{
+    LeaseTerms, LiteGroup, POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, Subscriber, is_child, short_id,
+};
 use crate::traffic::{Traffic, TrafficCounts, TrafficKind};
 
 /// Even a receive that does not wait for new messages waits this long for those on the disk.
@@ -222,6 +225,26 @@ impl PopService {
             is_own.then(|| confirmations.doubt(queue, terms, answer, now_ms))?
         });
         committed_in_time(inbox.revise(group, doubt)).await
+    }
+
+    /// Lets a push consumer's leases in lite topics that it has lost end soon, as it may hang.
+    pub(crate) async fn limit_leases(
+        &self,
+        evicted: &Subscriber,
+        mut queue_ids: BTreeSet<u32>,
+    ) -> Result<(), Error> {
+        let pops = &self.parts.sources.replica.state().pops;
+        queue_ids.retain(|queue_id| pops.get(&evicted.group, &evicted.parent, *queue_id).is_some());
+        if queue_ids.is_empty() {
+            return Ok(());
+        }
+        let owner = Some(short_id(&evicted.client_id));
+        let limit: TermsChange = Box::new(move |(queue, _), terms, now_ms| {
+            let is_lost =
+                terms.owner == owner && queue_ids.contains(&queue.queue_id) && !terms.has_ended(now_ms);
+            is_lost.then(|| LeaseTerms { attempt_id: None, ..terms.doubted(now_ms) })
+        });
+        committed_in_time(self.parts.inbox.revise(&evicted.group, limit)).await
     }
 
     /// Acknowledges a message for an operator. Returns false if it is not in flight from that delivery.

@@ -6,8 +6,7 @@
 use std::sync::Arc;
 
 use super::entry::{ChildState, ChildUnit, Entry, decode, encode};
-use super::families::{Families, Family};
-use super::{FIRST_CHILD_ID, NO_PARENT};
+use super::families::{FIRST_CHILD_ID, Families, Family, NO_PARENT};
 use crate::error::StoreError;
 use crate::files::journal::Journal;
 use crate::views::arrivals::Arrival;

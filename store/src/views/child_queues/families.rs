@@ -11,6 +11,11 @@ use raftmq_world::hash::SeededState;
 
 use super::entry::{ChildState, Entry};
 
+/// No ConsumeQueue has an id as high as this one.
+pub const FIRST_CHILD_ID: u32 = 1 << 31;
+/// Stands for the parent of children without one.
+pub const NO_PARENT: &str = "";
+
 pub(super) struct Child {
     pub(super) name: Box<str>,
     pub(super) state: ChildState,

@@ -155,6 +155,8 @@ impl LiteActors {
         }
         let Some(delivery) = progress.complete() else { return Ok(()) };
         if verdict == Verdict::GiveUp {
+            // After a dead letter, the rest of its batch has all attempts again.
+            progress.held.iter_mut().for_each(|later| later.attempt = 0);
             self.model.given_up.insert((group, delivery.message));
             return delivery.give_up(session).await;
         }

@@ -3,7 +3,7 @@
 use pb::LiteSubscriptionAction::{CompleteAdd, PartialAdd, PartialRemove};
 use pb::offset_option::{Policy, Position};
 use raftmq_broker::owed::LiteLag;
-use raftmq_broker::state::lite_attributes::{BIND_TOPIC, CLIENT_QUOTA, MODEL, WILDCARD};
+use raftmq_broker::state::lite_attributes::{BIND_TOPIC, CLIENT_QUOTA, MODEL, RESET_ON_EVICTION, WILDCARD};
 
 use super::*;
 
@@ -189,4 +189,33 @@ async fn eviction_reaches_a_followers_client_and_a_new_leader_goes_on() {
     let again = new.receive_one().await;
     assert_eq!((system(&again).queue_offset(), system(&again).delivery_attempt()), (1, 2));
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn takeover_replays_to_the_new_client_alone_and_limits_the_leases_of_the_old() {
+    let (fixture, old) = start_with_parent(&[]).await;
+    let broker = &fixture.broker;
+    let new = GrpcClient::connect(broker, "new").await;
+    old.send_lite(broker, "a0 a1").await;
+    assert_eq!([old.sync(PartialAdd, "a").await, new.sync(PartialAdd, "a").await], [Code::Ok; 2]);
+    let held = old.receive(&push_receive_for(HOUR), 2).await;
+    create_parent_and_group(broker, &[(MODEL, "Exclusive")]).await;
+    assert_eq!(new.sync(PartialAdd, "a").await, Code::Ok);
+    assert_eq!(broker.state().pops.of_group("G")[0].2.get(1).unwrap().invisible_ms, 20_000);
+
+    let suspension = pb::ChangeInvisibleDurationRequest {
+        group: named("G"),
+        topic: named("T"),
+        receipt_handle: handle(&held[0]),
+        invisible_duration: Some(duration_of(Duration::ZERO)),
+        suspend: Some(true),
+    };
+    assert_eq!(old.code_of(Method::ChangeInvisibleDuration, &suspension).await, Code::Ok);
+    assert_eq!(broker.state().pops.of_group("G")[0].2.get(1).unwrap().invisible_ms, 0);
+    assert_eq!(new.consume(2).await, "a0 a1");
+
+    create_parent_and_group(broker, &[(MODEL, "Exclusive"), (RESET_ON_EVICTION, "true")]).await;
+    assert_eq!(tokio::join!(new.gets_nothing(), old.sync(PartialAdd, "a")), (true, Code::Ok));
+    assert_eq!(old.consume(2).await, "a0 a1");
+    fixture.stop().await;
 }
