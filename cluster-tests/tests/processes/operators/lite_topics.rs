@@ -1,6 +1,9 @@
 //! The commands for lite topics, light queues and priorities.
 
+use raftmq_cluster_tests::harness::PortKind;
+use raftmq_grpc::{Connection, Method, pb};
 use raftmq_remoting::codes::request;
+use raftmq_world::World;
 use serde_json::json;
 
 use super::http_api::{all_items, column};
@@ -25,6 +28,29 @@ fn wait_for_lag(shop: &Shop, lag: u64, in_flight: u64) {
         let group = shop.get("/groups/agents");
         group["lag"] == lag && group["in_flight"] == in_flight
     });
+}
+
+#[test]
+fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
+    let _shared = share_machine();
+    let shop = Shop::start();
+    run(&shop, "topic create Chats --broker broker-b --attribute message.type=LITE", "");
+    run(&shop, "group create agents --attribute lite.bind.topic=Chats", "");
+    run(&shop, "message send Chats hi --lite-topic ann", "broker-b/");
+    let subscription = pb::SyncLiteSubscriptionRequest {
+        topic: Some(pb::Resource::named("Chats")),
+        group: Some(pb::Resource::named("agents")),
+        lite_topic_set: vec!["ann".into()],
+        ..Default::default()
+    };
+    let broker_a = shop.group.node(1).addr(PortKind::Client).to_string();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = runtime.block_on(Connection::connect(&*World::system().network, &broker_a, "c")).unwrap();
+    wait_until("the route of the parent", || {
+        let answer = client.call::<pb::StatusResponse>(Method::SyncLiteSubscription, &subscription);
+        runtime.block_on(answer).unwrap().status == Some(pb::Status::ok())
+    });
+    wait_for_lag(&shop, 1, 0);
 }
 
 #[test]

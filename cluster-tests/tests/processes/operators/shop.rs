@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use raftmq_cluster_tests::attack::{call_over, encode_request};
+use raftmq_cluster_tests::attack::{encode_request, receive_reply};
 use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, PortKind};
 use raftmq_message::id::OffsetMessageId;
 use raftmq_remoting::Ext;
@@ -111,12 +111,14 @@ impl Shop {
 
     /// Sends a request to broker-a, and returns the fields of the answer.
     pub(super) fn call(&mut self, client: usize, code: i32, fields: Value, body: &str) -> Ext {
-        let mut answer =
-            call_over(&mut self.clients[client], &encode_request(code, &fields, body.as_bytes()), TIMEOUT)
-                .unwrap();
+        let stream = &mut self.clients[client];
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(&encode_request(code, &fields, body.as_bytes())).unwrap();
+        let mut input = Default::default();
+        let mut answer = receive_reply(stream, &mut input).unwrap();
         // The broker also tells consumers that their group has changed.
         while answer.code == request::NOTIFY_CONSUMER_IDS_CHANGED {
-            answer = call_over(&mut self.clients[client], &[], TIMEOUT).unwrap();
+            answer = receive_reply(stream, &mut input).unwrap();
         }
         assert_eq!(answer.code, 0, "{code}: {:?}", answer.remark);
         answer.ext

@@ -16,7 +16,7 @@
 //! | `routes` | routes and assignments |
 //! | `producing` | sends, ends of transactions and recalls |
 //! | `receiving` | receives and their acknowledgements |
-//! | `lite` | subscriptions to lite topics |
+//! | `lite`, `lite_relay` | subscriptions to lite topics, here and at other brokers |
 //! | `pulling` | pulls and offsets |
 //! | `proxy_limits` | the checks of RocketMQ's proxy, which a setting turns on |
 
@@ -29,6 +29,7 @@ pub(crate) mod forwarding;
 mod health;
 mod input;
 mod lite;
+mod lite_relay;
 mod methods;
 mod output;
 mod producing;

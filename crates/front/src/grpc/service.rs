@@ -22,7 +22,7 @@ use super::health::{HEALTH_REQUEST_BYTES_MAX, HealthMethod};
 use super::input::InputMeter;
 use super::methods::{self, ServedBy, Traffic, spec_of};
 use super::output::response_with;
-use super::{clients, forwarding, telemetry};
+use super::{clients, forwarding, lite_relay, telemetry};
 use crate::group::group_context::GroupContext;
 use crate::limits::{
     CLIENT_ID_LEN_MAX, GRPC_ENVELOPE_BYTES, GRPC_REQUEST_BYTES_MAX, GRPC_STRANGER_CALLS_MAX,
@@ -197,8 +197,6 @@ impl Service {
             match self.execute(&mut call, &caller, (method, &request, &encoded)).await {
                 // The id of a transaction names no broker, so each one with the topic is asked.
                 Err(failure) if failure.code == Code::InvalidTransactionId && brokers.len() > 0 => {}
-                // Any broker of the parent may have messages of a lite topic.
-                Ok(_) if method == Method::SyncLiteSubscription && brokers.len() > 0 => {}
                 result => break result,
             }
         };
@@ -272,6 +270,9 @@ impl Service {
         } else {
             at_leader.await
         };
+        if let Request::SyncLiteSubscription(request) = request {
+            return Box::pin(lite_relay::relay(call, request, result)).await;
+        }
         match (&result, last_receive) {
             (Ok(answer), Some(receive)) => receive.set_answered(answer.len()),
             (Err(failure), Some(receive)) if failure.code == Code::MessageNotFound => {

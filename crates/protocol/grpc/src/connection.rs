@@ -1,4 +1,4 @@
-//! A connection over which benchmarks and tests call a broker. It repeats nothing and follows no routes.
+//! A connection to a broker, for other brokers, benchmarks and tests. It repeats nothing and follows no routes.
 
 use std::io;
 
