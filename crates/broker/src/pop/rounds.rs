@@ -116,7 +116,7 @@ impl<'a> Rounds<'a> {
             }
             Input::ChildrenGrown(parent, ids) => self.waiting.mark_children_due(replica, &parent, &ids),
             Input::Unblocked(queues) => {
-                queues.iter().for_each(|queue| self.waiting.mark_queue_due(replica, queue))
+                queues.iter().for_each(|queue| self.waiting.mark_queue_due(replica, queue, true))
             }
             Input::Loaded(subscription, loaded) => {
                 if let Some(receivers) = self.waiting.get_mut(&subscription) {
@@ -189,7 +189,7 @@ impl<'a> Rounds<'a> {
         let outcomes = self.propose(purpose, std::mem::take(&mut round.commands)).await;
         // A lite topic has left its list when it was planned, so it returns there even if the round has failed.
         for queue in round.changed.iter().filter(|queue| outcomes.is_ok() || is_child(queue.queue_id)) {
-            self.waiting.mark_queue_due(&self.parts.sources.replica, queue);
+            self.waiting.mark_queue_due(&self.parts.sources.replica, queue, false);
         }
         match outcomes {
             Ok(outcomes) => {

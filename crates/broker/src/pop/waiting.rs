@@ -191,14 +191,14 @@ impl Waiting {
     }
 
     /// Marks the subscriptions of one group that read a queue whose leases or offset have changed.
-    pub(super) fn mark_queue_due(&mut self, replica: &Replica, queue: &PopQueue) {
+    pub(super) fn mark_queue_due(&mut self, replica: &Replica, queue: &PopQueue, is_unblocked: bool) {
         let (group, topic, queue_id) = queue.key();
         if !is_child(queue_id) {
             return self.mark_due(&Subscription::new(Scope::Queues, popped_topic(group, topic), group));
         }
-        // A child with leases goes first, as a group at its limit of leases can get only such a one.
-        let has_leases = replica.state().pops.get(group, topic, queue_id).is_some();
-        let add = if has_leases { ReadyChildren::add_first } else { ReadyChildren::add };
+        // A child whose leases have ended goes first, as a group at its limit of leases can get no other.
+        let is_overdue = is_unblocked && replica.state().pops.get(group, topic, queue_id).is_some();
+        let add = if is_overdue { ReadyChildren::add_first } else { ReadyChildren::add };
         let named = subscriptions_to(replica, topic, queue_id).filter(|own| own.group == group);
         for subscription in named.chain([Subscription::new(Scope::AllChildren, topic, group)]) {
             self.mark_child_due(&subscription, |ready| add(ready, queue_id));

@@ -70,7 +70,10 @@ pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<O
     let known = || context.grpc_clients.find(call.connection_id, &call.metadata);
     match request {
         Request::Heartbeat(heartbeat) => match consume_type_of(heartbeat.client_type())? {
-            Some(kind) => drop(record_consumer(call, (request.group(), kind), None)?),
+            Some(kind) => {
+                check_consumer(call, request.group(), heartbeat.client_type(), std::iter::empty())?;
+                record_consumer(call, (request.group(), kind), None)?;
+            }
             None => known().map_or(Ok(()), |client| register(context, &client))?,
         },
         Request::NotifyClientTermination(_) => known().iter().for_each(|client| unregister(context, client)),
@@ -86,17 +89,16 @@ pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<O
             }
         }
         Request::ReceiveMessage(receive) => {
+            // The group may have been bound, unbound or deleted since the client started.
+            if let Some(client_type) = known().and_then(|client| client.state.lock().client_type) {
+                check_consumer(call, request.group(), client_type, std::iter::once(request.topic()))?;
+            }
             let kind = if receive.auto_renew { ConsumeType::Passively } else { ConsumeType::Actively };
             let client = record_consumer(
                 call,
                 (request.group(), kind),
                 Some((request.topic(), &receive.filter_expression)),
             )?;
-            // The group may have been bound or unbound since the client started.
-            let client_type = client.state.lock().client_type;
-            if let Some((group, client_type)) = context.state.groups.get(request.group()).zip(client_type) {
-                check_consumer(&group, client_type, std::iter::once(request.topic()))?;
-            }
             if receive.auto_renew {
                 let id = attempt_number(receive.attempt_id.as_deref())
                     .unwrap_or_else(|| context.process.world.random.number() as u32);

@@ -1,7 +1,7 @@
 //! Handles subscriptions to lite topics, and checks that a consumer is of the kind that its group needs.
 
 use raftmq_broker::lite::{ChildPosition, SubscriptionChange};
-use raftmq_broker::state::{Subscriber, SubscriptionGroup};
+use raftmq_broker::state::Subscriber;
 use raftmq_broker::{ChildError, Error};
 use raftmq_grpc::name_of;
 use raftmq_grpc::pb::offset_option::{Policy, Position};
@@ -48,12 +48,17 @@ fn position_of(position: Position) -> Result<Option<ChildPosition>, Failure> {
     })
 }
 
+/// A lite consumer creates no group, as that would not be bound.
 pub(super) fn check_consumer<'a>(
-    group: &SubscriptionGroup,
+    call: &Call,
+    group: &str,
     client_type: ClientType,
     mut topics: impl Iterator<Item = &'a str>,
 ) -> Result<(), Error> {
     let is_lite = matches!(client_type, ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer);
+    let Some(group) = call.context.state.groups.get(group) else {
+        return if is_lite { Err(Error::NoGroup(group.chars().take(256).collect())) } else { Ok(()) };
+    };
     let refusal = match group.lite() {
         None if is_lite => ChildError::Unbound(group.name.clone()),
         Some(_) if !is_lite => ChildError::Bound(group.name.clone()),

@@ -55,5 +55,7 @@ async fn ask(
     let attempts = addresses.values().map(|address| Box::pin(Connection::connect(network, address, "")));
     let (mut connection, _) = select_ok(attempts).await.ok()?;
     connection.metadata = Metadata { language: RELAY_LANGUAGE.to_owned(), ..call.metadata.clone() };
-    connection.call::<pb::StatusResponse>(Method::SyncLiteSubscription, request).await.ok()?.status
+    let status =
+        connection.call::<pb::StatusResponse>(Method::SyncLiteSubscription, request).await.ok()?.status?;
+    Some(pb::Status { message: format!("{}: {}", broker.broker_name, status.message), ..status })
 }

@@ -192,7 +192,7 @@ impl Telemetry {
         let group = context.state.groups.get(name).unwrap_or_else(|| SubscriptionGroup::new(name).into());
         // The Node.js client would wait for its settings without end. Its receives and subscriptions fail instead.
         if self.call.metadata.language != NODE_LANGUAGE {
-            check_consumer(&group, client_type, topics().map(|(topic, _)| topic))?;
+            check_consumer(&self.call, name, client_type, topics().map(|(topic, _)| topic))?;
         }
         let client = self.attach()?;
         {

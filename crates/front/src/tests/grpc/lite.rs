@@ -116,7 +116,13 @@ async fn wildcard_gets_old_and_new_children_and_a_new_parent_begins_anew() {
     assert_eq!(client.sync(PartialAdd, "a").await, Code::IllegalConsumerGroup);
     assert_eq!(client.consume(2).await, "a0 b0");
     assert_eq!(tokio::join!(client.consume(1), client.send_lite(broker, "c0")).0, "c0");
-    client.send_lite(broker, "a1").await;
+    assert!(client.gets_nothing().await);
+    client.send_lite(broker, "a1 a2 a3 b1").await;
+    for expected in ["a1", "b1", "a2"] {
+        let received = client.receive_one().await;
+        assert_eq!(system(&received).message_id, expected, "children take turns");
+        assert_eq!(client.acknowledge(handle(&received)).await, Code::Ok);
+    }
     let term = broker.context.replica.role().term;
     broker.context.broker.retries.delete_topic(term, "T").await.unwrap();
     create_parent_and_group(broker, &[(WILDCARD, "true")]).await;
@@ -150,6 +156,9 @@ async fn request_past_a_limit_or_with_a_wrong_name_changes_nothing() {
         pb::SyncLiteSubscriptionRequest { topic: named("TBW102"), ..sync_request(PartialAdd, "b") };
     assert_eq!(client.code_of(Method::SyncLiteSubscription, &elsewhere).await, Code::IllegalTopic);
     assert_eq!(broker.state().lite_subscriptions.count(), 1);
+    let heartbeat =
+        pb::HeartbeatRequest { group: named("Gone"), client_type: pb::ClientType::LitePushConsumer.into() };
+    assert_eq!(other.code_of(Method::Heartbeat, &heartbeat).await, Code::ConsumerGroupNotFound);
     assert_eq!(client.consume(2).await, "a0 a1");
     fixture.stop().await;
 }
