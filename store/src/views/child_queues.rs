@@ -181,6 +181,22 @@ impl ChildQueues {
         self.content.read().journal.clone()
     }
 
+    fn prefetch(&self, changes: &[Change]) {
+        let named: Vec<_> = changes
+            .iter()
+            .filter_map(|change| match change {
+                Change::Message { parent, name, .. } => Some((parent, name.as_str())),
+                Change::Removal(_) => None,
+            })
+            .collect();
+        let content = self.content.read();
+        for siblings in named.chunk_by(|one, other| one.0 == other.0).filter(|siblings| siblings.len() > 1) {
+            if let Some(family) = content.families.by_parent.get(siblings[0].0) {
+                family.prefetch(siblings.iter().map(|(_, name)| *name));
+            }
+        }
+    }
+
     /// Returns the number of changed children.
     fn apply(&self, content: &mut Content, change: Change) -> Result<usize, StoreError> {
         match change {
@@ -237,6 +253,7 @@ impl View for ChildQueues {
         if changes.is_empty() {
             return Ok(());
         }
+        self.prefetch(&changes);
         // Senders and receives get the lock between two changes.
         let changed = changes.into_iter().map(|change| self.apply(&mut self.content.write(), change));
         let count = changed.sum::<Result<_, _>>()?;

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
+use std::hint::black_box;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -58,6 +59,18 @@ impl Family {
         let hash = self.hash(name);
         let similar = self.by_name.iter_hash(widen(hash)).filter(|(own, _)| *own == hash);
         similar.filter_map(|(_, number)| Some((*number, self.get(*number)?))).find(|own| *own.1.name == *name)
+    }
+
+    /// Brings the children with these names into the processor's cache. A lookup among a million misses it
+    /// three times in a row, whereas the misses of each short loop here overlap.
+    pub(super) fn prefetch<'n>(&self, names: impl Iterator<Item = &'n str>) {
+        let hashes: Vec<_> = names.map(|name| self.hash(name)).collect();
+        let number_of = |hash: u32| Some(self.by_name.find(widen(hash), |own| own.0 == hash)?.1);
+        let numbers: Vec<_> = hashes.into_iter().filter_map(number_of).collect();
+        let children: Vec<_> = numbers.into_iter().filter_map(|number| self.get(number)).collect();
+        for Child { name, state } in children {
+            black_box((name.bytes().next(), name.bytes().next_back(), state.end, state.last_ms));
+        }
     }
 
     pub(super) fn children_from(&self, number: u32) -> impl Iterator<Item = (u32, &Child)> {
