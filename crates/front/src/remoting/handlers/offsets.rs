@@ -16,6 +16,9 @@ use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::offsets::{CommitOutcome, initial_offset};
 
+/// No connection has this id.
+const NO_CONNECTION: u64 = u64::MAX;
+
 /// Builds a reply that contains an offset. Offsets fit in 63 bits, so the cast is lossless.
 fn offset_reply(offset: u64) -> HandlerResult {
     Reply::with_fields(OffsetResponse { offset: offset as i64 }.to_ext())
@@ -30,6 +33,10 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
         .ok()
         .and_then(|queue_id| context.broker.offsets.get(group, topic, queue_id));
     if let Some(committed) = committed {
+        // rocketmq-mqtt pulls as another group than it commits, so no pull would apply a reset.
+        if header.queue_id == 0 && context.replica.is_light_queue(topic) && context.leader_term().is_ok() {
+            context.broker.offsets.apply_reset(NO_CONNECTION, (group, topic, 0), committed.cast_signed());
+        }
         return offset_reply(committed);
     }
     let mut first = None;

@@ -75,6 +75,14 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
     let manager = &f.broker.context.broker.config_manager;
     assert!(manager.put_topic(Topic::new("%LMQ%other", 1, 6)).await.is_err());
     assert!(client.call(pull("%LMQ%$T$a", 0, 0, "*")).await.remark.unwrap().contains("lite topic"));
+    let reset = format!("group={DEVICE} timestamp=1");
+    client.call_ok(about(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
+    // A commit counts only once the device has asked for its new offset.
+    for offset in [0, 2] {
+        client.call_ok(about(request::UPDATE_CONSUMER_OFFSET, "commitOffset=2")).await;
+        let answer = client.call_ok(about(request::QUERY_CONSUMER_OFFSET, "")).await;
+        assert_eq!(answer.ext.get_i64("offset"), Ok(Some(offset)));
+    }
 
     let pop = || PopHeader { topic: QUEUE.into(), ..pop_of(1) };
     for (body, is_consumed) in [("a", false), ("a", true), ("b", true)] {
