@@ -9,6 +9,8 @@ use raftmq_store::LogSlice;
 
 /// Stands for a message's offset in the light queues that were not read.
 const UNKNOWN_OFFSET: &str = "-1";
+/// The reconsume times, the offset of a half message and the length of the body precede the body.
+const RECONSUME_TIMES_BEFORE_BODY: usize = 4 + 8 + 4;
 
 #[derive(Clone, Copy)]
 pub(super) enum ReadFrom<'a> {
@@ -17,10 +19,11 @@ pub(super) enum ReadFrom<'a> {
 }
 
 impl ReadFrom<'_> {
-    /// Returns the records as messages of queue 0 with these offsets.
-    pub(super) fn rewrite(self, records: &[LogSlice], offsets: impl Iterator<Item = u64>) -> Vec<u8> {
+    /// Returns the records as messages of queue 0 with these offsets and numbers of earlier attempts.
+    pub(super) fn rewrite(self, records: &[LogSlice], places: impl Iterator<Item = (u64, u32)>) -> Vec<u8> {
         let mut out = Vec::new();
-        for (record, offset) in records.iter().flat_map(|run| RecordIter::new(run).flatten()).zip(offsets) {
+        let records = records.iter().flat_map(|run| RecordIter::new(run).flatten());
+        for (record, (offset, attempts)) in records.zip(places) {
             let list = self.properties_of(&record, &offset.to_string());
             let kept = record.total_size() - record.properties().len() - size_of::<u16>();
             let start = out.len();
@@ -30,6 +33,9 @@ impl ReadFrom<'_> {
             let size = (out.len() - start) as u32;
             let mut patch = |at: usize, value: &[u8]| out[start + at..][..value.len()].copy_from_slice(value);
             patch(TOTAL_SIZE_AT, &size.to_be_bytes());
+            let body_at = record.body().as_ptr().addr() - record.bytes().as_ptr().addr();
+            let times = record.reconsume_times().saturating_add_unsigned(attempts);
+            patch(body_at - RECONSUME_TIMES_BEFORE_BODY, &times.to_be_bytes());
             patch(QUEUE_ID_AT, &0_u32.to_be_bytes());
             patch(QUEUE_OFFSET_AT, &offset.to_be_bytes());
         }

@@ -145,8 +145,8 @@ pub(super) async fn write_popped(
         channel.account().wait_for_turn().await;
     }
     channel.wait_to_write().await;
-    let offsets = popped.batches.iter().flat_map(|batch| &batch.messages).map(|(offset, _)| *offset);
-    let appended = match child.map(|child| child.rewrite(&records, offsets)) {
+    let places = popped.batches.iter().flat_map(|batch| &batch.messages).copied();
+    let appended = match child.map(|child| child.rewrite(&records, places)) {
         Some(body) => channel.append_rewritten(|out| encode_header(answer, body.len(), out), &body),
         None => channel.append_records(answer.opaque, |out| encode_header(answer, len, out), &records, len),
     };

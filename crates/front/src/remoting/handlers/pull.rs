@@ -264,7 +264,8 @@ impl ReplyTarget {
             ..PullResponse::default()
         };
         let rewritten = result.light_queue.as_ref().map(|(queue, offsets)| {
-            ReadFrom::LightQueue(&queue.name).rewrite(&result.records, offsets.iter().copied())
+            ReadFrom::LightQueue(&queue.name)
+                .rewrite(&result.records, offsets.iter().map(|offset| (*offset, 0)))
         });
         let len = rewritten.as_ref().map_or(len, Vec::len);
         let header = |out: &mut BytesMut| {

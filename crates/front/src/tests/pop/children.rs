@@ -85,9 +85,9 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
     }
 
     let pop = || PopHeader { topic: QUEUE.into(), ..pop_of(1) };
-    for (body, is_consumed) in [("a", false), ("a", true), ("b", true)] {
+    for (body, times, is_consumed) in [("a", 0, false), ("a", 1, true), ("b", 0, true)] {
         let mut held = client.pop(pop()).await.remove(0);
-        assert_eq!(held.body, body);
+        assert_eq!((held.body.as_str(), held.reconsume_times), (body, times));
         assert!(client.pop(PopHeader { poll_time: 0, ..pop() }).await.is_empty());
         held.ack.topic = QUEUE.into();
         client.call_ok(if is_consumed { held.acknowledgement() } else { held.release() }).await;
