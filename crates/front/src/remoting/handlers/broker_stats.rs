@@ -16,7 +16,7 @@ use crate::reply::{HandlerResult, Refusal, body, json};
 pub(crate) async fn topic_stats(context: &GroupContext, command: &Command) -> HandlerResult {
     context.replica.wait_until_visible().await;
     let name = TopicHeader::decode(command)?.topic;
-    let topic = context.state.topics.get(&name).ok_or_else(|| Refusal::no_topic(&name))?;
+    let topic = context.replica.topic_or_light_queue(&name).map_err(|_| Refusal::no_topic(&name))?;
     let mut offset_table = QueueMap::new();
     for queue_id in 0..topic.queues() {
         offset_table.insert(context.message_queue(&name, queue_id), topic_offset(context, &name, queue_id));

@@ -83,6 +83,8 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
         let answer = client.call_ok(about(request::QUERY_CONSUMER_OFFSET, "")).await;
         assert_eq!(answer.ext.get_i64("offset"), Ok(Some(offset)));
     }
+    let stats = client.call_ok(about(request::GET_TOPIC_STATS_INFO, "")).await;
+    assert!(String::from_utf8_lossy(&stats.body).contains(r#""maxOffset":2"#));
 
     let pop = || PopHeader { topic: QUEUE.into(), ..pop_of(1) };
     for (body, times, is_consumed) in [("a", 0, false), ("a", 1, true), ("b", 0, true)] {
