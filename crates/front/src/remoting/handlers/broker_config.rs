@@ -99,15 +99,18 @@ const START_ONLY_SETTINGS: [(&str, &str); 12] = [
 ];
 
 /// RocketMQ's switches that request 26 does not list, each with the value that describes this broker.
-const IMPLIED_SETTINGS: [(&str, &str); 12] = [
+const IMPLIED_SETTINGS: [(&str, &str); 15] = [
     ("defaultPopShareQueueNum", "-1"),
     ("disableConsumeIfConsumerReadSlowly", "false"),
     ("enableCompaction", "false"),
     ("enableControllerMode", "false"),
+    ("enableLmqQuota", "true"),
     ("enableRetryTopicV2", "false"),
     ("filterSupportRetry", "true"),
     ("litePullMessageEnable", "true"),
     ("messageIndexEnable", "true"),
+    ("minLiteTTl", "900000"),
+    ("priorityOrderAsc", "true"),
     ("notifyConsumerIdsChangedEnable", "true"),
     ("recallMessageEnable", "true"),
     ("rejectPullConsumerEnable", "false"),

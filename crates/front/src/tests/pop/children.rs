@@ -85,6 +85,8 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
     }
     let stats = client.call_ok(about(request::GET_TOPIC_STATS_INFO, "")).await;
     assert!(String::from_utf8_lossy(&stats.body).contains(r#""maxOffset":2"#));
+    let settings = "enableLmqQuota=true\nminLiteTTl=900000\npriorityOrderAsc=true";
+    client.call_ok(request_with(request::UPDATE_BROKER_CONFIG, "").with_body(settings)).await;
 
     let pop = || PopHeader { topic: QUEUE.into(), ..pop_of(1) };
     for (body, times, is_consumed) in [("a", 0, false), ("a", 1, true), ("b", 0, true)] {
