@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use raftmq_message::child::{LIGHT_QUEUE_NAME_LEN_MAX, LIGHT_QUEUE_PREFIX, is_light_queue, light_queues_in};
+use raftmq_message::child::{
+    LIGHT_QUEUE_NAME_LEN_MAX, LIGHT_QUEUE_PREFIX, is_light_queue, light_queues_in, reserved_part,
+};
 use raftmq_message::properties::{self, names};
 
 use crate::error::Error;
@@ -33,7 +35,7 @@ impl Replica {
                 Ok(Arc::new(Topic::new(name, 1, perm::READ)))
             } else if is_light_queue(name) {
                 self.check_feature_level(CHILDREN_FEATURE_LEVEL, "a light queue").and(Err(missing))
-            } else if name.strip_prefix(LIGHT_QUEUE_PREFIX).is_some_and(|rest| rest.starts_with('$')) {
+            } else if reserved_part(name).is_some() {
                 Err(Error::Unsupported("a lite topic is no light queue: use a lite consumer of its parent"))
             } else {
                 Err(missing)

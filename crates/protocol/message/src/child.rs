@@ -23,6 +23,11 @@ pub fn is_light_queue(name: &str) -> bool {
     name.strip_prefix(LIGHT_QUEUE_PREFIX).is_some_and(|rest| !rest.is_empty() && !rest.starts_with('$'))
 }
 
+/// Returns what follows `%LMQ%$`, which is reserved for lite topics.
+pub fn reserved_part(name: &str) -> Option<&str> {
+    name.strip_prefix(LIGHT_QUEUE_PREFIX)?.strip_prefix('$')
+}
+
 /// Returns the light queues in the property `INNER_MULTI_DISPATCH`. As in RocketMQ, other names have no effect.
 pub fn light_queues_in(list: &str) -> BTreeSet<&str> {
     list.split(',').filter(|name| is_light_queue(name)).collect()

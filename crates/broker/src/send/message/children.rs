@@ -1,7 +1,7 @@
 //! Checks the lite topic and the light queues that a sent message names. Its flags then let the view of
 //! children take it; properties alone do nothing, as earlier releases have stored them without an effect.
 
-use raftmq_message::child::{LIGHT_QUEUE_NAME_LEN_MAX, is_lite_name, light_queues_in};
+use raftmq_message::child::{LIGHT_QUEUE_NAME_LEN_MAX, is_lite_name, light_queues_in, reserved_part};
 use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
 use raftmq_store::NO_PARENT;
@@ -24,6 +24,14 @@ pub(super) fn queue_of_lite_topic(topic: &Topic, send: &SendRequest<'_>) -> Opti
 impl MessageEncoder<'_> {
     /// Returns the flags of a message that enters children, or else 0.
     pub(super) fn child_flags(&self, scanned: &PropertyScan<'_>) -> Result<i32, Error> {
+        // A message that was read from a lite topic has `%LMQ%$PARENT$NAME`, and may be sent again.
+        let is_reserved = |name: &str| reserved_part(name).is_some_and(|rest| !rest.contains('$'));
+        if scanned.light_queues.is_some_and(|list| list.split(',').any(is_reserved))
+            && may_enter_children(self.send.topic)
+        {
+            let reason = "%LMQ%$ begins the names of lite topics: choose another name for the light queue";
+            return Err(illegal_message(self.settings, reason.to_owned()));
+        }
         let lite = scanned.lite_topic.filter(|_| self.topic.is_parent());
         let light = scanned.light_queues.map(light_queues_in).unwrap_or_default();
         let flags = lite.map_or(0, |_| sys_flag::IN_LITE_TOPIC)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::state::{FilterType, GroupSubscription, RetryPolicy, SubscriptionGroup, Topic};
+use raftmq_message::child::reserved_part;
 use raftmq_message::topic::{is_system_topic, validate_topic};
 use raftmq_remoting::body::{
     CustomizedRetryPolicy, DataVersion, ExponentialRetryPolicy, GroupRetryPolicy, SimpleSubscriptionData,
@@ -138,6 +139,10 @@ pub(crate) async fn delete_named_topic(context: &GroupContext, topic: &str) -> H
     }
     if is_system_topic(topic) {
         return Err(Refusal::invalid_parameter(format!("The topic[{topic}] is conflict with system topic.")));
+    }
+    if reserved_part(topic).is_some() {
+        let remark = "a lite topic cannot be deleted: set lite.topic.expiration, or delete its parent";
+        return Err(Refusal::invalid_parameter(remark));
     }
     let term = context.leader_term()?;
     if context.state.topics.has(topic) || context.replica.is_light_queue(topic) {

@@ -87,6 +87,12 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
     assert!(String::from_utf8_lossy(&stats.body).contains(r#""maxOffset":2"#));
     let settings = "enableLmqQuota=true\nminLiteTTl=900000\npriorityOrderAsc=true";
     client.call_ok(request_with(request::UPDATE_BROKER_CONFIG, "").with_body(settings)).await;
+    for refused in [
+        send_with(&format!("{MULTI_DISPATCH}=%LMQ%$SYS%x;"), "x"),
+        request_with(request::DELETE_TOPIC_IN_BROKER, "topic=%LMQ%$T$a"),
+    ] {
+        assert!(client.call(refused).await.remark.unwrap().contains("lite topic"));
+    }
 
     let pop = || PopHeader { topic: QUEUE.into(), ..pop_of(1) };
     for (body, times, is_consumed) in [("a", 0, false), ("a", 1, true), ("b", 0, true)] {
