@@ -5,6 +5,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{GROUP_NAME_LEN_MAX, group_of_retry_topic};
 use serde::{Deserialize, Serialize};
 
@@ -149,7 +150,9 @@ impl ResourcePattern {
     pub(crate) fn literal(kind: ResourceKind, name: &str) -> Result<Self, String> {
         let (kind, name) =
             group_of_retry_topic(name).map_or((kind, name), |group| (ResourceKind::Group, group));
-        let is_legal = |c: char| c.is_alphanumeric() || "%|_-.".contains(c);
+        // Light queues and their groups are named after the topic filters and client ids of MQTT.
+        let signs = if name.starts_with(LIGHT_QUEUE_PREFIX) { "%|_-.+#@:/$" } else { "%|_-." };
+        let is_legal = |c: char| c.is_alphanumeric() || signs.contains(c);
         if name.is_empty() || name.len() > GROUP_NAME_LEN_MAX || !name.chars().all(is_legal) {
             return Err(format!("{} is not a name of letters, digits, %, |, _, - and .", quoted(name)));
         }

@@ -1,11 +1,12 @@
 //! The part of the scene with B's lite topic, light queue and topic with priorities.
 
-use raftmq_remoting::codes::request;
+use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};
 use serde_json::{Value, json};
 
-use super::client::{Client, command, send};
-use super::scene::{A_CLIENT, B_CLIENT, B_KEY, MARKER};
+use super::client::{Attempt, Client, command, send};
+use super::scene::{A_CLIENT, B_CLIENT, B_KEY, MARKER, Scene};
+use crate::share_machine;
 
 pub(super) const B_PARENT: &str = "b-sessions";
 const B_PRIORITY_TOPIC: &str = "b-urgent";
@@ -58,4 +59,35 @@ pub(super) fn state(root: &Client) -> Value {
 
 fn with_body(code: i32, body: &Value) -> Command {
     Command::request(code, Ext::new()).with_body(body.to_string())
+}
+
+#[test]
+fn binding_a_group_and_filling_a_light_queue_need_rights() {
+    let _shared = share_machine();
+    let scene = Scene::start();
+    store(&scene.root);
+    let right = format!("Topic:{B_PARENT}=Sub");
+    for (user, right, code, status) in [
+        ("stranger", "Topic:a*=All", response::NO_PERMISSION, "HTTP/1.1 403"),
+        ("reader", right.as_str(), response::SUCCESS, "HTTP/1.1 200"),
+    ] {
+        let client = scene.add_user(user, &["Group:*=All", right], &[], 0);
+        let put = |body: Value| with_body(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, &body);
+        client.call_ok(put(json!({"groupName": user})));
+        let attributes = [format!("lite.bind.topic={B_PARENT}")];
+        for attempt in [
+            Attempt::http("POST", "/groups", &json!({"group": "new", "attributes": attributes})),
+            Attempt::http("PATCH", &format!("/groups/{user}"), &json!({"attributes": attributes})),
+        ] {
+            let answer = client.run(&attempt).bytes;
+            assert!(answer.starts_with(status.as_bytes()), "{}", String::from_utf8_lossy(&answer));
+        }
+        let bind = put(json!({"groupName": user, "attributes": {"+lite.bind.topic": B_PARENT}}));
+        assert_eq!(client.call(bind).code, code, "{user}");
+    }
+    let device = scene.add_user("device", &["Topic:*=All"], &["Topic:%LMQ%a@b:%+%#=Pub"], 0);
+    for (queue, code) in [("%LMQ%a@b:%+%#", response::NO_PERMISSION), ("%LMQ%a", response::SUCCESS)] {
+        let properties = format!("__LITE_TOPIC=a INNER_MULTI_DISPATCH={queue}");
+        assert_eq!(device.call(send(B_PARENT, &properties, "on")).code, code, "{queue}");
+    }
 }
