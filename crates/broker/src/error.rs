@@ -113,6 +113,16 @@ pub enum LimitReached {
     Disk(String),
 }
 
+/// A topic of the type MIXED has neither lite topics nor priorities, so it is no remedy for these.
+fn type_remedy(own: &str, sent: &str) -> &'static str {
+    match (own, sent) {
+        ("LITE", _) => "name a lite topic, or send it to another topic",
+        ("PRIORITY", _) => "give it a priority, or send it to another topic",
+        (_, "LITE" | "PRIORITY") => "send it to a topic of that type",
+        _ => "send it to another topic, or set message.type to MIXED",
+    }
+}
+
 /// The reasons for which a request about lite topics or light queues is refused. It has changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChildError {
@@ -253,7 +263,8 @@ pub enum Error {
         detail: String,
     },
     #[error(
-        "the topic {topic} takes messages of the type {own}, and this one is {sent}: send it to another topic, or set message.type to MIXED"
+        "the topic {topic} takes messages of the type {own}, and this one is {sent}: {}",
+        type_remedy(own, sent)
     )]
     WrongMessageType { topic: String, own: &'static str, sent: &'static str },
     /// A parameter of a pop or of an acknowledgement is invalid.

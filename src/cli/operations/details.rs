@@ -82,7 +82,13 @@ pub(super) fn print_reset(reset: &Reset, is_preview: bool) -> anyhow::Result<()>
     print_table(&Table::of(&reset.queues))?;
     Ok(print_line(format_args!(
         "\n{} {}",
-        if is_preview { "This is a preview." } else { "The offsets are reset." },
+        if is_preview {
+            "This is a preview."
+        } else if reset.queues.is_empty() {
+            "No offset has moved."
+        } else {
+            "The offsets are reset."
+        },
         reset.summary()
     ))?)
 }

@@ -99,11 +99,14 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     let reset = json!({ "topic": "Chats", "group": "agents", "timestamp": "0" });
     shop.call(0, request::INVOKE_BROKER_TO_RESET_OFFSET, reset, "");
     wait_for_lag(&shop, 3, 0);
+    run(&shop, "offset reset idle Chats --to last --yes", "No offset has moved");
+    assert_refused(&shop, "topic change Chats --read-queues 9 --attribute message.type=", "no more messages");
     assert_refused(&shop, "offset copy agents other --yes", "reset to a time");
     assert_refused(&shop, "dlq resend agents --all --yes", "read no retries");
 
     shop.send("Orders", 0, "INNER_MULTI_DISPATCH=%LMQ%door;", "open");
     wait_until("the light queue", || shop.get("/lite-topics")["items"][0]["name"] == "%LMQ%door");
+    assert_refused(&shop, "topic delete %LMQ%door", "stay in their topics");
     let metrics = http(shop.address, "GET /metrics", "", "").body;
     for (name, value) in [("raftmq_lite_topics{", " 2"), ("raftmq_light_queues{", " 1")] {
         assert!(metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value)), "{name}");

@@ -39,6 +39,12 @@ impl Request {
                 ]),
             ),
             Self::ChangeTopic(change) => topic_effect(change),
+            Self::DeleteTopic(old) if raftmq_message::child::is_light_queue(&old.topic) => format!(
+                "Delete {}{} with the offsets of its consumer groups. The messages of a light queue stay in \
+                 their topics, but a topic of this name loses its own. This cannot be undone.",
+                old.topic,
+                on(&old.broker)
+            ),
             Self::DeleteTopic(old) => format!(
                 "Delete the topic {}{} with all its messages and the offsets of its consumer groups. \
                  This cannot be undone.{}",
@@ -216,7 +222,7 @@ impl Request {
     /// Returns true if a person should confirm the action, although scripts need not.
     pub fn is_risky(&self) -> bool {
         match self {
-            Self::ChangeTopic(change) => change.write_queues.is_some(),
+            Self::ChangeTopic(change) => change.write_queues.is_some() || may_end_lite_topics(change),
             Self::ChangeSetting(change) => matches!(
                 &*change.key.trim_start_matches("--").replace('-', "_"),
                 "disk_clean_forcibly"
@@ -318,6 +324,10 @@ fn lease_effect(EndLease { group, topic, broker, queue, offset, end }: &EndLease
     format!("{verb} the message {broker}/{queue}/{offset} of {topic}. The consumer group {group} {result}.")
 }
 
+fn may_end_lite_topics(change: &ChangeTopic) -> bool {
+    change.attributes.iter().any(|own| own.strip_prefix("message.type=").is_some_and(|kind| kind != "LITE"))
+}
+
 fn topic_effect(change: &ChangeTopic) -> String {
     let given = changes([
         change.read_queues.map(|queues| counted(queues.into(), "read queue")),
@@ -331,7 +341,9 @@ fn topic_effect(change: &ChangeTopic) -> String {
     let moved = change
         .write_queues
         .map(|_| " Keys may move to other queues, so let orderly consumers catch up first.");
-    let cautions: String = caution.into_iter().chain(moved).collect();
+    let retyped = may_end_lite_topics(change)
+        .then_some(" If it has lite topics, their consumers get no more messages.");
+    let cautions: String = caution.into_iter().chain(moved).chain(retyped).collect();
     format!("Change the topic {}{}{given}.{cautions}", change.topic, on(&change.broker))
 }
 

@@ -133,8 +133,9 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     for (group, messages) in leader.iter().flat_map(|leader| &leader.losses) {
         let text =
             format!("{} expired before the consumer group {group} got them.", counted(*messages, "message"));
-        let loss =
-            finding(Warning, text, "Raise retention_hours or retain_unconsumed_hours, or consume faster.");
+        let remedy = "Raise retention_hours or retain_unconsumed_hours, or consume faster. Lite topics also \
+                      expire by lite.topic.expiration.";
+        let loss = finding(Warning, text, remedy);
         found.push(Finding { group: Some(group.clone()), ..loss });
     }
     if reports.iter().map(|report| &report.version).collect::<BTreeSet<_>>().len() > 1 {
