@@ -291,7 +291,11 @@ impl Target {
     fn copy_of(&self, old: &MessageExt) -> Message {
         let mut copy = Message::new(self.topic.as_str(), old.body.clone());
         copy.flag = old.flag;
-        let kept = properties::iter(&old.properties).filter(|(name, _)| !SPENT_PROPERTIES.contains(name));
+        // The property had no effect if the topic became a parent only later.
+        let was_in_child = old.sys_flag & sys_flag::IN_LITE_TOPIC != 0;
+        let kept = properties::iter(&old.properties)
+            .filter(|(name, _)| !SPENT_PROPERTIES.contains(name))
+            .filter(|(name, _)| was_in_child || *name != names::LITE_TOPIC);
         kept.fold(copy, |copy, (name, value)| copy.with_property(name, value))
     }
 }
