@@ -9,6 +9,7 @@ use raftmq_store::{ChildQueue, IndexFiles, LogSlice, NO_PARENT, StoreError};
 
 use super::backlog::Backlog;
 use super::children::{ChildBacklog, is_bound, is_owed};
+use super::light::light_backlog;
 use crate::replica::Replica;
 use crate::retry_queues::{Pair, addressee, popped_topic};
 use crate::send::origin_message_id;
@@ -33,7 +34,9 @@ pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &Rec
         Some((backlog, offset)) if offset >= backlog.next => Fate::Ready,
         Some((backlog, offset)) if backlog.in_flight.contains(&offset) => Fate::InFlight,
         _ if is_bound(replica, group, message.topic()) => Fate::Passed,
-        _ => fate_in_queue(replica, group, message),
+        _ => fate_in_light_queues(replica, group, message)
+            .ok()?
+            .unwrap_or_else(|| fate_in_queue(replica, group, message)),
     };
     if fate != Fate::Passed {
         return Some(fate);
@@ -61,6 +64,30 @@ pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &Rec
             other => other,
         },
     })
+}
+
+/// Returns `None` unless the group reads the message through light queues only.
+fn fate_in_light_queues(
+    replica: &Replica,
+    group: &str,
+    message: &RecordView<'_>,
+) -> Result<Option<Fate>, StoreError> {
+    let offsets = &replica.state().offsets;
+    if offsets.get(group, message.topic(), message.queue_id().cast_unsigned()).is_some() {
+        return Ok(None);
+    }
+    let mut fate = None;
+    let named = light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default());
+    for name in named.into_iter().filter(|name| offsets.get(group, name, 0).is_some()) {
+        let Some(backlog) = light_backlog(replica, group, name).transpose()? else { continue };
+        match offset_in(&backlog.child, message)? {
+            Some(offset) if offset >= backlog.next => return Ok(Some(Fate::Ready)),
+            Some(offset) if backlog.in_flight.contains(&offset) => return Ok(Some(Fate::InFlight)),
+            Some(_) => fate = Some(Fate::Passed),
+            None => {}
+        }
+    }
+    Ok(fate)
 }
 
 /// Returns a group's backlog in a message's lite topic, and the message's offset there. It is `None` unless

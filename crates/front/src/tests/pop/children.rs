@@ -1,8 +1,9 @@
 //! Tests light queues and lite topics over remoting.
 
+use raftmq_broker::owed::{Fate, fate_of};
 use raftmq_broker::state::{SubscriptionGroup, Topic};
-use raftmq_message::RecordView;
 use raftmq_message::properties::names::{MULTI_DISPATCH, MULTI_QUEUE_OFFSET};
+use raftmq_message::{RecordIter, RecordView};
 use serde_json::{Value, json};
 
 use super::*;
@@ -102,6 +103,10 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
         held.ack.topic = QUEUE.into();
         client.call_ok(if is_consumed { held.acknowledgement() } else { held.release() }).await;
     }
+    let stored = client.call_ok(pull_as_device(0, 0)).await.body;
+    let message = RecordIter::new(&stored).flatten().next().unwrap();
+    let broker = &f.broker.context.broker;
+    assert_eq!(fate_of(&broker.replica, &broker.views.index, "G", &message), Some(Fate::Passed));
     client.call_ok(about(request::DELETE_SUBSCRIPTIONGROUP, "")).await;
     assert_eq!([DEVICE, "G"].map(|group| f.state.offsets.get(group, QUEUE, 0)), [None, Some(2)]);
     client.call_ok(about(request::DELETE_TOPIC_IN_BROKER, "")).await;
