@@ -104,9 +104,18 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     assert_refused(&shop, "offset copy agents other --yes", "reset to a time");
     assert_refused(&shop, "dlq resend agents --all --yes", "read no retries");
 
-    shop.send("Orders", 0, "INNER_MULTI_DISPATCH=%LMQ%door;", "open");
+    let stored = shop.send("Orders", 0, "INNER_MULTI_DISPATCH=%LMQ%door;", "open");
     wait_until("the light queue", || shop.get("/lite-topics")["items"][0]["name"] == "%LMQ%door");
     assert_refused(&shop, "topic delete %LMQ%door", "stay in their topics");
+    let fields = json!({
+        "consumerGroup": "urgent", "topic": "%LMQ%door", "queueId": "0", "commitOffset": "1",
+    });
+    shop.call(0, request::UPDATE_CONSUMER_OFFSET, fields, "");
+    let mode = json!({ "consumerGroup": "urgent", "topic": "%LMQ%door", "mode": "POP" });
+    shop.call(0, request::SET_MESSAGE_REQUEST_MODE, json!({}), &mode.to_string());
+    let dead = json!({ "group": "urgent", "offset": stored.to_string(), "delayLevel": "-1" });
+    shop.call(0, request::CONSUMER_SEND_MSG_BACK, dead, "");
+    assert_refused(&shop, "dlq resend urgent --all --yes", "read no retries");
     let metrics = http(shop.address, "GET /metrics", "", "").body;
     for (name, value) in [("raftmq_lite_topics{", " 2"), ("raftmq_light_queues{", " 1")] {
         assert!(metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value)), "{name}");

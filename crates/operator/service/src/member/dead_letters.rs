@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use raftmq_api::*;
 use raftmq_broker::send::{RecordBuffer, SendError};
 use raftmq_message::RecordView;
+use raftmq_message::child::light_queues_in;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{dlq_topic, retry_topic};
@@ -191,6 +192,15 @@ impl LocalMember {
         Ok(copies)
     }
 
+    /// Returns false if the group also reads the message's topic, and so gets its retries.
+    fn was_popped_from_light_queue(&self, group: &str, dead: &RecordView<'_>) -> bool {
+        let topic = dead.property(names::RETRY_TOPIC).unwrap_or_default();
+        let reads = |name: &str| self.state().offsets.get(group, name, 0).is_some();
+        let pops = |name: &str| self.broker().config_manager.request_mode(group, name).is_pop;
+        let queues = light_queues_in(dead.property(names::MULTI_DISPATCH).unwrap_or_default());
+        !reads(topic) && queues.into_iter().any(|name| reads(name) && (pops(name) || pops(topic)))
+    }
+
     fn copy_dead_letter(
         &self,
         resend: &ResendDeadLetters,
@@ -202,6 +212,10 @@ impl LocalMember {
         if resend.all && self.resent_ms(&resend.group, &record)?.is_some() {
             copies.report.skipped += 1;
             return Ok(());
+        }
+        if self.was_popped_from_light_queue(&resend.group, &record) {
+            return Err(ProblemKind::Refused
+                .with("pops of a light queue read no retries: send the message again, or reset the offset"));
         }
         if copies.entries.last().is_none_or(|(records, _)| records.bytes.len() + slice.len() > ENTRY_BYTES) {
             copies.entries.push(Default::default());
