@@ -141,7 +141,7 @@ impl Profile {
             if !self.is_on("enableLmq") || self.counter(LIGHT_QUEUES_KEY).is_ok_and(|count| count == 0) {
                 return Vec::new();
             }
-            let remedy = "check with `raftmq topic children` that their consumers are done";
+            let remedy = "check that the metrics show no lag for the topic %LMQ%";
             return vec![(
                 "enableLmq",
                 format!("{} has light queues, which are not moved; {remedy}", self.name),

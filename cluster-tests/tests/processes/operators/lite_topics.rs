@@ -101,6 +101,8 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     wait_for_lag(&shop, 3, 0);
     run(&shop, "offset reset idle Chats --to last --yes", "No offset has moved");
     assert_refused(&shop, "topic change Chats --read-queues 9 --attribute message.type=", "no more messages");
+    let page = http(shop.address, "GET /ui/groups/agents", "", "").body;
+    assert!(page.contains("Chats") && !page.contains("Copy offsets"), "{page}");
     assert_refused(&shop, "offset copy agents other --yes", "reset to a time");
     assert_refused(&shop, "dlq resend agents --all --yes", "read no retries");
 
