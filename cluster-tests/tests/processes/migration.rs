@@ -249,3 +249,30 @@ fn undo_restores_the_routes_and_keeps_the_order() {
     let settings = site.call_name_server(request::GET_NAMESRV_CONFIG, &[]);
     assert!(String::from_utf8_lossy(&settings.body).contains("orderMessageEnable=false"));
 }
+
+#[test]
+fn plan_names_a_parent_its_bound_group_and_light_queues() {
+    let _shared = share_machine();
+    let site = Site::start();
+    for command in [
+        "topic change Orders --yes --attribute message.type=LITE",
+        "group create agents --broker broker-b",
+        "group create agents --broker broker-a --attribute lite.bind.topic=Orders",
+    ] {
+        site.folder.expect(&format!("{command} --addr {}", site.group.node(1).addr(PortKind::Admin)), 0, "");
+    }
+    let message =
+        Message::new("Orders", "x").with_lite_topic("a").with_property("INNER_MULTI_DISPATCH", "%LMQ%door");
+    site.with_client(async |client| {
+        Producer::new(client, "shop").unwrap().send_to(&message, &queue(OLD)).await.unwrap()
+    });
+    for finding in [
+        "the lite topics of Orders begin again on broker-b",
+        "agents is bound to Orders on broker-a, but not on broker-b",
+        "the light queues of broker-a begin again on broker-b",
+    ] {
+        wait_until(finding, || {
+            site.folder.run(&site.command("migrate plan --to broker-b")).1.contains(finding)
+        });
+    }
+}
