@@ -264,7 +264,7 @@ pub enum Error {
     },
     #[error(
         "the topic {topic} takes messages of the type {own}, and this one is {sent}: {}",
-        type_remedy(own, sent)
+        type_remedy(.own, .sent)
     )]
     WrongMessageType { topic: String, own: &'static str, sent: &'static str },
     /// A parameter of a pop or of an acknowledgement is invalid.
