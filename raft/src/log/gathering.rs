@@ -17,6 +17,8 @@ const GATHERED_BYTES: usize = 384 << 10;
 const AWAITED_PERCENT: usize = 75;
 /// Fewer senders than this are not awaited, so that a light load keeps its latency.
 const AWAITED_SENDS_MIN: usize = 4;
+/// After a send has waited in vain, the senders of this many entries are not awaited.
+const UNAWAITED_ENTRIES: u8 = 8;
 
 /// The sends that have arrived since the last entry, and those that are expected.
 #[derive(Default)]
@@ -26,6 +28,7 @@ pub(super) struct Gathering {
     bytes: usize,
     /// The value that `sends` is expected to reach, and the time by which it is.
     awaited: Option<(usize, Instant)>,
+    unawaited_entries: u8,
 }
 
 impl Gathering {
@@ -37,7 +40,18 @@ impl Gathering {
 
     pub(super) fn record_answers(&mut self, sends: usize, now: Instant) {
         let more = sends * AWAITED_PERCENT / 100;
-        self.awaited = (more >= AWAITED_SENDS_MIN).then_some((self.sends + more, now + GATHER_TIME));
+        let is_awaited = more >= AWAITED_SENDS_MIN && self.unawaited_entries == 0;
+        self.unawaited_entries = self.unawaited_entries.saturating_sub((more >= AWAITED_SENDS_MIN).into());
+        self.awaited = is_awaited.then_some((self.sends + more, now + GATHER_TIME));
+    }
+
+    /// Begins anew, as all sends have gone into entries.
+    pub(super) fn finish(&mut self) {
+        let has_waited =
+            self.first_at.zip(self.awaited).is_some_and(|(first_at, (_, until))| first_at < until);
+        let is_in_vain = has_waited && self.sends == 1;
+        let unawaited_entries = if is_in_vain { UNAWAITED_ENTRIES } else { self.unawaited_entries };
+        *self = Self { unawaited_entries, ..Self::default() };
     }
 
     /// Returns the time until which the next entry waits; `None` if it has no reason to.
@@ -88,6 +102,20 @@ mod tests {
         gathering.add(1, 100, now + GATHER_TIME / 2);
         gathering.record_answers(64, now + GATHER_TIME / 2);
         assert_eq!(gathering.waits_until(false), Some(now + GATHER_TIME));
+    }
+
+    #[test]
+    fn single_send_after_each_burst_rarely_waits() {
+        let now = Instant::now();
+        let mut gathering = Gathering::default();
+        let waits = (0..90).filter(|_| {
+            gathering.record_answers(8, now);
+            gathering.add(1, 100, now);
+            let waits = gathering.waits_until(false).is_some();
+            gathering.finish();
+            waits
+        });
+        assert_eq!(waits.count(), 10);
     }
 
     #[test]

@@ -236,7 +236,7 @@ impl Proposer {
             }
         }
         if state.waiting.is_empty() {
-            state.gathering = Gathering::default();
+            state.gathering.finish();
         }
         state.open_proposals += usize::from(!batches.is_empty());
         batches
