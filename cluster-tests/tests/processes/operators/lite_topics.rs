@@ -1,9 +1,9 @@
 //! The commands for lite topics, light queues and priorities.
 
+use raftmq_client::World;
 use raftmq_cluster_tests::harness::PortKind;
 use raftmq_grpc::{Connection, Method, pb};
 use raftmq_remoting::codes::request;
-use raftmq_world::World;
 use serde_json::json;
 
 use super::http_api::{all_items, column};

@@ -40,6 +40,8 @@ struct Expired {
     ends: Vec<(u32, u64)>,
     /// By group, the number of unconsumed messages and the name of one child with some.
     losses: BTreeMap<String, (u64, String)>,
+    /// The names of those that no group has begun or subscribes to, although one is bound to their parent.
+    unclaimed: Vec<String>,
     /// The queue id at which the scan goes on.
     next: Option<u32>,
 }
@@ -56,9 +58,12 @@ impl ExpiryRule {
                 continue;
             }
             let mut lags = Vec::new();
-            for group in
-                self.groups.iter().filter_map(|own| own.lite()).filter(|own| is_owed(replica, *own, &child))
-            {
+            let bound = self.groups.iter().filter_map(|own| own.lite());
+            let owed: Vec<_> = bound.filter(|own| is_owed(replica, *own, &child)).collect();
+            if owed.is_empty() && !self.groups.is_empty() {
+                expired.unclaimed.push(child.name.clone());
+            }
+            for group in owed {
                 let lag = ChildBacklog::new(replica, group, child.clone())?.lag();
                 lags.extend((lag > 0).then_some((group.name, lag)));
             }
@@ -161,6 +166,15 @@ impl LiteService {
             // This comes first, as the removal may be committed although this member gets no outcome.
             for (group, (messages, example)) in &expired.losses {
                 tracing::warn!(group, topic = &*parent, messages, example, "unconsumed lite topics expire");
+            }
+            if let Some(example) = expired.unclaimed.first() {
+                tracing::warn!(
+                    event = "unconsumed-expired",
+                    topic = &*parent,
+                    count = expired.unclaimed.len(),
+                    example,
+                    "lite topics expire that no group has begun or subscribes to"
+                );
             }
             if !expired.ends.is_empty() {
                 self.remove(term, &Removal::LiteTopics { parent: parent.to_string(), ends: expired.ends })
