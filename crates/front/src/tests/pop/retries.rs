@@ -150,6 +150,7 @@ async fn consumer_that_pulls_neither_shares_an_orderly_queue_nor_undoes_acknowle
     let holder = raftmq_broker::locks::LockHolder { group: "G", client_id: "puller" };
     locks.lock(holder, vec![("T".into(), 0)]).await.unwrap();
     assert!(client.has_nothing_to_pop(true).await);
+    f.wait_until(|f| f.state.offsets.get("G", "T", 0).is_some()).await;
     client.call_ok(pull("T", 0, 20_000, "*")).await;
     locks.unlock(holder, vec![("T".into(), 0)]).await.unwrap();
     let held = client.pop(PopHeader { order: true, ..pop_of(1) }).await;
