@@ -126,7 +126,8 @@ impl ChildQueues {
         self.select(parent, |family| family.find(name))
     }
 
-    /// Returns a parent's children from a queue id on, in the order of their ids. It holds no lock between them.
+    /// Returns a parent's children from a queue id on, in the order of their ids. It holds no lock between
+    /// them.
     pub fn of_parent<'a>(&'a self, parent: &'a str, queue_id: u32) -> impl Iterator<Item = ChildQueue<'a>> {
         let mut number = queue_id.saturating_sub(FIRST_CHILD_ID);
         std::iter::from_fn(move || {

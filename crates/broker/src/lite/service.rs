@@ -67,8 +67,9 @@ impl LiteService {
         Self { replica, dynamic_config, retries, pops, absent_since: Mutex::default() }
     }
 
-    /// Moves a group in the lite topics with these names, or in all that it is owed, and ends its leases there.
-    /// Unless `is_force` is set, it moves only backwards. Returns the number of those in which it has moved.
+    /// Moves a group in the lite topics with these names, or in all that it is owed, and ends its leases
+    /// there. Unless `is_force` is set, it moves only backwards. Returns the number of those in which it has
+    /// moved.
     pub async fn seek(
         self: &Arc<Self>,
         group: &Arc<SubscriptionGroup>,

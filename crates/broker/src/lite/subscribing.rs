@@ -49,7 +49,8 @@ impl LiteService {
             self.difference(subscriber, lite, change, &names, members_of);
         self.check_limits(subscriber, lite, added.len(), removed.len())?;
         self.unsubscribe(term, subscriber, &removed).await?;
-        // Offsets move while no client has a name, so that the new one alone gets messages from the new place.
+        // Offsets move while no client has a name, so that the new one alone gets messages from the new
+        // place.
         let kept = names.iter().filter(|_| change != SubscriptionChange::Remove).map(|name| name.to_string());
         let denied: BTreeSet<_> = evictions.iter().map(|own| own.name.clone()).collect();
         let kept: Vec<_> = kept.filter(|name| !denied.contains(name)).collect();

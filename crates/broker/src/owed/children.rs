@@ -1,5 +1,5 @@
-//! The messages that a group is owed in lite topics: in those that it has begun or subscribes to, or in all if
-//! it has a wildcard. Every function may block on the disk.
+//! The messages that a group is owed in lite topics: in those that it has begun or subscribes to, or in all
+//! if it has a wildcard. Every function may block on the disk.
 
 use raftmq_store::{ChildQueue, ChildUnit, StoreError};
 

@@ -13,7 +13,8 @@ use crate::state::{LiteNames, SubscriptionGroup};
 
 /// A list is kept for this long after its last receive.
 const UNUSED_TIME_MAX: Duration = Duration::from_secs(600);
-/// The first pass over all children adds this many at a time, so that it shares the receives with new messages.
+/// The first pass over all children adds this many at a time, so that it shares the receives with new
+/// messages.
 const PASS_STEP: usize = 32;
 
 pub(super) struct ReadyChildren {

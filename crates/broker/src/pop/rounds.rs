@@ -187,7 +187,8 @@ impl<'a> Rounds<'a> {
             unfinished.extend(self.plan_next_subscription(&mut round, &mut participants));
         }
         let outcomes = self.propose(purpose, std::mem::take(&mut round.commands)).await;
-        // A lite topic has left its list when it was planned, so it returns there even if the round has failed.
+        // A lite topic has left its list when it was planned, so it returns there even if the round has
+        // failed.
         for queue in round.changed.iter().filter(|queue| outcomes.is_ok() || is_child(queue.queue_id)) {
             self.waiting.mark_queue_due(&self.parts.sources.replica, queue, false);
         }

@@ -1,5 +1,5 @@
-//! The table of consumer offsets in lite topics. They are apart from the other offsets, which requests list in
-//! full. The commands of pops and removals change them.
+//! The table of consumer offsets in lite topics. They are apart from the other offsets, which requests list
+//! in full. The commands of pops and removals change them.
 
 use std::sync::Arc;
 

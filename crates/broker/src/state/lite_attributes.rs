@@ -21,7 +21,8 @@ const DEFAULT_CLIENT_QUOTA: usize = 2000;
 /// RocketMQ keeps an idle lite topic for this long whatever the attribute says, and users may rely on that.
 const EXPIRATION_MINUTES_MIN: u64 = 15;
 
-/// Returns the right for changes of attributes that bind a group, which can then hold back the parent's expiry.
+/// Returns the right for changes of attributes that bind a group, which can then hold back the parent's
+/// expiry.
 pub fn binding_need(changes: &BTreeMap<String, String>) -> Option<Need<'_>> {
     let parent = changes.get(&format!("+{BIND_TOPIC}"))?;
     Some(Need::topic(parent, Actions::of(&[Action::Sub, Action::Create])))

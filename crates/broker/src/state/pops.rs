@@ -203,8 +203,8 @@ impl Pops {
         content.count = content.queues.all().map(|(.., leases)| leases.count()).sum();
     }
 
-    /// Forgets the progress in children up to these ends. A group without an offset begins a child at its first
-    /// message, so this is right even if the child has got another one meanwhile.
+    /// Forgets the progress in children up to these ends. A group without an offset begins a child at its
+    /// first message, so this is right even if the child has got another one meanwhile.
     pub(super) fn forget_children(&self, parent: &str, ends: &[(u32, u64)]) {
         for group in self.offsets.children.groups_with(parent) {
             for &(queue_id, end) in ends {

@@ -1,5 +1,5 @@
-//! Passes a subscription to lite topics on to the other brokers of their parent. A client sends it only to the
-//! address in its configuration, but receives from every broker.
+//! Passes a subscription to lite topics on to the other brokers of their parent. A client sends it only to
+//! the address in its configuration, but receives from every broker.
 
 use std::time::Duration;
 

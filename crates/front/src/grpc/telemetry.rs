@@ -190,7 +190,8 @@ impl Telemetry {
         topics().try_for_each(|(topic, _)| self.caller.require(&self.call, Need::topic(topic, actions)))?;
         check_group(&context, name)?;
         let group = context.state.groups.get(name).unwrap_or_else(|| SubscriptionGroup::new(name).into());
-        // The Node.js client would wait for its settings without end. Its receives and subscriptions fail instead.
+        // The Node.js client would wait for its settings without end. Its receives and subscriptions fail
+        // instead.
         if self.call.metadata.language != NODE_LANGUAGE {
             check_consumer(&self.call, name, client_type, topics().map(|(topic, _)| topic))?;
         }

@@ -1,4 +1,5 @@
-//! A connection to a broker, for other brokers, benchmarks and tests. It repeats nothing and follows no routes.
+//! A connection to a broker, for other brokers, benchmarks and tests. It repeats nothing and follows no
+//! routes.
 
 use std::io;
 

@@ -28,7 +28,8 @@ pub fn reserved_part(name: &str) -> Option<&str> {
     name.strip_prefix(LIGHT_QUEUE_PREFIX)?.strip_prefix('$')
 }
 
-/// Returns the light queues in the property `INNER_MULTI_DISPATCH`. As in RocketMQ, other names have no effect.
+/// Returns the light queues in the property `INNER_MULTI_DISPATCH`. As in RocketMQ, other names have no
+/// effect.
 pub fn light_queues_in(list: &str) -> BTreeSet<&str> {
     list.split(',').filter(|name| is_light_queue(name)).collect()
 }

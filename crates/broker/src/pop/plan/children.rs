@@ -43,7 +43,8 @@ impl SubscriptionPlan<'_> {
         }
     }
 
-    /// A child leaves the list when it is looked at. It returns with its next message, or when its leases change.
+    /// A child leaves the list when it is looked at. It returns with its next message, or when its leases
+    /// change.
     fn collect_children(
         &mut self,
         collection: &mut Collection<'_>,

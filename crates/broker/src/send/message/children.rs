@@ -14,7 +14,8 @@ use crate::replica::Replica;
 use crate::send::records::illegal_message;
 use crate::state::{CHILDREN_FEATURE_LEVEL, Topic, may_enter_children, short_id};
 
-/// Keeps a lite topic in one queue of its parent if the producer names none, for consumers of the whole parent.
+/// Keeps a lite topic in one queue of its parent if the producer names none, for consumers of the whole
+/// parent.
 pub(super) fn queue_of_lite_topic(topic: &Topic, send: &SendRequest<'_>) -> Option<i32> {
     let name = (send.queue_id < 0 && topic.is_parent())
         .then(|| properties::get(send.properties, names::LITE_TOPIC))??;

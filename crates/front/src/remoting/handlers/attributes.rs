@@ -1,8 +1,8 @@
 //! Attributes of topics and consumer groups: their names, their allowed values, and the rules for changing them.
 //!
-//! Names, values and checks are those of RocketMQ 5.5.0, except for `dedup.window.ms` and `retention.ms`, which only this
-//! broker has. A value that RocketMQ supports and this broker does not is refused, because storing it without an effect
-//! would mislead operators.
+//! Names, values and checks are those of RocketMQ 5.5.0, except for `dedup.window.ms` and `retention.ms`,
+//! which only this broker has. A value that RocketMQ supports and this broker does not is refused, because
+//! storing it without an effect would mislead operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 
