@@ -91,7 +91,7 @@ impl ProposerState {
 
     fn waits_until(&self) -> Option<Instant> {
         let is_shared = !self.waiting.front().into_iter().chain(self.waiting.back()).any(needs_own_entry);
-        self.gathering.waits_until(self.open_proposals > 0).filter(|_| is_shared)
+        self.gathering.waits_until(self.open_proposals).filter(|_| is_shared)
     }
 
     /// Returns the reason to refuse a batch, if there is one.

@@ -39,11 +39,13 @@ impl GroupContext {
     }
 
     /// Returns the batch to submit for `count` messages of `requests` sends, which count as in flight from
-    /// now on. `answer` gets their outcome and the time that they have waited for it.
+    /// now on. `answer` gets their outcome and the time that they have waited for it. No sender waits for
+    /// `one_way` of them.
     pub(crate) fn batch_of_sends(
         self: &Arc<Self>,
         records: BytesMut,
         (count, requests): (u32, u64),
+        one_way: u64,
         answer: impl FnOnce(&Self, Outcome<'_>, Duration) + Send + Sync + 'static,
     ) -> MessageBatch {
         let context = self.clone();
@@ -78,7 +80,7 @@ impl GroupContext {
             count,
             change: None,
             term: None,
-            completion: Box::new(Completion { complete, requests }),
+            completion: Box::new(Completion { complete, requests: requests - one_way }),
         }
     }
 

@@ -152,7 +152,7 @@ async fn store(
     // The message itself was counted when its call was admitted.
     context.charge(call.metadata.access_key(), records.bytes.len().saturating_sub(message.encoded_len()));
     let (reply, outcome) = oneshot::channel();
-    context.replica.submit(context.batch_of_sends(records.bytes, (1, 1), move |context, outcome, _| {
+    context.replica.submit(context.batch_of_sends(records.bytes, (1, 1), 0, move |context, outcome, _| {
         // The message has stayed in flight even if its client has cancelled the call.
         drop(in_flight);
         let _ = reply.send(match outcome {

@@ -149,7 +149,10 @@ impl PendingSends {
     fn into_batch(self, context: &Arc<GroupContext>, records: BytesMut, count: u32) -> MessageBatch {
         self.channel.begin_requests(self.replies.len(), self.bytes);
         let counts = (count, self.replies.len() as u64);
-        context.batch_of_sends(records, counts, |own, outcome, waited| self.complete(own, outcome, waited))
+        let one_way = self.replies.iter().filter(|reply| reply.is_oneway).count() as u64;
+        context.batch_of_sends(records, counts, one_way, |own, outcome, waited| {
+            self.complete(own, outcome, waited)
+        })
     }
 
     fn complete(mut self, context: &GroupContext, outcome: Outcome<'_>, waited: Duration) {
