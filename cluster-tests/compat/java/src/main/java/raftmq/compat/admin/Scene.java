@@ -49,7 +49,10 @@ final class Scene implements AutoCloseable {
                 values.put("MSGID", sent.getMsgId());
             }
         }
-        consume(GONE).shutdown();
+        DefaultMQPushConsumer gone = consume(GONE);
+        // Its last listeners have to return before it commits.
+        gone.setAwaitTerminationMillisWhenShutdown(ARRIVAL_MS_MAX);
+        gone.shutdown();
         consumer = consume(GROUP);
         values.put("TOPIC", TOPIC);
         values.put("GROUP", GROUP);
