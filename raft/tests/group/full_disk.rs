@@ -208,6 +208,7 @@ async fn old_leader_with_a_full_disk_follows_a_leader_that_lacks_its_last_entry(
     // One follower misses the messages, so the next leader needs the old one for a majority.
     fill(&followers[0]).await;
     for n in 0..40 {
+        wait_until("the other follower's report of space", || first.check_disk_space().is_ok()).await;
         send_messages(&first, 0, &bodies(&format!("two-{n}"), 1)).await;
     }
     fill(&followers[1]).await;

@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::lite::LiteStep;
-
 pub(super) const GROUPS: usize = 2;
 pub(super) const TOPICS: usize = 2;
 pub(super) const CONSUMERS_PER_GROUP: usize = 2;
@@ -285,4 +283,44 @@ pub enum LeaderChange {
     Kill,
     /// A follower loses its disk, gets the leader's snapshot and log, and then leads.
     ToRebuiltMember,
+}
+
+/// A consumer of lite topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Client {
+    pub group: usize,
+    pub index: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum LiteStep {
+    Send {
+        children: Vec<usize>,
+    },
+    Subscribe {
+        client: Client,
+        children: Vec<usize>,
+    },
+    Unsubscribe {
+        client: Client,
+        child: usize,
+    },
+    /// Receives a batch. A message that fails or hangs takes the later ones of its child along.
+    Consume {
+        client: Client,
+        verdicts: Vec<Verdict>,
+    },
+    /// Answers for all messages that hang.
+    Finish {
+        verdict: Verdict,
+    },
+    /// Changes a setting or, if the key has a dot, an attribute of all groups.
+    Set {
+        key: String,
+        value: String,
+    },
+    RecreateParent,
+    RecreateGroup {
+        group: usize,
+    },
 }

@@ -77,8 +77,9 @@ fn check_consumers(shop: &mut Shop) {
         "subVersion": "0",
     });
     for (client, id) in [(1, super::shop::HOSTILE), (0, "host-1@7")] {
-        shop.call(client, request::PULL_MESSAGE, pull.clone(), "");
         wait_until("the queue's consumer", || {
+            // Only the member that has served a pull knows of it, and the leader may change.
+            shop.call(client, request::PULL_MESSAGE, pull.clone(), "");
             let group = shop.get("/groups/mail");
             group["queues"][0]["consumer"] == id && group["consumed_per_second"].as_f64() > Some(0.0)
         });

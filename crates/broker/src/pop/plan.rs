@@ -31,7 +31,9 @@ use crate::readers::Protocol;
 use crate::replica::Replica;
 use crate::retry_queues::{Pair, retry_queue_count};
 use crate::send::FailedDelivery;
-use crate::state::{LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt, Topic, short_id};
+use crate::state::{
+    LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt, SubscriptionGroup, Topic, short_id,
+};
 
 /// The searches of one round stop at this cost, so that other tasks get their turn.
 pub(super) const ROUND_COST_MAX: usize = 2 * PULL_COST_MAX;
@@ -160,9 +162,10 @@ impl<'a> SubscriptionPlan<'a> {
         }
     }
 
-    /// Returns the messages for a receive; `None` if there are none. The random number `turn` chooses the first queue.
-    pub(super) fn plan(&mut self, receive: &Receive, turn: u64) -> Result<Option<Planned>, Error> {
-        let (sources, state) = (self.sources, self.sources.replica.state());
+    /// Returns the group and the topic of a receive, if it may get messages now.
+    fn check(&self, receive: &Receive) -> Result<(Arc<SubscriptionGroup>, Arc<Topic>), Error> {
+        let sources = self.sources;
+        let state = sources.replica.state();
         let group = sources.replica.popping_group(self.group, self.topic)?;
         let topic = readable_topic(&sources.replica, &sources.dynamic_config, &group, self.topic)?;
         let queues = topic.read_queues;
@@ -176,9 +179,17 @@ impl<'a> SubscriptionPlan<'a> {
         if state.pops.count() >= IN_FLIGHT_MESSAGES_MAX {
             return Err(LimitReached::InFlightMessages(IN_FLIGHT_MESSAGES_MAX).into());
         }
-        if receive.is_lite {
-            return self.plan_children(receive, &group, &topic);
-        } else if group.lite().is_some() {
+        Ok((group, topic))
+    }
+
+    /// Returns the messages for a receive; `None` if there are none. The random number `turn` chooses the
+    /// first queue.
+    pub(super) fn plan(&mut self, receive: &Receive, turn: u64) -> Result<Option<Planned>, Error> {
+        let sources = self.sources;
+        let state = sources.replica.state();
+        let (group, topic) = self.check(receive)?;
+        let queues = topic.read_queues;
+        if group.lite().is_some() {
             return Err(ChildError::Bound(group.name.clone()).into());
         }
         let retries = state.topics.get(&self.retry_topic);

@@ -269,7 +269,10 @@ impl<'a> Rounds<'a> {
         let mut serve = |plan: &mut SubscriptionPlan<'_>, waiter: Waiter| {
             self.turn += 1;
             let turn = self.turn.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-            match (!waiter.is_abandoned()).then(|| plan.plan(&waiter.receive, turn)) {
+            let receive = &waiter.receive;
+            let find =
+                || if receive.is_lite { plan.plan_children(receive) } else { plan.plan(receive, turn) };
+            match (!waiter.is_abandoned()).then(find) {
                 Some(Ok(None)) => return Some(waiter),
                 Some(Ok(Some((popped, _)))) if waiter.receive.is_probe() => waiter.answer(Ok(Some(popped))),
                 Some(Ok(Some(planned))) => participants.receives.push((waiter, planned)),

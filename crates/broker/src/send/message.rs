@@ -64,7 +64,8 @@ pub(super) fn encode_send(
     if config.checks_message_types && by_priority.is_none() && group_of_retry_topic(name).is_none() {
         topic.check_message_type(property_scan::PropertyScan::new(send.properties, name)?.message_type())?;
     }
-    let own_queue = by_priority.or_else(|| children::queue_of_lite_topic(topic, send));
+    let own_queue =
+        by_priority.or_else(|| children::queue_of_lite_topic(topic, send.queue_id, send.properties));
     let queue_id = choose_queue(settings, topic, own_queue.unwrap_or(send.queue_id))?;
     let dead_letter_group = match group_of_retry_topic(name) {
         Some(group) => {
@@ -74,7 +75,8 @@ pub(super) fn encode_send(
         }
         None => None,
     };
-    let encoder = MessageEncoder { settings, config, keys, send, topic, queue_id, dead_letter_group };
+    let children = children::ChildCheck { settings, config, topic };
+    let encoder = MessageEncoder { settings, config, keys, send, children, queue_id, dead_letter_group };
     let start = out.end();
     let encoded = encoder.encode(out).and_then(|encoded| {
         let bytes = out.bytes.len() - start.bytes + encoded.growth;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raftmq_access::{Action, Actions, Need};
 
 use super::groups::SubscriptionGroup;
-use super::topics::{MESSAGE_TYPE, MessageType, Topic};
+use super::topics::Topic;
 use crate::error::ChildError;
 
 pub const EXPIRATION: &str = "lite.topic.expiration";
@@ -71,11 +71,6 @@ impl SubscriptionGroup {
 }
 
 impl Topic {
-    /// Returns true if the topic's messages enter the lite topics that they name.
-    pub fn is_parent(&self) -> bool {
-        self.attributes.get(MESSAGE_TYPE).is_some_and(|kind| kind == MessageType::Lite.name())
-    }
-
     /// Returns the time after its last message at which a child expires.
     pub fn child_expiration(&self) -> Option<Duration> {
         let minutes: u64 = self.attributes.get(EXPIRATION)?.parse().ok()?;

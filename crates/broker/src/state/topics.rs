@@ -117,6 +117,11 @@ impl Topic {
         self.duration_attribute(RETENTION_MS)
     }
 
+    /// Returns true if the topic's messages enter the lite topics that they name.
+    pub fn is_parent(&self) -> bool {
+        self.attributes.get(MESSAGE_TYPE).is_some_and(|kind| kind == MessageType::Lite.name())
+    }
+
     /// Returns true if each queue holds the messages of one priority.
     pub fn has_priorities(&self) -> bool {
         self.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == MessageType::Priority.name())

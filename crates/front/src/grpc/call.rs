@@ -25,6 +25,9 @@ use crate::network::mux::MuxSession;
 use crate::network::pieces::Piece;
 use crate::network::shares::Holder;
 
+/// The Node.js client names this as its language.
+pub(super) const NODE_LANGUAGE: &str = "HTTP";
+
 /// The encoded responses of a call. Only receives and pulls have more than one.
 pub(super) type Answer = Vec<Piece>;
 pub(super) type CallResult = Result<Answer, Failure>;

@@ -14,10 +14,9 @@ use raftmq_grpc::{ProtoMessage, name_of};
 use raftmq_message::topic::{AUTO_CREATE_TOPIC, is_system_topic, validate_topic};
 use raftmq_remoting::body::{QueueData, perm};
 
-use super::call::{Call, CallResult, answer};
+use super::call::{Call, CallResult, NODE_LANGUAGE, answer};
 use super::clients::check_group;
 use super::failure::Failure;
-use super::telemetry::NODE_LANGUAGE;
 
 /// A name server's entry for one broker cannot make a route longer than this.
 const QUEUES_PER_BROKER_MAX: i32 = 4096;

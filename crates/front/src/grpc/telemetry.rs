@@ -18,7 +18,7 @@ use raftmq_message::child::LITE_NAME_LEN_MAX;
 use tokio::sync::mpsc;
 
 use super::authorization::Caller;
-use super::call::Call;
+use super::call::{Call, NODE_LANGUAGE};
 use super::clients::{self, add_produced_topic, check_group, client_of, consume_type_of, subscribe};
 use super::failure::Failure;
 use super::input::InputMeter;
@@ -36,8 +36,6 @@ const EXPONENTIAL_RETRIES: (i64, i64, i64) = (5000, 7_200_000, 2);
 /// RocketMQ's delays before the retries of a group without a policy of its own, in seconds.
 const RETRY_DELAYS: [i64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
-/// The Node.js client names this as its language. It ignores a policy with a list of delays, and would then make only one attempt.
-pub(super) const NODE_LANGUAGE: &str = "HTTP";
 /// The Python client reads only lists of delays, and only their whole seconds.
 const PYTHON_LANGUAGE: &str = "PYTHON";
 /// Any exponential policy that grows has reached its longest delay after this many retries.
@@ -266,6 +264,7 @@ fn retry_policy_of(group: &SubscriptionGroup, language: &str) -> pb::RetryPolicy
     let strategy = match (language, growth) {
         (PYTHON_LANGUAGE, _) => list_rounded_to(1000),
         (_, Some(growth)) => exponential(growth),
+        // This client ignores a policy with a list of delays, and would then make only one attempt.
         (NODE_LANGUAGE, None) => exponential((delays_ms[0], delays_ms[delays_ms.len() - 1], 2)),
         (_, None) => list_rounded_to(1),
     };

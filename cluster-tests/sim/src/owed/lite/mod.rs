@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `step` | the steps, and how they are drawn |
+//! | `step` | draws the steps |
 //! | `calls` | the requests of the clients and the operator |
 //! | `model` | the messages of each child, and each group's progress in it |
 //! | `actors` | executes steps, and compares the answers with the model |
@@ -13,4 +13,3 @@ mod model;
 mod step;
 
 pub(super) use actors::LiteActors;
-pub(super) use step::LiteStep;

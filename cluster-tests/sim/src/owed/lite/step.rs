@@ -1,9 +1,9 @@
-//! The steps that concern lite topics, and how their sequences are drawn.
+//! Draws the sequences that concern lite topics.
 
 use raftmq_world::Random;
-use serde::{Deserialize, Serialize};
 
 use crate::owed::step::{CONSUMERS_PER_GROUP, LeaderChange, Names, Sequence, Step, Verdict};
+pub(super) use crate::owed::step::{Client, LiteStep};
 
 pub(super) const CHILDREN: usize = 4;
 pub(super) const GROUP_NAMES: [&str; 3] = ["shared", "exclusive", "wildcard"];
@@ -25,45 +25,6 @@ const SETTINGS: [(&str, &str); 5] = [
     (RESET_ON_UNSUBSCRIBE, "true"),
 ];
 const LENGTH: usize = 50;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Client {
-    pub group: usize,
-    pub index: usize,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum LiteStep {
-    Send {
-        children: Vec<usize>,
-    },
-    Subscribe {
-        client: Client,
-        children: Vec<usize>,
-    },
-    Unsubscribe {
-        client: Client,
-        child: usize,
-    },
-    /// Receives a batch. A message that fails or hangs takes the later ones of its child along.
-    Consume {
-        client: Client,
-        verdicts: Vec<Verdict>,
-    },
-    /// Answers for all messages that hang.
-    Finish {
-        verdict: Verdict,
-    },
-    /// Changes a setting or, if the key has a dot, an attribute of all groups.
-    Set {
-        key: String,
-        value: String,
-    },
-    RecreateParent,
-    RecreateGroup {
-        group: usize,
-    },
-}
 
 struct Dice(Random);
 

@@ -1,7 +1,5 @@
 //! Plans a receive of lite topics. Each child that is ready is read like an orderly queue.
 
-use std::sync::Arc;
-
 use raftmq_store::ChildQueue;
 
 use super::{Collection, Planned, QUEUE_COST, SubscriptionPlan};
@@ -9,15 +7,11 @@ use crate::error::{Error, LimitReached};
 use crate::limits::{CHILD_OFFSETS_MAX, IN_FLIGHT_PER_QUEUE_MAX};
 use crate::pop::ready_children::ReadyChildren;
 use crate::pop::request::Receive;
-use crate::state::{PopCommand, Subscriber, SubscriptionGroup, Topic};
+use crate::state::{PopCommand, Subscriber, Topic};
 
 impl SubscriptionPlan<'_> {
-    pub(super) fn plan_children(
-        &mut self,
-        receive: &Receive,
-        group: &Arc<SubscriptionGroup>,
-        parent: &Topic,
-    ) -> Result<Option<Planned>, Error> {
+    pub(in crate::pop) fn plan_children(&mut self, receive: &Receive) -> Result<Option<Planned>, Error> {
+        let (group, parent) = &self.check(receive)?;
         let lite = group.lite_for(parent)?;
         // A receive from before a change of the wildcard gets nothing.
         let Some(mut ready) = self.children.take_if(|ready| ready.is_wildcard == lite.is_wildcard) else {

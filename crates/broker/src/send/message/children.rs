@@ -6,29 +6,34 @@ use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
 use raftmq_store::NO_PARENT;
 
-use super::encoder::{MessageEncoder, SendRequest};
 use super::property_scan::PropertyScan;
+use crate::dynamic_config::DynamicConfig;
 use crate::error::{ChildError, Error};
 use crate::limits::{CHILD_NAME_BYTES_MAX, LIGHT_QUEUES_PER_MESSAGE_MAX};
 use crate::replica::Replica;
-use crate::send::records::illegal_message;
+use crate::send::records::{SendSettings, illegal_message};
 use crate::state::{CHILDREN_FEATURE_LEVEL, Topic, may_enter_children, short_id};
 
 /// Keeps a lite topic in one queue of its parent if the producer names none, for consumers of the whole
 /// parent.
-pub(super) fn queue_of_lite_topic(topic: &Topic, send: &SendRequest<'_>) -> Option<i32> {
-    let name = (send.queue_id < 0 && topic.is_parent())
-        .then(|| properties::get(send.properties, names::LITE_TOPIC))??;
+pub(super) fn queue_of_lite_topic(topic: &Topic, queue_id: i32, list: &str) -> Option<i32> {
+    let name = (queue_id < 0 && topic.is_parent()).then(|| properties::get(list, names::LITE_TOPIC))??;
     Some((short_id(name) % topic.write_queues.max(1)).cast_signed())
 }
 
-impl MessageEncoder<'_> {
+pub(super) struct ChildCheck<'a> {
+    pub(super) settings: &'a SendSettings,
+    pub(super) config: &'a DynamicConfig,
+    pub(super) topic: &'a Topic,
+}
+
+impl ChildCheck<'_> {
     /// Returns the flags of a message that enters children, or else 0.
     pub(super) fn child_flags(&self, scanned: &PropertyScan<'_>) -> Result<i32, Error> {
         // A message that was read from a lite topic has `%LMQ%$PARENT$NAME`, and may be sent again.
         let is_reserved = |name: &str| reserved_part(name).is_some_and(|rest| !rest.contains('$'));
         if scanned.light_queues.is_some_and(|list| list.split(',').any(is_reserved))
-            && may_enter_children(self.send.topic)
+            && may_enter_children(self.topic.name.as_str())
         {
             let reason = "%LMQ%$ begins the names of lite topics: choose another name for the light queue";
             return Err(illegal_message(self.settings, reason.to_owned()));
@@ -38,7 +43,8 @@ impl MessageEncoder<'_> {
         let flags = lite.map_or(0, |_| sys_flag::IN_LITE_TOPIC)
             | light.first().map_or(0, |_| sys_flag::IN_LIGHT_QUEUES);
         let replica = self.settings.replica.as_ref();
-        let Some(replica) = replica.filter(|_| flags != 0 && may_enter_children(self.send.topic)) else {
+        let Some(replica) = replica.filter(|_| flags != 0 && may_enter_children(self.topic.name.as_str()))
+        else {
             return Ok(0);
         };
         replica.check_feature_level(CHILDREN_FEATURE_LEVEL, "a lite topic or light queue")?;
@@ -55,7 +61,7 @@ impl MessageEncoder<'_> {
             return Err(illegal_message(self.settings, reason));
         }
         let light = light.iter().map(|name| (NO_PARENT, *name));
-        self.check_room(replica, light.chain(lite.map(|name| (self.send.topic, name))))?;
+        self.check_room(replica, light.chain(lite.map(|name| (self.topic.name.as_str(), name))))?;
         Ok(flags)
     }
 

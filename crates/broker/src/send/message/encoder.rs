@@ -9,6 +9,7 @@ use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
 use raftmq_message::topic::{RETRY_PREFIX, TIMER_TOPIC};
 
+use super::children::ChildCheck;
 use super::property_scan::PropertyScan;
 use crate::dynamic_config::DynamicConfig;
 use crate::error::Error;
@@ -17,7 +18,7 @@ use crate::names::check_producer_group;
 use crate::retry_queues::is_retry_queue;
 use crate::send::records::{RecordBuffer, SendSettings, append_record, illegal_message};
 use crate::send::redirect::{self, Redirect};
-use crate::state::{ProducerKeys, Topic};
+use crate::state::ProducerKeys;
 
 /// The `sys_flag` bits of a send request that are copied into its records. Those for IPv6 hosts are derived from the host
 /// addresses instead. `TRANSACTION_COMMIT` is kept, because a consumed message that a client sends again can have it.
@@ -72,7 +73,7 @@ pub(super) struct MessageEncoder<'a> {
     pub(super) config: &'a DynamicConfig,
     pub(super) keys: &'a ProducerKeys,
     pub(super) send: &'a SendRequest<'a>,
-    pub(super) topic: &'a Topic,
+    pub(super) children: ChildCheck<'a>,
     pub(super) queue_id: i32,
     /// Group to whose dead letter topic the message goes, if any.
     pub(super) dead_letter_group: Option<&'a str>,
@@ -87,7 +88,7 @@ impl MessageEncoder<'_> {
     fn encode_single(&self, out: &mut RecordBuffer) -> Result<EncodedRecords, Error> {
         let SendRequest { flag, body, born_timestamp_ms, .. } = *self.send;
         let scanned = PropertyScan::new(self.send.properties, self.send.topic)?;
-        let flags = (flag, self.child_flags(&scanned)?);
+        let flags = (flag, self.children.child_flags(&scanned)?);
         let list = scanned.own_properties();
         let redirect = self.redirect(&scanned, &list)?;
         let (target, list) = match &redirect {
@@ -188,7 +189,7 @@ impl MessageEncoder<'_> {
             let scanned = self.scan_batched_properties(&message.properties)?;
             let own = scanned.own_properties();
             let properties = [&*own, self.broker_properties()];
-            let flags = (message.flag, self.child_flags(&scanned)?);
+            let flags = (message.flag, self.children.child_flags(&scanned)?);
             self.append_message(self.target_queue(), flags, message.body, &properties, out)?;
             encoded.count += 1;
             encoded.may_be_duplicate |= scanned.unique_key.is_some_and(|key| self.keys.add(key));
