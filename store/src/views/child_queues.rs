@@ -7,7 +7,7 @@
 //! | module | content |
 //! |---|---|
 //! | `entry` | the journal's entries |
-//! | `families` | the children in memory |
+//! | `slots`, `families` | the children in memory, by number and by name |
 //! | `content` | changes, their replay, and snapshots |
 //! | `child_queue` | reads of one child |
 
@@ -15,6 +15,7 @@ mod child_queue;
 mod content;
 mod entry;
 mod families;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -34,7 +35,8 @@ use crate::files::space_need::SpaceNeed;
 use child_queue::CorruptionListener;
 use content::Content;
 use entry::Entry;
-use families::{Child, Family};
+use families::Family;
+use slots::Child;
 
 pub use child_queue::ChildQueue;
 pub use entry::ChildUnit;
@@ -117,7 +119,7 @@ impl ChildQueues {
     /// Returns the child that is this queue, if any.
     pub fn get(&self, topic: &str, queue_id: u32) -> Option<ChildQueue<'_>> {
         match queue_id.checked_sub(FIRST_CHILD_ID) {
-            Some(number) => self.select(topic, |family| Some((number, family.get(number)?))),
+            Some(number) => self.select(topic, |family| Some((number, family.slots.get(number)?))),
             None => self.find(NO_PARENT, topic).filter(|_| queue_id == 0),
         }
     }
@@ -131,7 +133,7 @@ impl ChildQueues {
     pub fn of_parent<'a>(&'a self, parent: &'a str, queue_id: u32) -> impl Iterator<Item = ChildQueue<'a>> {
         let mut number = queue_id.saturating_sub(FIRST_CHILD_ID);
         std::iter::from_fn(move || {
-            let child = self.select(parent, |family| family.children_from(number).next())?;
+            let child = self.select(parent, |family| family.slots.children_from(number).next())?;
             number = child.queue_id - FIRST_CHILD_ID + 1;
             Some(child)
         })
@@ -140,7 +142,7 @@ impl ChildQueues {
     fn select(
         &self,
         parent: &str,
-        pick: impl FnOnce(&Family) -> Option<(u32, &Child)>,
+        pick: impl FnOnce(&Family) -> Option<(u32, Child<'_>)>,
     ) -> Option<ChildQueue<'_>> {
         let content = self.content.read();
         let family = content.families.by_parent.get(parent).filter(|_| !self.queues.is_hidden(parent))?;

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use super::entry::{ChildState, ChildUnit, Entry, decode, encode};
-use super::families::{FIRST_CHILD_ID, Families, Family, NO_PARENT};
+use super::families::{FIRST_CHILD_ID, Families, NO_PARENT};
+use super::slots::Child;
 use crate::error::StoreError;
 use crate::files::journal::Journal;
 use crate::views::arrivals::Arrival;
@@ -68,7 +69,7 @@ impl Content {
         let (number, state) = match family.and_then(|family| family.find(name)) {
             Some((number, child)) => (number, child.state.clone()),
             None => {
-                let number = family.map_or(0, Family::free_number);
+                let number = family.map_or(0, |family| family.slots.free_number());
                 self.apply(Entry::Child { parent, number, name, state: ChildState::default() })?;
                 (number, ChildState::default())
             }
@@ -95,7 +96,7 @@ impl Content {
         let Some(Recital { began_at, next }) = self.recital.take().or_else(new) else { return Ok(()) };
         let mut children = self.families.children_from(&next.0, next.1);
         for (parent, number, child) in children.by_ref().take(changes.div_ceil(CHANGES_PER_RECITED_CHILD)) {
-            let entry = Entry::Child { parent, number, name: &child.name, state: child.state.clone() };
+            let entry = Entry::Child { parent, number, name: child.name, state: child.state.clone() };
             self.encoded.clear();
             encode(&entry, &mut self.encoded)?;
             self.journal.append(&self.encoded, self.physical_offset)?;
@@ -109,13 +110,20 @@ impl Content {
         Ok(())
     }
 
-    /// Encodes each parent with the count of its children, and then the number, name and end of each child.
+    /// Encodes each parent with the count of its children. Each child follows as its distance from the number
+    /// before it, the length of the prefix that it shares with the name before it, the rest, and its end.
     pub(super) fn snapshot(&self) -> Result<Vec<u8>, StoreError> {
         let mut out = Vec::new();
         for (parent, family) in &self.families.by_parent {
             encode(&(&**parent, family.len() as u64), &mut out)?;
-            for (number, child) in family.children_from(0) {
-                encode(&(number, &child.name, child.state.end), &mut out)?;
+            let mut last_number = 0;
+            let mut last_name = "";
+            for (number, Child { name, state }) in family.slots.children_from(0) {
+                let equal = name.bytes().zip(last_name.bytes()).take_while(|(one, other)| one == other);
+                let shared = name.floor_char_boundary(equal.count());
+                encode(&(number - last_number, shared, &name[shared..], state.end), &mut out)?;
+                last_number = number;
+                last_name = name;
             }
         }
         Ok(out)
@@ -126,10 +134,18 @@ impl Content {
         let unreadable = || StoreError::Illegal("the children in the snapshot cannot be read".to_owned());
         while !snapshot.is_empty() {
             let (parent, count): (&str, u64) = decode(&mut snapshot).ok_or_else(unreadable)?;
+            let mut number = 0u32;
+            let mut name = String::new();
             for _ in 0..count {
-                let (number, name, end) = decode(&mut snapshot).ok_or_else(unreadable)?;
+                let (distance, shared, rest, end): (u32, usize, &str, u64) =
+                    decode(&mut snapshot).ok_or_else(unreadable)?;
+                number = number.saturating_add(distance);
+                if number >= FIRST_CHILD_ID || !name.is_char_boundary(shared) {
+                    return Err(unreadable());
+                }
+                name.replace_range(shared.., rest);
                 let state = ChildState { first: end, end, ..ChildState::default() };
-                self.apply(Entry::Child { parent, number, name, state })?;
+                self.apply(Entry::Child { parent, number, name: &name, state })?;
             }
         }
         Ok(())

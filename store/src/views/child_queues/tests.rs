@@ -135,3 +135,30 @@ fn expired_files_go_and_damaged_or_lost_ones_are_noticed() {
     std::fs::remove_file(&files()[0]).unwrap();
     assert!(open(dir.path(), &recorded, 4000).is_err());
 }
+
+#[test]
+fn names_and_ids_survive_the_removal_of_their_neighbours_and_a_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let view = open(dir.path(), &ViewCounters::default(), 0).unwrap();
+    // The two letters begin with the same byte.
+    let name_of = |at: usize| format!("chat-{}{at}", ["é", "è"][at % 2].repeat(at % 120));
+    let mut model = BTreeMap::<u32, String>::new();
+    for at in 0..600 {
+        let id = (FIRST_CHILD_ID..u32::MAX).find(|id| !model.contains_key(id)).unwrap();
+        add(&view, "a", &name_of(at), at as u64);
+        model.insert(id, name_of(at));
+        if at % 200 == 199 {
+            let stays = |id: u32| id % 3 == 1 && id < FIRST_CHILD_ID + 150;
+            let ends = model.keys().filter(|id| !stays(**id)).map(|id| (*id, 1)).collect();
+            change(&view, Change::Removal(ChildRemoval::Below { parent: "a".into(), ends }));
+            model.retain(|id, _| stays(*id));
+        }
+    }
+    let restored = open(dir.path(), &ViewCounters::default(), 600).unwrap();
+    restored.restore(&view.snapshot().unwrap()).unwrap();
+    for view in [&view, &restored] {
+        assert!(view.of_parent("a", 0).map(|child| (child.queue_id, child.name)).eq(model.clone()));
+        assert!(model.iter().all(|(id, name)| view.find("a", name).unwrap().queue_id == *id));
+        assert_eq!(view.totals(), (50, model.values().map(String::len).sum::<usize>()));
+    }
+}
