@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::mapped_file_queue::MappedFileQueue;
 use super::open_files::OpenFiles;
@@ -25,6 +25,8 @@ const RECORD_BYTES_MAX: usize = 768;
 pub(crate) struct Journal {
     files: MappedFileQueue,
     tail: RwLock<Tail>,
+    /// Only one thread at a time changes the files.
+    writing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +37,10 @@ struct Tail {
 }
 
 impl Tail {
+    fn start(&self) -> u64 {
+        self.pieces.front().map_or(self.end, |(start, _)| *start)
+    }
+
     fn write(&mut self, parts: &[&[u8]], file_len: u64) {
         let is_in_file = !self.end.is_multiple_of(file_len);
         match self.pieces.back_mut().and_then(|(_, piece)| Arc::get_mut(piece)).filter(|_| is_in_file) {
@@ -66,7 +72,11 @@ fn content_of(position: u64, bytes: &[u8]) -> Option<&[u8]> {
 impl Journal {
     /// Creates an empty journal without looking at `dir`.
     pub(crate) fn new(files: Arc<OpenFiles>, dir: &Path, file_len: u64) -> Self {
-        Self { files: MappedFileQueue::new(files, dir, file_len), tail: RwLock::default() }
+        Self {
+            files: MappedFileQueue::new(files, dir, file_len),
+            tail: RwLock::default(),
+            writing: Mutex::default(),
+        }
     }
 
     /// Opens a journal whose files have to cover `range`. Later bytes will be overwritten.
@@ -78,7 +88,8 @@ impl Journal {
     ) -> Result<Self, StoreError> {
         let files = MappedFileQueue::open(files, dir, file_len)?;
         files.remove_from(range.end)?;
-        let journal = Self { files, tail: RwLock::new(Tail { end: range.end, ..Tail::default() }) };
+        let tail = RwLock::new(Tail { end: range.end, ..Tail::default() });
+        let journal = Self { files, tail, writing: Mutex::default() };
         let found = journal.files.range().unwrap_or_default();
         if found.start > range.start || found.end < range.end {
             return Err(StoreError::Illegal(format!("{} has {found:?} of {range:?}", dir.display())));
@@ -130,7 +141,7 @@ impl Journal {
         if let Some((start, piece)) = tail.pieces.iter().rfind(|(start, _)| *start <= position) {
             return decode(piece.get((position - start) as usize..).unwrap_or_default());
         }
-        let written = tail.pieces.front().map_or(tail.end, |(start, _)| *start);
+        let written = tail.start();
         drop(tail);
         let len = written.saturating_sub(position).min(RECORD_BYTES_MAX as u64);
         if !may_block && self.files.bytes_in_memory(position, len) < len {
@@ -179,8 +190,21 @@ impl Journal {
         StoreError::Corrupt { path, position, physical_offset: 0, what: "no intact record is here".into() }
     }
 
-    /// Makes all records durable. Only one thread may call this.
+    /// Flushes if more than `bytes` are in memory. They stay there while the disk is full.
+    pub(crate) fn flush_above(&self, bytes: u64) -> Result<(), StoreError> {
+        let start = self.tail.read().start();
+        if self.end() - start <= bytes {
+            return Ok(());
+        }
+        match self.flush() {
+            Err(error) if error.is_disk_full() => Ok(()),
+            flushed => flushed,
+        }
+    }
+
+    /// Makes all records durable.
     pub(crate) fn flush(&self) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
         let pieces = self.tail.read().pieces.clone();
         for (position, piece) in pieces {
             let found = self.files.file_at(position)?.map_or_else(|| self.files.push(position), Ok)?;
@@ -193,8 +217,7 @@ impl Journal {
 
     pub(crate) fn unwritten(&self) -> SpaceNeed {
         let tail = self.tail.read();
-        let written = tail.pieces.front().map_or(tail.end, |(start, _)| *start);
-        SpaceNeed::of_append(written..tail.end, self.files.file_len(), 1)
+        SpaceNeed::of_append(tail.start()..tail.end, self.files.file_len(), 1)
     }
 
     /// Returns the stamp of the file that begins at `start`, unless it is unreadable.
@@ -210,6 +233,7 @@ impl Journal {
     }
 
     pub(crate) fn drop_below(&self, position: u64) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
         self.files.remove_below(position)
     }
 }

@@ -44,6 +44,9 @@ pub use families::{FIRST_CHILD_ID, NO_PARENT};
 
 const DIRECTORY: &str = "children";
 const FILE_BYTES: u64 = 4 << 20;
+/// Reput writes the journal itself above this size. Checkpoints follow the log's growth, but the journal
+/// grows far faster if each message enters many children.
+const UNWRITTEN_BYTES_MAX: u64 = 32 << 20;
 const JOURNAL_START: &str = "children_start";
 const REPLAY_FROM: &str = "children_from";
 const JOURNAL_END: &str = "children_end";
@@ -260,7 +263,8 @@ impl View for ChildQueues {
         // Senders and receives get the lock between two changes.
         let changed = changes.into_iter().map(|change| self.apply(&mut self.content.write(), change));
         let count = changed.sum::<Result<_, _>>()?;
-        self.content.write().recite(count, self.file_bytes)
+        self.content.write().recite(count, self.file_bytes)?;
+        self.journal().flush_above(UNWRITTEN_BYTES_MAX)
     }
 
     fn notify_readers(&self) {

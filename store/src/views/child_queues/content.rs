@@ -14,6 +14,8 @@ use crate::views::arrivals::Arrival;
 
 /// The recital writes one child for this many changes. More would shorten starts and lengthen the journal.
 const CHANGES_PER_RECITED_CHILD: usize = 2;
+/// A restore keeps the entries of at most this many children of a parent in memory.
+const RESTORED_PER_FLUSH: u64 = 65_536;
 
 pub(super) struct Content {
     pub(super) families: Families,
@@ -136,7 +138,7 @@ impl Content {
             let (parent, count): (&str, u64) = decode(&mut snapshot).ok_or_else(unreadable)?;
             let mut number = 0u32;
             let mut name = String::new();
-            for _ in 0..count {
+            for restored in 0..count {
                 let (distance, shared, rest, end): (u32, usize, &str, u64) =
                     decode(&mut snapshot).ok_or_else(unreadable)?;
                 number = number.saturating_add(distance);
@@ -146,6 +148,9 @@ impl Content {
                 name.replace_range(shared.., rest);
                 let state = ChildState { first: end, end, ..ChildState::default() };
                 self.apply(Entry::Child { parent, number, name: &name, state })?;
+                if restored % RESTORED_PER_FLUSH == RESTORED_PER_FLUSH - 1 {
+                    self.journal.flush_above(0)?;
+                }
             }
         }
         Ok(())
