@@ -43,7 +43,9 @@ pub struct SegmentSnapshot {
     /// The [snapshot](crate::View::snapshot) of the children.
     pub(crate) children: Bytes,
     /// The applied state of the layers above the store, as of the last entry before the segment.
-    pub(crate) state: Bytes,
+    state: Bytes,
+    /// The content of the file. `children` and `state` share its memory.
+    encoded: Bytes,
 }
 
 impl SegmentSnapshot {
@@ -64,36 +66,53 @@ impl SegmentSnapshot {
 
     /// Returns the content of the snapshot's file. Members send it to each other in the same format.
     pub fn encode(&self) -> Bytes {
-        let LogEnd { tail, last_ms } = self.log_end;
-        let last = self.last_entry();
-        let mut out = vec![0; 4];
-        out.put_u32_le(if self.children.is_empty() { VERSION } else { VERSION_WITH_CHILDREN });
+        self.encoded.clone()
+    }
+
+    /// Encodes a snapshot around `children`, which may be too large for a second copy.
+    pub(crate) fn new(
+        log_end: LogEnd,
+        queues: Vec<(Arc<str>, u32, u64)>,
+        children: Vec<u8>,
+        state: &[u8],
+    ) -> Self {
+        let LogEnd { tail, last_ms } = log_end;
+        let last = tail.last.unwrap_or(EntryId { term: 0, index: 0 });
+        let mut head = vec![0u8; 4];
+        head.put_u32_le(if children.is_empty() { VERSION } else { VERSION_WITH_CHILDREN });
         for number in [tail.end, last.term, last.index, tail.at, tail.chain.into()] {
-            out.put_u64_le(number);
+            head.put_u64_le(number);
         }
-        out.put_i64_le(last_ms);
-        out.put_u64_le(self.queues.len() as u64);
-        for (topic, queue_id, next) in &self.queues {
-            out.put_u16_le(topic.len() as u16);
-            out.put_slice(topic.as_bytes());
-            out.put_u32_le(*queue_id);
-            out.put_u64_le(*next);
+        head.put_i64_le(last_ms);
+        head.put_u64_le(queues.len() as u64);
+        for (topic, queue_id, next) in &queues {
+            head.put_u16_le(topic.len() as u16);
+            head.put_slice(topic.as_bytes());
+            head.put_u32_le(*queue_id);
+            head.put_u64_le(*next);
         }
-        if !self.children.is_empty() {
-            out.put_u64_le(self.children.len() as u64);
-            out.put_slice(&self.children);
+        if !children.is_empty() {
+            head.put_u64_le(children.len() as u64);
         }
-        out.put_slice(&self.state);
+        let children_at = head.len();
+        let state_at = children_at + children.len();
+        let mut out = children;
+        out.reserve_exact(head.len() + state.len());
+        out.splice(0..0, head);
+        out.put_slice(state);
         let checksum = crc32c::crc32c(&out[4..]);
         out[..4].copy_from_slice(&checksum.to_le_bytes());
-        out.into()
+        let encoded = Bytes::from(out);
+        let children = encoded.slice(children_at..state_at);
+        Self { log_end, queues, children, state: encoded.slice(state_at..), encoded }
     }
 
     /// Decodes the content of a file.
     ///
     /// # Errors
     /// [`StoreError::Illegal`] if the bytes are not an intact snapshot.
-    pub fn decode(mut bytes: Bytes) -> Result<Self, StoreError> {
+    pub fn decode(encoded: Bytes) -> Result<Self, StoreError> {
+        let mut bytes = encoded.clone();
         let wrong = |what: &str| StoreError::Illegal(format!("not a segment snapshot: {what}"));
         if bytes.len() < HEADER_BYTES {
             return Err(wrong("it is too short"));
@@ -121,7 +140,7 @@ impl SegmentSnapshot {
         let len = len.filter(|len| *len <= bytes.len() as u64);
         let children = bytes.split_to(len.ok_or_else(|| wrong("its children are cut short"))? as usize);
         let tail = Tail { last: Some(EntryId { term, index }), at, chain, end };
-        Ok(Self { log_end: LogEnd { tail, last_ms }, queues, children, state: bytes })
+        Ok(Self { log_end: LogEnd { tail, last_ms }, queues, children, state: bytes, encoded })
     }
 }
 
@@ -142,12 +161,7 @@ mod tests {
     fn snapshot_decodes_as_encoded_and_other_bytes_are_refused() {
         let tail = Tail { last: Some(EntryId { term: 3, index: 9 }), at: 70, chain: u32::MAX, end: 4096 };
         let queues = vec![("a".into(), 0, 7), ("a".into(), 5, 1), ("%RETRY%g".into(), 0, i64::MAX as u64)];
-        let snapshot = SegmentSnapshot {
-            log_end: LogEnd { tail, last_ms: 1234 },
-            queues,
-            children: Bytes::new(),
-            state: Bytes::from_static(b"state"),
-        };
+        let snapshot = SegmentSnapshot::new(LogEnd { tail, last_ms: 1234 }, queues, Vec::new(), b"state");
         let bytes = snapshot.encode();
         assert_eq!(SegmentSnapshot::decode(bytes.clone()).unwrap(), snapshot);
         assert_eq!(
@@ -165,7 +179,9 @@ mod tests {
             bytes[..4].copy_from_slice(&checksum.to_le_bytes());
             SegmentSnapshot::decode(bytes.into()).unwrap_err().to_string()
         };
-        let parent = SegmentSnapshot { children: Bytes::from_static(b"children"), ..snapshot };
+        let parent = SegmentSnapshot::new(snapshot.log_end, snapshot.queues, b"children".to_vec(), b"state");
+        assert_eq!(parent.children, "children");
+        assert!(parent.encode().as_ptr_range().contains(&parent.children.as_ptr()));
         assert_eq!(SegmentSnapshot::decode(parent.encode()).unwrap(), parent);
         assert!(decode_error(&|bytes| bytes[4] = 2).contains("children"));
         assert!(decode_error(&|bytes| bytes[4] = 3).contains("layout 3"));

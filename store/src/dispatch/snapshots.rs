@@ -32,6 +32,9 @@ const PENDING_SNAPSHOTS_MAX: usize = 64;
 /// Encodes the applied state of the layers above the store, as it was when the closure was created.
 pub type StateEncoder = Box<dyn FnOnce() -> Result<Vec<u8>, StoreError> + Send>;
 
+/// Encodes a snapshot, which would take too long in reput.
+type PendingSnapshot = Box<dyn FnOnce() -> Result<SegmentSnapshot, StoreError> + Send>;
+
 /// All segment snapshots of one log.
 pub(crate) struct SegmentSnapshots {
     disk: Arc<dyn Disk>,
@@ -45,9 +48,8 @@ struct State {
     /// Encoders of the applied state at the start of each segment that reput has not reached yet, by the segment's physical
     /// offset.
     state_encoders: BTreeMap<u64, StateEncoder>,
-    /// Snapshots that the next checkpoint writes, each with the encoder of its applied state, or `None` if that is already
-    /// encoded.
-    pending: Vec<(SegmentSnapshot, Option<StateEncoder>)>,
+    /// Snapshots that the next checkpoint writes.
+    pending: Vec<PendingSnapshot>,
     /// The snapshots that have a file, by the physical offset of their segment. The value is the store time of the last message
     /// before the segment, or `None` until the file has been verified.
     written: BTreeMap<u64, Option<i64>>,
@@ -226,9 +228,9 @@ impl SegmentSnapshots {
         drop(locked);
         let queues = self.queues.max_offsets().filter(|(_, _, next)| *next > 0).collect();
         let parts = views.iter().map(|view| view.snapshot()).collect::<Result<Vec<_>, _>>()?;
-        let children = parts.into_iter().find(|part| !part.is_empty()).unwrap_or_default().into();
-        let snapshot = SegmentSnapshot { log_end: end, queues, children, state: Vec::new().into() };
-        self.state.lock().pending.push((snapshot, Some(state)));
+        let children = parts.into_iter().find(|part| !part.is_empty()).unwrap_or_default();
+        let encode = move || state().map(|state| SegmentSnapshot::new(end, queues, children, &state));
+        self.state.lock().pending.push(Box::new(encode));
         Ok(())
     }
 
@@ -239,17 +241,15 @@ impl SegmentSnapshots {
     /// has a snapshot, so dropping one would keep older segments from being deleted.
     pub(crate) fn write_pending(&self) -> Result<(), StoreError> {
         let mut pending = VecDeque::from(std::mem::take(&mut self.state.lock().pending));
-        while let Some((mut snapshot, state)) = pending.pop_front() {
-            if let Some(state) = state {
-                snapshot.state = state()?.into();
-            }
+        while let Some(encode) = pending.pop_front() {
+            let snapshot = encode()?;
             let path = self.path_of(snapshot.start());
             let bytes = snapshot.encode();
             let written = self.disk.replace(&path, &bytes).map_err(StoreError::io("write", &path));
             let mut locked = self.state.lock();
             locked.last_bytes = bytes.len() as u64;
             if let Err(error) = written {
-                pending.push_front((snapshot, None));
+                pending.push_front(Box::new(move || Ok(snapshot)));
                 pending.extend(locked.pending.drain(..));
                 locked.pending = pending.into();
                 return Err(error);
