@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_store::ChildQueues;
-use raftmq_world::hash::HashSet;
+use raftmq_world::hash::HashMap;
 use tokio::time::Instant;
 
 use crate::state::{LiteNames, SubscriptionGroup};
@@ -17,10 +17,40 @@ const UNUSED_TIME_MAX: Duration = Duration::from_secs(600);
 /// messages.
 const PASS_STEP: usize = 32;
 
+/// A set of queue ids, in which neighbours share a word.
+#[derive(Default)]
+struct IdSet {
+    words: HashMap<u32, u64>,
+    len: usize,
+}
+
+impl IdSet {
+    fn insert(&mut self, id: u32) -> bool {
+        let word = self.words.entry(id / u64::BITS).or_default();
+        let bit = 1u64 << (id % u64::BITS);
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        self.len += usize::from(is_new);
+        is_new
+    }
+
+    fn remove(&mut self, id: u32) -> bool {
+        let key = id / u64::BITS;
+        let bit = 1u64 << (id % u64::BITS);
+        let Some(word) = self.words.get_mut(&key).filter(|word| **word & bit != 0) else { return false };
+        *word &= !bit;
+        if *word == 0 {
+            self.words.remove(&key);
+        }
+        self.len -= 1;
+        true
+    }
+}
+
 pub(super) struct ReadyChildren {
     /// The queue ids in the order of their turns. Those that are not in `ready` have had theirs.
     line: VecDeque<u32>,
-    ready: HashSet<u32>,
+    ready: IdSet,
     pub(super) is_wildcard: bool,
     /// The queue id at which a wildcard's first pass goes on.
     pass_from: Option<u32>,
@@ -35,7 +65,7 @@ impl ReadyChildren {
     pub(super) fn new(is_wildcard: bool) -> Self {
         Self {
             line: VecDeque::new(),
-            ready: HashSet::default(),
+            ready: IdSet::default(),
             is_wildcard,
             pass_from: is_wildcard.then_some(0),
             names: LiteNames::default(),
@@ -58,13 +88,13 @@ impl ReadyChildren {
     /// Gives a child the next turn.
     pub(super) fn add_first(&mut self, queue_id: u32) {
         // The line must not grow while nobody takes from it.
-        if self.ready.insert(queue_id) || self.line.len() < 2 * self.ready.len() {
+        if self.ready.insert(queue_id) || self.line.len() < 2 * self.ready.len {
             self.line.push_front(queue_id);
         }
     }
 
     pub(super) fn take(&mut self) -> Option<u32> {
-        std::iter::from_fn(|| self.line.pop_front()).find(|queue_id| self.ready.remove(queue_id))
+        std::iter::from_fn(|| self.line.pop_front()).find(|queue_id| self.ready.remove(*queue_id))
     }
 
     /// Goes through all children again if the group has changed, as it may have lost its offsets.
