@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests reach for the system")]
 #![allow(clippy::unwrap_used)]
 
+mod children;
 mod corrupt_units;
 mod crash_disk;
 mod crash_images;
