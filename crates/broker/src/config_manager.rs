@@ -15,9 +15,8 @@ use crate::replica::Replica;
 use crate::retry_queues::{is_for_pops_only, is_retry_queue, queues_for_priorities};
 use crate::state::{
     AddOutcome, CHILDREN_FEATURE_LEVEL, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand,
-    OffsetCommit, Offsets, POP_FEATURE_LEVEL, PRIORITY_FEATURE_LEVEL, PopCommand, Pops, Removal, Removals,
-    RequestMode, RequestModes, SubscriptionGroup, Topic, TopicCommand, Topics, UnusedGroupCommand,
-    UnusedGroups,
+    OffsetCommit, Offsets, POP_FEATURE_LEVEL, PopCommand, Pops, Removal, Removals, RequestMode, RequestModes,
+    SubscriptionGroup, Topic, TopicCommand, Topics, UnusedGroupCommand, UnusedGroups,
 };
 
 /// Topics for retries and dead letters are created until there are this many times `max_topics`, because
@@ -310,7 +309,7 @@ impl ConfigManager {
     /// Creates a topic or replaces its configuration.
     pub async fn put_topic(&self, topic: Topic) -> Result<(), Error> {
         if topic.has_priorities() {
-            self.replica.require_feature_level(PRIORITY_FEATURE_LEVEL, "a topic with priorities").await?;
+            self.replica.require_feature_level(CHILDREN_FEATURE_LEVEL, "a topic with priorities").await?;
         } else if topic.is_parent() {
             self.replica.require_feature_level(CHILDREN_FEATURE_LEVEL, "a topic with lite topics").await?;
         }

@@ -11,7 +11,7 @@ use super::send_back::{append_message_copy, dead_letter_redirect, properties_wit
 use crate::error::Error;
 use crate::replica::Replica;
 use crate::retry_queues::Pair;
-use crate::state::PRIORITY_FEATURE_LEVEL;
+use crate::state::CHILDREN_FEATURE_LEVEL;
 
 /// The history of a message that a group has not consumed.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,8 @@ impl<'a> FailedDelivery<'a> {
     ) -> Option<u32> {
         let popped = replica.state().topics.get(Pair::of_queue(self.group, target)?.topic)?;
         // An early release stored any attribute, so the type alone does not prove the level.
-        if !popped.has_priorities() || replica.group().feature_level() < PRIORITY_FEATURE_LEVEL {
+        // A leader below this level reads only the first queue of a pair's retries.
+        if !popped.has_priorities() || replica.group().feature_level() < CHILDREN_FEATURE_LEVEL {
             return None;
         }
         let stated = record.property(names::PRIORITY).and_then(|priority| priority.parse().ok());

@@ -89,8 +89,7 @@ pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
 pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
 pub use topics::{
-    DEDUP_WINDOW_MS, FilterType, MESSAGE_TYPE, MessageType, PRIORITY_FEATURE_LEVEL, RETENTION_MS, Topic,
-    TopicCommand, Topics,
+    DEDUP_WINDOW_MS, FilterType, MESSAGE_TYPE, MessageType, RETENTION_MS, Topic, TopicCommand, Topics,
 };
 pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
 pub use users::{UserCommand, Users};

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -175,9 +174,6 @@ pub const RETENTION_MS: &str = "retention.ms";
 
 /// Attribute with the name of the topic's [`MessageType`], or `MIXED`.
 pub const MESSAGE_TYPE: &str = "message.type";
-
-/// A leader below this level ignores priorities, and reads only the first queue of a pair's retries.
-pub const PRIORITY_FEATURE_LEVEL: FeatureLevel = 8;
 
 /// A command that changes the table of topics.
 pub type TopicCommand = NamedCommand<Topic>;
