@@ -14,4 +14,4 @@ mod service;
 mod subscribing;
 
 pub use service::{ChildPosition, LiteService};
-pub use subscribing::SubscriptionChange;
+pub use subscribing::{Eviction, SubscriptionChange};

@@ -19,6 +19,9 @@ use crate::pop::PopService;
 use crate::replica::Replica;
 use crate::state::{PopCommand, Pops, Subscriber, SubscriptionGroup};
 
+/// Exclusive groups share this many locks, by the hash of their names.
+const TURN_LOCKS: usize = 256;
+
 /// A place in a lite topic. One outside of its messages stands for the nearest end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChildPosition {
@@ -55,6 +58,8 @@ pub struct LiteService {
     pub(super) pops: Arc<PopService>,
     /// The time since which each of these subscribers has neither been in its group nor subscribed.
     pub(super) absent_since: Mutex<HashMap<Arc<Subscriber>, Instant>>,
+    /// The subscriptions of an exclusive group change one request at a time.
+    pub(super) turns: Vec<Arc<tokio::sync::Mutex<()>>>,
 }
 
 impl LiteService {
@@ -64,7 +69,8 @@ impl LiteService {
         retries: Arc<Retries>,
         pops: Arc<PopService>,
     ) -> Self {
-        Self { replica, dynamic_config, retries, pops, absent_since: Mutex::default() }
+        let turns = std::iter::repeat_with(Arc::default).take(TURN_LOCKS).collect();
+        Self { replica, dynamic_config, retries, pops, absent_since: Mutex::default(), turns }
     }
 
     /// Moves a group in the lite topics with these names, or in all that it is owed, and ends its leases

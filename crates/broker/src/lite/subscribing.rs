@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftmq_message::child::is_lite_name;
-use raftmq_raft::Purpose;
+use raftmq_raft::{Change, Purpose};
+use raftmq_world::hash::hash_of;
 
 use super::service::{ChildPosition, LiteService};
-use crate::error::{ChildError, Error};
+use crate::error::{ChildError, Error, NotServing};
 use crate::limits::{CHILDREN_PER_COMMAND_MAX, CLIENT_ID_LEN_MAX};
 use crate::pop::MembersOf;
-use crate::state::{Eviction, LiteGroup, LiteSubscriptionCommand, LiteSubscriptions, Subscriber};
+use crate::state::{LiteGroup, LiteSubscriptionCommand, LiteSubscriptions, Subscriber, SubscriptionGroup};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionChange {
@@ -20,6 +21,13 @@ pub enum SubscriptionChange {
     Remove,
     /// In an exclusive group, this leaves out the names that another member has.
     Replace,
+}
+
+/// A subscription that a client has lost to another one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Eviction {
+    pub client_id: String,
+    pub name: String,
 }
 
 impl LiteService {
@@ -32,10 +40,38 @@ impl LiteService {
         members_of: MembersOf<'_>,
     ) -> Result<Vec<Eviction>, Error> {
         let term = self.replica.leader_term()?;
-        let state = self.replica.state();
-        let group =
-            state.groups.get(&subscriber.group).ok_or_else(|| Error::NoGroup(subscriber.group.clone()))?;
-        let lite = group.lite_for(&*state.topics.existing_topic(&subscriber.parent)?)?;
+        let group = self.group_of(subscriber)?;
+        let turn = if group.lite().is_some_and(|lite| lite.is_exclusive) {
+            Some(self.turns[hash_of(&group.name) as usize % self.turns.len()].clone().lock_owned().await)
+        } else {
+            None
+        };
+        let difference = self.plan(subscriber, &group, change, names, members_of)?;
+        self.absent_since.lock().remove(subscriber);
+        let own = self.clone();
+        let subscriber = subscriber.clone();
+        // The next request and the receives have to see the change even if the caller has stopped waiting.
+        let changing = raftmq_world::spawn(async move {
+            let _turn = turn;
+            Box::pin(own.apply(term, &subscriber, &group, change, difference)).await
+        });
+        changing.await.unwrap_or(Err(NotServing::Stopping.into()))
+    }
+
+    fn group_of(&self, Subscriber { group, .. }: &Subscriber) -> Result<Arc<SubscriptionGroup>, Error> {
+        self.replica.state().groups.get(group).ok_or_else(|| Error::NoGroup(group.clone()))
+    }
+
+    /// Checks a request, and changes nothing.
+    fn plan(
+        &self,
+        subscriber: &Subscriber,
+        group: &SubscriptionGroup,
+        change: SubscriptionChange,
+        names: &[String],
+        members_of: MembersOf<'_>,
+    ) -> Result<Difference, Error> {
+        let lite = group.lite_for(&*self.replica.state().topics.existing_topic(&subscriber.parent)?)?;
         if !(1..=CLIENT_ID_LEN_MAX).contains(&subscriber.client_id.len()) {
             return Err(Error::ClientId(subscriber.client_id.len()));
         } else if !names.iter().all(|name| is_lite_name(name)) {
@@ -43,31 +79,40 @@ impl LiteService {
         } else if lite.is_wildcard && matches!(change, SubscriptionChange::Add(_)) {
             return Err(ChildError::Wildcard(group.name.clone()).into());
         }
-        self.absent_since.lock().remove(subscriber);
         let names = names.iter().filter(|_| !lite.is_wildcard).map(String::as_str).collect();
-        let Difference { added, removed, mut evictions } =
-            self.difference(subscriber, lite, change, &names, members_of);
-        self.check_limits(subscriber, lite, added.len(), removed.len())?;
+        let difference = self.difference(subscriber, lite, change, &names, members_of);
+        self.check_limits(subscriber, lite, difference.added.len(), difference.removed.len())?;
+        Ok(difference)
+    }
+
+    async fn apply(
+        self: &Arc<Self>,
+        term: u64,
+        subscriber: &Subscriber,
+        group: &Arc<SubscriptionGroup>,
+        change: SubscriptionChange,
+        difference: Difference,
+    ) -> Result<Vec<Eviction>, Error> {
+        let Difference { kept, added, removed, mut evictions } = difference;
+        let lite = group.lite().ok_or_else(|| ChildError::Unbound(group.name.clone()))?;
         self.unsubscribe(term, subscriber, &removed).await?;
         // Offsets move while no client has a name, so that the new one alone gets messages from the new
         // place.
-        let kept = names.iter().filter(|_| change != SubscriptionChange::Remove).map(|name| name.to_string());
-        let denied: BTreeSet<_> = evictions.iter().map(|own| own.name.clone()).collect();
-        let kept: Vec<_> = kept.filter(|name| !denied.contains(name)).collect();
-        let evicted = self.evict_rivals(term, subscriber, lite, &kept).await?;
+        let wanted = [kept, added.clone()].concat();
+        let evicted = self.evict_rivals(term, subscriber, lite, &wanted).await?;
         if let SubscriptionChange::Add(Some(position)) = change {
-            self.seek(&group, Some(kept), position, true).await?;
+            self.seek(group, Some(wanted), position, true).await?;
         } else if lite.resets_on_eviction {
             let taken = evicted.iter().map(|own| own.name.clone()).collect();
-            self.seek(&group, Some(taken), ChildPosition::FIRST, true).await?;
+            self.seek(group, Some(taken), ChildPosition::FIRST, true).await?;
         }
         evictions.extend(evicted);
         for names in added.chunks(CHILDREN_PER_COMMAND_MAX) {
-            evictions.extend(self.add(term, subscriber, lite, names).await?);
+            self.add(term, subscriber, lite, names).await?;
             self.pops.wake_children(lite, self.ids_of(lite, names));
         }
         if change == SubscriptionChange::Remove && lite.resets_on_unsubscribe {
-            self.seek(&group, Some(removed), ChildPosition::FIRST, true).await?;
+            self.seek(group, Some(removed), ChildPosition::FIRST, true).await?;
         }
         Ok(evictions)
     }
@@ -126,7 +171,7 @@ impl LiteService {
         let named = names.iter().map(|name| name.to_string());
         let (kept, mut added): (Vec<_>, _) = named.partition(|name| known.contains(name.as_str()));
         match change {
-            SubscriptionChange::Add(_) => Difference { added, ..Difference::default() },
+            SubscriptionChange::Add(_) => Difference { kept, added, ..Difference::default() },
             SubscriptionChange::Remove => Difference { removed: kept, ..Difference::default() },
             SubscriptionChange::Replace => {
                 let members = LazyCell::new(|| BTreeSet::from_iter(members_of(lite.name)));
@@ -136,7 +181,7 @@ impl LiteService {
                 let denied = |name| Eviction { client_id: subscriber.client_id.clone(), name };
                 let evictions = added.extract_if(.., is_held).map(denied).collect();
                 let removed = known.iter().filter(|name| !names.contains(&***name));
-                Difference { added, removed: removed.map(|name| name.to_string()).collect(), evictions }
+                Difference { kept, added, removed: removed.map(|name| name.to_string()).collect(), evictions }
             }
         }
     }
@@ -175,25 +220,31 @@ impl LiteService {
         subscriber: &Subscriber,
         lite: LiteGroup<'_>,
         names: &[String],
-    ) -> Result<Vec<Eviction>, Error> {
+    ) -> Result<(), Error> {
         let max = self.dynamic_config.current().tables.lite_subscriptions;
         let add = LiteSubscriptionCommand::Add {
             subscriber: subscriber.clone(),
             names: names.to_vec(),
-            is_exclusive: lite.is_exclusive,
             quota: lite.quota,
             max,
         };
-        let evictions =
-            self.replica.change_table_in_term::<LiteSubscriptions>(Purpose::Consumption, term, &add).await?;
+        let change = Change::new::<LiteSubscriptions>(&add)?;
+        // There is no timeout, as the turn has to last while the command may still be committed.
+        let outcomes = self.replica.group().propose_for(Purpose::Consumption, term, change).await;
+        let outcomes = outcomes.map_err(|error| self.replica.store_error(&error))?;
+        if outcomes.first::<LiteSubscriptions>() == Some(true) {
+            return Ok(());
+        }
         // Concurrent requests can pass the first check together.
-        let limit = || self.check_limits(subscriber, lite, names.len(), 0).err();
-        Ok(evictions.ok_or_else(|| limit().unwrap_or(ChildError::TooManySubscriptions(max)))?)
+        self.check_limits(subscriber, lite, names.len(), 0)?;
+        Err(ChildError::TooManySubscriptions(max).into())
     }
 }
 
 #[derive(Default)]
 struct Difference {
+    /// The names in the request that the client has already, and keeps.
+    kept: Vec<String>,
     added: Vec<String>,
     removed: Vec<String>,
     evictions: Vec<Eviction>,

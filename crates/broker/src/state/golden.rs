@@ -198,7 +198,6 @@ fn changes() -> Vec<(&'static str, Change)> {
             change::<LiteSubscriptions>(LiteSubscriptionCommand::Add {
                 subscriber: subscriber("c"),
                 names: vec!["a".into(), "b".into()],
-                is_exclusive: true,
                 quota: 3,
                 max: 4,
             }),

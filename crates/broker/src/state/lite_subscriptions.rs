@@ -21,11 +21,9 @@ pub struct Subscriber {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LiteSubscriptionCommand {
     /// Has no effect if the subscriber would have more than `quota` names, or all together more than `max`.
-    /// With `is_exclusive`, the group's other clients lose these names.
     Add {
         subscriber: Subscriber,
         names: Vec<String>,
-        is_exclusive: bool,
         quota: usize,
         max: usize,
     },
@@ -34,13 +32,6 @@ pub enum LiteSubscriptionCommand {
         names: Vec<String>,
     },
     RemoveAll(Subscriber),
-}
-
-/// A subscription that a client has lost to another one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Eviction {
-    pub client_id: String,
-    pub name: String,
 }
 
 /// The names of one subscriber's lite topics.
@@ -114,15 +105,6 @@ impl Content {
             self.by_name.remove(name);
         }
     }
-
-    fn evict_others(&mut self, subscriber: &Subscriber, name: &str, evictions: &mut Vec<Eviction>) {
-        for other in self.subscribers_of(&subscriber.parent, name) {
-            if other.group == subscriber.group && other.client_id != subscriber.client_id {
-                self.remove(&other, name);
-                evictions.push(Eviction { client_id: other.client_id.clone(), name: name.to_owned() });
-            }
-        }
-    }
 }
 
 impl Table for LiteSubscriptions {
@@ -130,8 +112,8 @@ impl Table for LiteSubscriptions {
     const NAME: &'static str = "lite subscriptions";
     const IMAGE_VERSION: u8 = 1;
     type Command = LiteSubscriptionCommand;
-    /// `None` if a limit has kept the command from having an effect.
-    type Outcome = Option<Vec<Eviction>>;
+    /// False if a limit has kept the command from having an effect.
+    type Outcome = bool;
     type Image = Vec<(Subscriber, Vec<String>)>;
 
     fn level(_: &LiteSubscriptionCommand) -> FeatureLevel {
@@ -140,17 +122,13 @@ impl Table for LiteSubscriptions {
 
     fn apply(&self, command: LiteSubscriptionCommand) -> Result<Self::Outcome, StoreError> {
         let mut content = self.0.write();
-        let mut evictions = Vec::new();
         match command {
-            LiteSubscriptionCommand::Add { subscriber, names, is_exclusive, quota, max } => {
+            LiteSubscriptionCommand::Add { subscriber, names, quota, max } => {
                 let known = content.by_subscriber.get(&subscriber);
                 let new =
                     names.iter().filter(|name| known.is_none_or(|own| !own.contains(name.as_str()))).count();
                 if new > 0 && (known.map_or(0, |own| own.len()) + new > quota || content.count + new > max) {
-                    return Ok(None);
-                }
-                for name in names.iter().filter(|_| is_exclusive) {
-                    content.evict_others(&subscriber, name, &mut evictions);
+                    return Ok(false);
                 }
                 content.add(subscriber, names);
             }
@@ -162,7 +140,7 @@ impl Table for LiteSubscriptions {
                 names.iter().for_each(|name| content.remove(&subscriber, name));
             }
         }
-        Ok(Some(evictions))
+        Ok(true)
     }
 
     fn has_image(&self) -> bool {

@@ -78,7 +78,7 @@ pub use leases::{
     Lease, LeaseTerms, POP_FEATURE_LEVEL, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id,
 };
 pub use lite_attributes::LiteGroup;
-pub use lite_subscriptions::{Eviction, LiteNames, LiteSubscriptionCommand, LiteSubscriptions, Subscriber};
+pub use lite_subscriptions::{LiteNames, LiteSubscriptionCommand, LiteSubscriptions, Subscriber};
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
 pub use offsets::{AppliedReset, OffsetCommand, OffsetCommit, Offsets, OffsetsImage, PendingReset};

@@ -1,8 +1,8 @@
 //! Changes subscriptions to lite topics for both protocols, and tells the clients that lose one.
 
 use raftmq_broker::Error;
-use raftmq_broker::lite::SubscriptionChange;
-use raftmq_broker::state::{Eviction, Subscriber};
+use raftmq_broker::lite::{Eviction, SubscriptionChange};
+use raftmq_broker::state::Subscriber;
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::request::NOTIFY_UNSUBSCRIBE_LITE;
 

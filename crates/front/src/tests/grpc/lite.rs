@@ -2,7 +2,9 @@
 
 use pb::LiteSubscriptionAction::{CompleteAdd, PartialAdd, PartialRemove};
 use pb::offset_option::{Policy, Position};
+use raftmq_broker::lite::SubscriptionChange::{self, Add, Replace};
 use raftmq_broker::owed::LiteLag;
+use raftmq_broker::state::Subscriber;
 use raftmq_broker::state::lite_attributes::{BIND_TOPIC, CLIENT_QUOTA, MODEL, RESET_ON_EVICTION, WILDCARD};
 
 use super::*;
@@ -226,5 +228,36 @@ async fn takeover_replays_to_the_new_client_alone_and_limits_the_leases_of_the_o
     create_parent_and_group(broker, &[(MODEL, "Exclusive"), (RESET_ON_EVICTION, "true")]).await;
     assert_eq!(tokio::join!(new.gets_nothing(), old.sync(PartialAdd, "a")), (true, Code::Ok));
     assert_eq!(old.consume(2).await, "a0 a1");
+    fixture.stop().await;
+}
+
+/// Returns the ids of the evicted clients.
+async fn subscribe(leader: &BrokerServer, client: &str, change: SubscriptionChange, name: &str) -> String {
+    let subscriber = Subscriber { group: "G".into(), parent: "T".into(), client_id: client.into() };
+    let evictions = leader.context.broker.subscribe_lite(&subscriber, change, &[name.into()]).await.unwrap();
+    evictions.into_iter().map(|own| own.client_id).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn child_is_delivered_after_changes_of_its_subscribers() {
+    let (fixture, client) = start_with_parent(&[(MODEL, "Exclusive")]).await;
+    let broker = &fixture.broker;
+    for name in ["a", "b"] {
+        subscribe(broker, "old", Add(None), name).await;
+    }
+    let evicted = tokio::join!(
+        subscribe(broker, "old", Replace, "a"),
+        subscribe(broker, "next", Add(None), "a"),
+        subscribe(broker, "c", Add(None), "a"),
+    );
+    assert_eq!([evicted.0, evicted.1, evicted.2], ["", "old", "next"]);
+    assert_eq!(broker.state().lite_subscriptions.count(), 1);
+
+    // No receive sees that the subscription was interrupted.
+    assert!(client.gets_nothing().await);
+    assert_eq!(client.sync(PartialRemove, "a").await, Code::Ok);
+    client.send_lite(broker, "a0").await;
+    assert_eq!(client.sync(PartialAdd, "a").await, Code::Ok);
+    assert_eq!(system(&client.receive_one().await).message_id, "a0");
     fixture.stop().await;
 }
