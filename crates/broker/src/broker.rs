@@ -314,6 +314,17 @@ impl<C: Connection> Broker<C> {
         Box::pin(self.lite.subscribe(subscriber, change, names, &members_of)).await
     }
 
+    /// Returns the error with which [`Self::subscribe_lite`] would refuse a request now.
+    pub fn check_lite_subscription(
+        &self,
+        subscriber: &Subscriber,
+        change: SubscriptionChange,
+        names: &[String],
+    ) -> Result<(), Error> {
+        let members_of = |group: &str| self.clients.consumer_ids(group);
+        self.lite.check_subscription(subscriber, change, names, &members_of)
+    }
+
     /// Returns the background tasks of the broker. The caller runs each of them in a task of its own until the broker
     /// stops.
     pub fn tasks(self: &Arc<Self>) -> Vec<BrokerTask<'static>> {

@@ -33,7 +33,7 @@ fn wait_for_lag(shop: &Shop, lag: u64, in_flight: u64) {
 #[test]
 fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
     let _shared = share_machine();
-    let shop = Shop::start();
+    let mut shop = Shop::start();
     run(&shop, "topic create Chats --broker broker-b --attribute message.type=LITE", "");
     run(&shop, "group create agents --attribute lite.bind.topic=Chats", "");
     run(&shop, "message send Chats hi --lite-topic ann", "broker-b/");
@@ -51,6 +51,21 @@ fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
         runtime.block_on(answer).unwrap().status == Some(pb::Status::ok())
     });
     wait_for_lag(&shop, 1, 0);
+
+    run(&shop, "topic create Chats --broker broker-a --attribute message.type=LITE", "");
+    shop.send("Chats", 0, "__LITE_TOPIC=bob;", "hi");
+    run(&shop, "group create local --broker broker-a --attribute lite.bind.topic=Chats", "");
+    let refused = pb::SyncLiteSubscriptionRequest {
+        group: Some(pb::Resource::named("local")),
+        lite_topic_set: vec!["bob".into()],
+        ..subscription
+    };
+    let answer = runtime.block_on(client.call::<pb::StatusResponse>(Method::SyncLiteSubscription, &refused));
+    let status = answer.unwrap().status.unwrap();
+    assert!(status.message.starts_with("broker-b: "), "{status:?}");
+    wait_until("a lite topic without a subscriber", || {
+        shop.get("/lite-topics?topic=Chats&name=bob")["items"][0]["subscriber_count"] == 0
+    });
 }
 
 #[test]

@@ -58,6 +58,18 @@ impl LiteService {
         changing.await.unwrap_or(Err(NotServing::Stopping.into()))
     }
 
+    /// Returns the error with which [`Self::subscribe`] would refuse a request now.
+    pub(crate) fn check_subscription(
+        &self,
+        subscriber: &Subscriber,
+        change: SubscriptionChange,
+        names: &[String],
+        members_of: MembersOf<'_>,
+    ) -> Result<(), Error> {
+        let group = self.group_of(subscriber)?;
+        self.plan(subscriber, &group, change, names, members_of).map(drop)
+    }
+
     fn group_of(&self, Subscriber { group, .. }: &Subscriber) -> Result<Arc<SubscriptionGroup>, Error> {
         self.replica.state().groups.get(group).ok_or_else(|| Error::NoGroup(group.clone()))
     }

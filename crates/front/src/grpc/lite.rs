@@ -9,6 +9,7 @@ use raftmq_grpc::pb::{self, ClientType, Code, LiteSubscriptionAction};
 
 use super::call::{Call, CallResult, answer_ok};
 use super::failure::Failure;
+use super::lite_relay::CHECK_LANGUAGE;
 
 pub(super) async fn sync_subscription(call: &Call, request: &pb::SyncLiteSubscriptionRequest) -> CallResult {
     let names = request.lite_topic_set.as_slice();
@@ -27,7 +28,11 @@ pub(super) async fn sync_subscription(call: &Call, request: &pb::SyncLiteSubscri
         parent: name_of(&request.topic).to_owned(),
         client_id: call.metadata.client_id.clone(),
     };
-    call.context.subscribe_lite(&subscriber, change, names).await?;
+    if call.metadata.language == CHECK_LANGUAGE {
+        call.context.broker.check_lite_subscription(&subscriber, change, names)?;
+    } else {
+        call.context.subscribe_lite(&subscriber, change, names).await?;
+    }
     answer_ok()
 }
 

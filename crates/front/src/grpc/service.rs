@@ -258,6 +258,9 @@ impl Service {
         if spec.served_by == ServedBy::Any {
             return methods::handle(call, request).await;
         }
+        if let Request::SyncLiteSubscription(request) = request {
+            Box::pin(lite_relay::check(call, request)).await?;
+        }
         call.charged_bytes = encoded.len() as u64;
         let at_leader = forwarding::execute_at_leader(call, caller, (method, request, encoded));
         let result = if spec.traffic == Traffic::Polls {
