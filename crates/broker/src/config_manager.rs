@@ -1,6 +1,7 @@
 //! Creates, changes and deletes topics and consumer groups. This covers system topics, topics and groups that are created
 //! automatically for producers and consumers, and those that operators manage.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::topic::{self, dlq_topic, retry_topic};
@@ -16,7 +17,7 @@ use crate::retry_queues::{is_for_pops_only, is_retry_queue, queues_for_prioritie
 use crate::state::{
     AddOutcome, CHILDREN_FEATURE_LEVEL, GroupCommand, Groups, Named, NamedCommand, NamedTable, OffsetCommand,
     OffsetCommit, Offsets, POP_FEATURE_LEVEL, PopCommand, Pops, Removal, Removals, RequestMode, RequestModes,
-    SubscriptionGroup, Topic, TopicCommand, Topics, UnusedGroupCommand, UnusedGroups,
+    SubscriptionGroup, Topic, TopicCommand, Topics, UnusedGroupCommand, UnusedGroups, is_child,
 };
 
 /// Topics for retries and dead letters are created until there are this many times `max_topics`, because
@@ -268,7 +269,24 @@ impl ConfigManager {
             self.replica.require_feature_level(CHILDREN_FEATURE_LEVEL, "a group for lite topics").await?;
         }
         self.reset_inherited_retry_topic(&group.name).await?;
-        self.put_entry(&self.replica.state().groups, group, self.limits().groups, LimitReached::Groups).await
+        let groups = &self.replica.state().groups;
+        self.put_entry(groups, group.clone(), self.limits().groups, LimitReached::Groups).await?;
+        self.end_leases_in_former_parents(&group).await
+    }
+
+    /// Only a receive ends a lease in a lite topic by its time, and a group receives only from its parent.
+    async fn end_leases_in_former_parents(&self, group: &SubscriptionGroup) -> Result<(), Error> {
+        let mut former = BTreeSet::new();
+        for (topic, queue_id, _) in self.replica.state().pops.of_group(&group.name) {
+            if is_child(queue_id) && group.lite().is_none_or(|lite| lite.parent != topic) {
+                former.insert(topic);
+            }
+        }
+        for parent in former {
+            let removal = Removal::LiteLeases { group: group.name.clone(), parent };
+            self.replica.change_table::<Removals>(&removal).await?;
+        }
+        Ok(())
     }
 
     /// Deletes a consumer group, and all its offsets but `kept` if that is given. Does nothing unless this

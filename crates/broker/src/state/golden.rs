@@ -194,6 +194,10 @@ fn changes() -> Vec<(&'static str, Change)> {
         ),
         ("light queue removed", change::<Removals>(Removal::LightQueue("%LMQ%q".into()))),
         (
+            "lite leases removed",
+            change::<Removals>(Removal::LiteLeases { group: "x".into(), parent: "t".into() }),
+        ),
+        (
             "subscribed",
             change::<LiteSubscriptions>(LiteSubscriptionCommand::Add {
                 subscriber: subscriber("c"),

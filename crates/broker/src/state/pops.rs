@@ -216,6 +216,13 @@ impl Pops {
         }
     }
 
+    pub(super) fn forget_lite_leases(&self, group: &str, parent: &str) {
+        let queues = self.content.read().queues.of_topic(group, parent).cloned().unwrap_or_default();
+        for queue_id in queues.into_keys().filter(|queue_id| is_child(*queue_id)) {
+            self.forget_queue(group, parent, queue_id);
+        }
+    }
+
     fn forget_queue(&self, group: &str, topic: &str, queue_id: u32) {
         let Content { queues, count } = &mut *self.content.write();
         queues.remove_value_if(group, topic, queue_id, |leases| {

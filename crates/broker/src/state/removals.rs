@@ -23,6 +23,8 @@ pub enum Removal {
     LiteTopics { parent: String, ends: Vec<(u32, u64)> },
     /// Removes a light queue with its offsets and leases.
     LightQueue(String),
+    /// Removes a group's leases in the lite topics of a parent. Their messages stay unconsumed.
+    LiteLeases { group: String, parent: String },
 }
 
 /// A table without content of its own, whose commands remove entries from the tables of topics, offsets, locks and pops.
@@ -67,6 +69,7 @@ impl Table for Removals {
             }
             Removal::LiteTopics { parent, ends } => self.pops.forget_children(&parent, &ends),
             Removal::LightQueue(name) => self.forget_consumers_of(&name),
+            Removal::LiteLeases { group, parent } => self.pops.forget_lite_leases(&group, &parent),
         }
         Ok(())
     }
@@ -87,7 +90,7 @@ impl Table for Removals {
 /// Returns the removals of children in a change, for their view.
 pub(super) fn of_children(change: &[u8]) -> Vec<ChildRemoval> {
     let of_child = |removal: Removal| match removal {
-        Removal::Topic(_) => None,
+        Removal::Topic(_) | Removal::LiteLeases { .. } => None,
         Removal::LiteTopics { parent, ends } => Some(ChildRemoval::Below { parent, ends }),
         Removal::LightQueue(name) => Some(ChildRemoval::Named(name)),
     };

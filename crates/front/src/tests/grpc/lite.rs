@@ -239,7 +239,7 @@ async fn subscribe(leader: &BrokerServer, client: &str, change: SubscriptionChan
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn child_is_delivered_after_changes_of_its_subscribers() {
+async fn child_is_delivered_after_changes_of_its_subscribers_and_of_the_binding() {
     let (fixture, client) = start_with_parent(&[(MODEL, "Exclusive")]).await;
     let broker = &fixture.broker;
     for name in ["a", "b"] {
@@ -259,5 +259,10 @@ async fn child_is_delivered_after_changes_of_its_subscribers() {
     client.send_lite(broker, "a0").await;
     assert_eq!(client.sync(PartialAdd, "a").await, Code::Ok);
     assert_eq!(system(&client.receive_one().await).message_id, "a0");
+
+    broker.context.broker.config_manager.put_group(SubscriptionGroup::new("G")).await.unwrap();
+    assert_eq!(broker.state().pops.count(), 0);
+    create_parent_and_group(broker, &[]).await;
+    assert_eq!(client.consume(1).await, "a0");
     fixture.stop().await;
 }
