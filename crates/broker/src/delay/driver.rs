@@ -114,13 +114,18 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
         };
         has_failed = false;
         let (has_more, progress) = (delivery.has_more && limit == default_limit, delivery.progress);
+        let has_light_queues = delivery.light_bytes > 0;
         let outcome = append_delivery(&driver.replica, task, term, delivery).await;
         drop(no_recall);
         match outcome {
             TermEntryOutcome::Done => {
                 schedule.delivery_applied();
                 limit = default_limit;
-                if !has_more {
+                // The space that light queues take is known only after a dispatch and the next measurement.
+                if has_light_queues {
+                    while !driver.replica.wait_until_visible().await && driver.replica.role().term == term {}
+                }
+                if !has_more || has_light_queues {
                     tokio::time::sleep(DELIVERY_BATCH_DELAY).await;
                 }
             }
@@ -269,6 +274,7 @@ mod tests {
         let term = replica.leader_term().unwrap();
         let plans = Arc::<AtomicU32>::default();
         let delivery = || Delivery {
+            light_bytes: 0,
             records: BytesMut::new(),
             count: 0,
             progress: DelayProgress::Level { level: 7, from: 0, to: 5 },

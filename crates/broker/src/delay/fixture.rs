@@ -31,11 +31,12 @@ pub(super) fn delayed_record(topic: &str, queue_id: i32, properties: &str) -> Ve
 /// Returns an encoded record with these properties and `number` as its body.
 pub(super) fn numbered_record(topic: &str, queue_id: i32, properties: &str, number: u64) -> Vec<u8> {
     let mut bytes = BytesMut::new();
+    let light_flag = if properties.contains("%LMQ%") { record::sys_flag::IN_LIGHT_QUEUES } else { 0 };
     let parts = RecordParts {
         topic,
         queue_id,
         flag: 7,
-        sys_flag: record::sys_flag::COMPRESSED,
+        sys_flag: record::sys_flag::COMPRESSED | light_flag,
         born_timestamp_ms: 1_700_000_000_001,
         born_host: "10.1.2.3:4567".parse().unwrap(),
         store_host: "10.0.0.1:10911".parse().unwrap(),

@@ -11,12 +11,17 @@ use crate::waiting_timers::WaitingTimers;
 use crate::whole_queue::{Place, WholeQueue};
 use bytes::BytesMut;
 use raftmq_message::RecordView;
+use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;
+use raftmq_message::record::sys_flag;
 use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_store::{LogSlice, Store, StoreError, TimerEntry};
 
 use super::redelivery::{Redelivery, RedeliveryError};
 use crate::group_clock::ClockReading;
+
+/// A message takes about this many bytes of the disk for each of its light queues, besides their names.
+const LIGHT_UNIT_BYTES: usize = 64;
 
 /// The next action of a delivery schedule.
 #[derive(Debug)]
@@ -38,6 +43,8 @@ pub(super) struct Delivery {
     pub(super) progress: DelayProgress,
     /// True if more messages may be due already.
     pub(super) has_more: bool,
+    /// The disk space that the messages will take in light queues, which the log's check does not count.
+    pub(super) light_bytes: usize,
 }
 
 /// The conditions under which a waiting delivery schedule has to plan again. Either one is sufficient.
@@ -54,7 +61,8 @@ pub(super) struct WaitCondition {
 pub(super) struct DeliveryLimit {
     /// The largest number of messages in a delivery, at least 1.
     pub(super) messages: usize,
-    /// The maximum total size of the records, in bytes. The first message is always accepted, even if it is larger.
+    /// The maximum total size of the records and their units in light queues, in bytes. The first message is
+    /// always accepted, even if it is larger.
     pub(super) bytes: usize,
     /// If true, messages are skipped instead of delivered. This is set to get past a message that the log has refused.
     pub(super) omit: bool,
@@ -195,11 +203,12 @@ pub(super) struct DeliveryBatch<'a> {
     count: u32,
     /// The number of messages in the delivery, including skipped ones.
     processed: usize,
+    light_bytes: usize,
 }
 
 impl<'a> DeliveryBatch<'a> {
     pub(super) fn new(redelivery: &'a Redelivery, limit: DeliveryLimit) -> Self {
-        Self { redelivery, limit, records: BytesMut::new(), count: 0, processed: 0 }
+        Self { redelivery, limit, records: BytesMut::new(), count: 0, processed: 0, light_bytes: 0 }
     }
 
     /// Adds the message at queue offset `offset`, whose record `read` loads. Returns `false` and adds nothing if that would
@@ -240,11 +249,17 @@ impl<'a> DeliveryBatch<'a> {
     /// delivery.
     fn encode(&mut self, record: Option<impl AsRef<[u8]>>) -> Result<bool, RedeliveryError> {
         let record = record.ok_or(RedeliveryError::NotInLog)?;
+        let record = RecordView::parse(record.as_ref())?;
+        let light_bytes = self.light_bytes + light_bytes_of(&record);
         let bytes_max = match self.count {
             0 => usize::MAX,
-            _ => self.limit.bytes.saturating_sub(self.records.len()),
+            _ => self.limit.bytes.saturating_sub(self.records.len() + light_bytes),
         };
-        self.redelivery.encode_record(&RecordView::parse(record.as_ref())?, bytes_max, &mut self.records)
+        let fits = self.redelivery.encode_record(&record, bytes_max, &mut self.records)?;
+        if fits {
+            self.light_bytes = light_bytes;
+        }
+        Ok(fits)
     }
 
     /// Returns the number of messages in the delivery, including skipped ones.
@@ -254,6 +269,15 @@ impl<'a> DeliveryBatch<'a> {
 
     /// Returns the action that delivers this batch. `has_more` is true if more messages might be due already.
     pub(super) fn into_action(self, progress: DelayProgress, has_more: bool) -> DeliveryAction {
-        DeliveryAction::Deliver(Delivery { records: self.records, count: self.count, progress, has_more })
+        let Self { records, count, light_bytes, .. } = self;
+        DeliveryAction::Deliver(Delivery { records, count, progress, has_more, light_bytes })
     }
+}
+
+fn light_bytes_of(record: &RecordView<'_>) -> usize {
+    if record.sys_flag() & sys_flag::IN_LIGHT_QUEUES == 0 {
+        return 0;
+    }
+    let list = record.property(names::MULTI_DISPATCH).unwrap_or_default();
+    list.len() + light_queues_in(list).len() * LIGHT_UNIT_BYTES
 }

@@ -332,3 +332,18 @@ fn timer_index_is_read_before_its_messages_are_due() {
 
 /// The schedule may wake up this long before a message is due, to read the message's one-minute slot from the timer index.
 const EARLY_WAKE_MAX_MS: i64 = 60_000 + CACHE_REFILL_MARGIN_MS;
+
+#[test]
+fn units_in_light_queues_count_towards_the_size_of_a_delivery() {
+    let queues: Vec<_> = (0..1000).map(|number| format!("%LMQ%{number}")).collect();
+    let properties = raftmq_message::properties::from_pairs([
+        ("REAL_TOPIC", "T"),
+        ("REAL_QID", "0"),
+        ("INNER_MULTI_DISPATCH", queues.join(",").as_str()),
+    ]);
+    let record = crate::delay::fixture::delayed_record(TIMER_TOPIC, 0, &properties);
+    let redelivery = REDELIVERY;
+    let mut batch = DeliveryBatch::new(&redelivery, delivery_limit(1000));
+    while batch.push_message(0, || Ok(Some(&record))).unwrap() {}
+    assert_eq!(batch.processed_count(), 12, "each takes 82 kB of 1 MiB, although its record has 9 kB");
+}
