@@ -24,6 +24,13 @@ impl Replica {
         name.starts_with(LIGHT_QUEUE_PREFIX) && self.allows_light_name(name) && !self.state().groups.has(name)
     }
 
+    /// Returns the names of the devices' groups that have offsets, in no particular order.
+    pub fn device_groups(&self) -> Vec<String> {
+        let mut names = self.state().offsets.groups();
+        names.retain(|name| self.is_device_group(name));
+        names
+    }
+
     fn allows_light_name(&self, name: &str) -> bool {
         name.len() <= LIGHT_QUEUE_NAME_LEN_MAX && self.group().feature_level() >= CHILDREN_FEATURE_LEVEL
     }

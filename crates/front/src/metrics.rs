@@ -9,6 +9,7 @@ use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::lag::{TopicLag, consumer_lags};
 use raftmq_broker::retention::UnconsumedLoss;
 use raftmq_broker::traffic::TopicTraffic;
+use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_world::{HistogramCounts, InodeUsage};
 
@@ -181,7 +182,7 @@ fn topic_metrics(context: &GroupContext) -> Vec<TopicMetrics> {
         let attribute = topic.as_ref().and_then(|topic| topic.attributes.get("message.type"));
         let message_type =
             attribute.and_then(|own| MESSAGE_TYPES.into_iter().find(|known| known.eq_ignore_ascii_case(own)));
-        (topic.is_some() || is_system).then(|| TopicMetrics {
+        (topic.is_some() || is_system || *traffic.topic == *LIGHT_QUEUE_PREFIX).then(|| TopicMetrics {
             traffic,
             is_system,
             message_type: message_type.unwrap_or("normal"),

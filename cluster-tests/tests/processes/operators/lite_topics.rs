@@ -128,6 +128,15 @@ fn operators_see_and_change_lite_topics_and_priorities() {
         "consumerGroup": "urgent", "topic": "%LMQ%door", "queueId": "0", "commitOffset": "1",
     });
     shop.call(0, request::UPDATE_CONSUMER_OFFSET, fields, "");
+    let fields = json!({
+        "consumerGroup": "%LMQ%lamp@1", "topic": "%LMQ%door", "queueId": "0", "commitOffset": "0",
+    });
+    shop.call(0, request::UPDATE_CONSUMER_OFFSET, fields, "");
+    wait_until("the device's group", || shop.get("/groups?search=lamp")["items"][0]["lag"] == 1);
+    run(&shop, "group show %LMQ%lamp@1", "%LMQ%door");
+    run(&shop, "group in-flight %LMQ%lamp@1", "");
+    run(&shop, "group delete %LMQ%lamp@1 --yes", "is deleted");
+    assert_refused(&shop, "group show %LMQ%lamp@1", "no consumer group");
     let mode = json!({ "consumerGroup": "urgent", "topic": "%LMQ%door", "mode": "POP" });
     shop.call(0, request::SET_MESSAGE_REQUEST_MODE, json!({}), &mode.to_string());
     let dead = json!({ "group": "urgent", "offset": stored.to_string(), "delayLevel": "-1" });

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use raftmq_broker::owed::is_bound;
 use raftmq_broker::resets::OffsetTarget;
-use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::OffsetTable;
 use raftmq_remoting::codes::response;
@@ -20,7 +19,8 @@ pub(crate) async fn reset_offset(context: &GroupContext, command: &Command) -> H
         Refusal::new(response::TOPIC_NOT_EXIST, format!("Topic {} does not exist", header.topic))
     })?;
     let group = context.state.groups.get(&header.group);
-    let is_device = header.group.starts_with(LIGHT_QUEUE_PREFIX) && !context.state.topics.has(&topic.name);
+    let is_device =
+        context.replica.is_device_group(&header.group) && context.replica.is_light_queue(&topic.name);
     if group.is_none() && !is_device {
         let remark = format!("Group {} does not exist", header.group);
         return Err(Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));

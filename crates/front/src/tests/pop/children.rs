@@ -106,6 +106,9 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
     let stored = client.call_ok(pull_as_device(0, 0)).await.body;
     let message = RecordIter::new(&stored).flatten().next().unwrap();
     let broker = &f.broker.context.broker;
+    let metrics = crate::metrics::BrokerMetrics::collect(&f.broker.context);
+    let light = metrics.traffic.iter().filter(|own| &*own.traffic.topic == "%LMQ%");
+    assert_eq!(light.count(), 2, "the devices and G each have a series");
     assert_eq!(fate_of(&broker.replica, &broker.views.index, "G", &message), Some(Fate::Passed));
     client.call_ok(about(request::DELETE_SUBSCRIPTIONGROUP, "")).await;
     assert_eq!([DEVICE, "G"].map(|group| f.state.offsets.get(group, QUEUE, 0)), [None, Some(2)]);

@@ -11,6 +11,7 @@ use raftmq_broker::perm;
 use raftmq_broker::state::{PRIORITY_FACTOR, SubscriptionGroup, short_id};
 use raftmq_broker::traffic::TrafficKind;
 use raftmq_front::BrokerServer;
+use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
 
 use super::backlog::Backlog;
@@ -31,12 +32,13 @@ const THOROUGH_READS_MAX: usize = 10_000;
 
 impl LocalMember {
     pub(super) fn list_groups(&self, list: &ListGroups) -> Result<Page<GroupSummary>, Problem> {
-        let (groups, matches) = (self.state().groups.all(), matcher(list.search.as_deref()));
-        let first = groups.partition_point(|group| Some(&group.name) <= list.after.as_ref());
-        let listed = groups[first..]
-            .iter()
-            .filter(|group| matches(&[&group.name]))
-            .map(|group| self.group_summary(group));
+        let matches = matcher(list.search.as_deref());
+        let mut names = self.broker().replica.device_groups();
+        names.extend(self.state().groups.all().iter().map(|group| group.name.clone()));
+        names.retain(|name| Some(name) > list.after.as_ref() && matches(&[name]));
+        names.sort_unstable();
+        let groups = names.iter().filter_map(|name| self.existing_group(name).ok());
+        let listed = groups.map(|group| self.group_summary(&group));
         let size = page_size(list.limit)?;
         let listed = listed.filter(|group| !(list.lagging && group.as_ref().is_ok_and(|own| own.lag == 0)));
         let listed: Result<Vec<_>, _> = listed.take(size + 1).collect();
@@ -174,9 +176,10 @@ impl LocalMember {
                 + children.in_flight,
             popped_topics: own_topics.filter(is_popped).cloned().collect(),
             summary: self.thorough(self.summary_with(&group, children)),
-            consumed_per_second: is_serving.then(|| {
+            // The reads of all devices are counted together.
+            consumed_per_second: (is_serving && !broker.replica.is_device_group(name)).then(|| {
                 let rate_of = |topic: &str| broker.traffic.messages_per_second(topic, TrafficKind::Got(name));
-                topics.iter().fold(0.0, |sum, topic| sum + rate_of(&topic.name))
+                topics.iter().fold(rate_of(LIGHT_QUEUE_PREFIX), |sum, topic| sum + rate_of(&topic.name))
             }),
             catch_up_ms: None,
             findings: Vec::new(),
@@ -214,7 +217,6 @@ impl LocalMember {
                 format!("the consumer group {} exists already: change it instead", quoted(&new.group));
             return Err(ProblemKind::Exists.with(detail));
         }
-        check_group_name(&new.group).map_err(|error| ProblemKind::Invalid.with(error))?;
         let change = ChangeGroup {
             max_retries: new.max_retries,
             orderly: new.orderly,
@@ -230,6 +232,9 @@ impl LocalMember {
     }
 
     async fn put_group(&self, before: SubscriptionGroup, change: &ChangeGroup) -> Result<(), Problem> {
+        if !self.state().groups.has(&before.name) {
+            check_group_name(&before.name).map_err(|error| ProblemKind::Invalid.with(error))?;
+        }
         let mut group = SubscriptionGroup {
             consume_enable: change.enabled.unwrap_or(before.consume_enable),
             consume_broadcast_enable: change.may_broadcast.unwrap_or(before.consume_broadcast_enable),

@@ -108,7 +108,11 @@ impl LocalMember {
         self.state().topics.get(name).ok_or_else(|| not_found("topic", name))
     }
 
+    /// The group of a device exists while it has offsets.
     pub(super) fn existing_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Problem> {
+        if self.broker().replica.is_device_group(name) && !self.state().offsets.of_group(name).is_empty() {
+            return Ok(Arc::new(SubscriptionGroup::new(name)));
+        }
         self.state().groups.get(name).ok_or_else(|| not_found("consumer group", name))
     }
 }
