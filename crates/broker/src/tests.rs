@@ -17,7 +17,9 @@ use crate::state::{DedupWindow, State, Views};
 /// fsync.
 pub(crate) async fn start_single_member(dir: &Path) -> Arc<Replica> {
     let members = [Member { id: 1, raft: free_address().to_string() }];
-    let config = GroupConfig { flush: FlushMode::Async, ..group_config(1, &members, dir) };
+    let config = group_config(1, &members, dir);
+    let views = Views::new(&OpenFiles::for_world(&World::system()), &config.dir, DedupWindow::default());
+    let config = GroupConfig { flush: FlushMode::Async, views: views.derived, ..config };
     let state = State::default();
     let endpoint = endpoint(&config, World::system());
     let group = Group::start(config, state.tables(), &endpoint).await.unwrap();
@@ -73,11 +75,15 @@ pub(crate) fn with_each_byte_corrupt(path: &Path, range: std::ops::Range<u64>, m
 
 /// Encodes a record for tests in which only the properties matter.
 pub(crate) fn record_with_properties(properties: &str) -> Vec<u8> {
+    record_with_flags(0, properties)
+}
+
+pub(crate) fn record_with_flags(sys_flag: i32, properties: &str) -> Vec<u8> {
     let parts = RecordParts {
         topic: "t",
         queue_id: 0,
         flag: 0,
-        sys_flag: 0,
+        sys_flag,
         born_timestamp_ms: 1,
         born_host: ([127, 0, 0, 1], 1).into(),
         store_host: ([127, 0, 0, 1], 2).into(),

@@ -39,11 +39,16 @@ struct ExpiryRule {
 struct Expired {
     ends: Vec<(u32, u64)>,
     /// By group, the number of unconsumed messages and the name of one child with some.
+    /// Children that no bound group has begun or subscribes to are under an empty name.
     losses: BTreeMap<String, (u64, String)>,
-    /// The names of those that no group has begun or subscribes to, although one is bound to their parent.
-    unclaimed: Vec<String>,
     /// The queue id at which the scan goes on.
     next: Option<u32>,
+}
+
+impl Expired {
+    fn add_loss(&mut self, group: &str, messages: u64, child: &str) {
+        self.losses.entry(group.to_owned()).or_insert_with(|| (0, child.to_owned())).0 += messages;
+    }
 }
 
 impl ExpiryRule {
@@ -61,7 +66,8 @@ impl ExpiryRule {
             let bound = self.groups.iter().filter_map(|own| own.lite());
             let owed: Vec<_> = bound.filter(|own| is_owed(replica, *own, &child)).collect();
             if owed.is_empty() && !self.groups.is_empty() {
-                expired.unclaimed.push(child.name.clone());
+                // This includes the messages that retention has deleted, as no group has counted them.
+                expired.add_loss("", child.offsets().end, &child.name);
             }
             for group in owed {
                 let lag = ChildBacklog::new(replica, group, child.clone())?.lag();
@@ -70,8 +76,7 @@ impl ExpiryRule {
             if lags.is_empty() || child.last_store_ms() < Some(self.unconsumed_before_ms) {
                 expired.ends.push((child.queue_id, child.offsets().end));
                 for (group, lag) in lags {
-                    expired.losses.entry(group.to_owned()).or_insert_with(|| (0, child.name.clone())).0 +=
-                        lag;
+                    expired.add_loss(group, lag, &child.name);
                 }
             }
         }
@@ -167,15 +172,6 @@ impl LiteService {
             for (group, (messages, example)) in &expired.losses {
                 tracing::warn!(group, topic = &*parent, messages, example, "unconsumed lite topics expire");
             }
-            if let Some(example) = expired.unclaimed.first() {
-                tracing::warn!(
-                    event = "unconsumed-expired",
-                    topic = &*parent,
-                    count = expired.unclaimed.len(),
-                    example,
-                    "lite topics expire that no group has begun or subscribes to"
-                );
-            }
             if !expired.ends.is_empty() {
                 self.remove(term, &Removal::LiteTopics { parent: parent.to_string(), ends: expired.ends })
                     .await?;
@@ -199,5 +195,37 @@ impl LiteService {
             .await;
         while !self.replica.wait_until_visible().await && self.replica.role().term == term {}
         removed.map(drop).map_err(|error| self.replica.store_error(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_message::properties::{from_pairs, names};
+    use raftmq_message::record::sys_flag;
+
+    use super::*;
+    use crate::state::lite_attributes::{BIND_TOPIC, WILDCARD};
+    use crate::tests::{record_with_flags, start_single_member};
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn child_that_no_group_has_begun_is_a_loss_without_a_group() {
+        let dir = tempfile::tempdir().unwrap();
+        let replica = start_single_member(dir.path()).await;
+        let record = record_with_flags(sys_flag::IN_LITE_TOPIC, &from_pairs([(names::LITE_TOPIC, "a")]));
+        replica.store_messages(record.repeat(2).as_slice().into(), 2).await.unwrap();
+        while !replica.wait_until_visible().await {}
+        let mut group = SubscriptionGroup::new("g");
+        for (attribute, loser) in [(BIND_TOPIC, ""), (WILDCARD, "g")] {
+            group.attributes.insert(attribute.into(), "t".into());
+            let rule = ExpiryRule {
+                parent: "t".into(),
+                groups: vec![Arc::new(group.clone())],
+                idle_before_ms: i64::MAX,
+                unconsumed_before_ms: i64::MAX,
+            };
+            let losses = rule.scan(&replica, 0).unwrap().losses;
+            assert_eq!(losses, BTreeMap::from([(loser.to_owned(), (2, "a".to_owned()))]));
+        }
+        replica.group().shutdown().await;
     }
 }

@@ -131,12 +131,16 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
         ));
     }
     for (group, messages) in leader.iter().flat_map(|leader| &leader.losses) {
-        let text =
-            format!("{} expired before the consumer group {group} got them.", counted(*messages, "message"));
+        let group = Some(group.clone()).filter(|name| !name.is_empty());
+        let messages = counted(*messages, "message");
+        let text = match &group {
+            Some(group) => format!("{messages} expired before the consumer group {group} got them."),
+            None => format!("{messages} expired in lite topics that no consumer group had begun."),
+        };
         let remedy = "Raise retention_hours or retain_unconsumed_hours, or consume faster. Lite topics also \
                       expire by lite.topic.expiration.";
         let loss = finding(Warning, text, remedy);
-        found.push(Finding { group: Some(group.clone()), ..loss });
+        found.push(Finding { group, ..loss });
     }
     if reports.iter().map(|report| &report.version).collect::<BTreeSet<_>>().len() > 1 {
         found.push(finding(
