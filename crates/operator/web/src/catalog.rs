@@ -150,9 +150,14 @@ mod tests {
                 ("acknowledge", "own", ""),
                 ("", "own", "broker"),
                 ("", "own", "queue"),
+                ("light", "own", ""),
+                ("light", "own", "broker"),
             ] {
                 let mut given = values.as_object().unwrap().clone();
                 given.extend([("end".into(), json!(end)), ("role".into(), json!(role))]);
+                if end == "light" {
+                    given.extend([("topic".into(), json!("%LMQ%Q")), ("lite_topic".into(), json!("L"))]);
+                }
                 given.retain(|name, _| name != omitted && spec.has_parameter(name));
                 let Ok(request) = spec.request(given, &[]) else { continue };
                 let Some(effect) = request.effect() else { continue };
