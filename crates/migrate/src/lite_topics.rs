@@ -8,13 +8,13 @@ use raftmq_remoting::codes::request;
 use crate::cluster::command;
 use crate::findings::Findings;
 use crate::migration::Migration;
-use crate::profile::BIND_TOPIC;
+use crate::profile::is_bound;
 use crate::queues::length;
 
 impl Migration<'_> {
     pub(crate) async fn bound_groups(&self, broker: &str, parent: &str) -> anyhow::Result<BTreeSet<String>> {
         let mut groups = self.cluster.groups(broker).await?;
-        groups.retain(|_, group| group.attributes.get(BIND_TOPIC).is_some_and(|own| own == parent));
+        groups.retain(|_, group| is_bound(group, parent));
         Ok(groups.into_keys().collect())
     }
 

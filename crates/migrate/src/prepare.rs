@@ -12,7 +12,7 @@ use raftmq_remoting::fastjson;
 use crate::brokers::queues_of;
 use crate::cluster::command;
 use crate::migration::Migration;
-use crate::profile::{Profile, has_priorities};
+use crate::profile::{Profile, has_priorities, is_bound};
 
 fn default_group(name: &str) -> SubscriptionGroupConfig {
     SubscriptionGroupConfig { group_name: name.to_owned(), ..SubscriptionGroupConfig::default() }
@@ -28,11 +28,15 @@ impl Migration<'_> {
         for broker in self.record.to.clone() {
             let new = self.cluster.profile(&broker).await?;
             let left_out = self.create_groups(&new, &readers.values().flatten().cloned().collect()).await?;
+            let settings = self.cluster.groups(&broker).await?;
             for (name, groups) in &readers {
                 if self.new_brokers_of(name).contains(&broker) {
                     self.create_hidden(&new, name).await?;
                     has_new_queues |= self.topic_on(&broker, name).is_some_and(|config| config.perm == 0);
-                    self.start_groups_at_zero(&broker, name, &(groups - &left_out)).await?;
+                    let mut starting = groups - &left_out;
+                    // A bound group has no offsets in the queues of its parent.
+                    starting.retain(|group| !settings.get(group).is_some_and(|own| is_bound(own, name)));
+                    self.start_groups_at_zero(&broker, name, &starting).await?;
                 }
             }
             self.copy_modes(&new, topics).await?;

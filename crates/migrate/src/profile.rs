@@ -62,6 +62,10 @@ pub(crate) fn is_parent(topic: &TopicConfig) -> bool {
     topic.attributes.get("message.type").is_some_and(|name| name == "LITE")
 }
 
+pub(crate) fn is_bound(group: &SubscriptionGroupConfig, parent: &str) -> bool {
+    group.attributes.get(BIND_TOPIC).is_some_and(|own| own == parent)
+}
+
 impl Profile {
     pub(crate) fn is_raftmq(&self) -> bool {
         self.counters.contains_key("raftRole")

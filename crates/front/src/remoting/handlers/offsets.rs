@@ -15,6 +15,7 @@ use crate::group::group_context::GroupContext;
 use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::offsets::{CommitOutcome, initial_offset};
+use raftmq_broker::owed::is_bound;
 
 /// No connection has this id.
 const NO_CONNECTION: u64 = u64::MAX;
@@ -83,6 +84,12 @@ pub(crate) fn update_consumer_offset(
             response::SUBSCRIPTION_GROUP_NOT_EXIST,
             format!("Group {group} not exist!"),
         ));
+    }
+    // `mqadmin cloneGroupOffset` copies with this request, and would report success.
+    if is_bound(&context.replica, group, topic) {
+        return Err(Refusal::invalid_parameter(format!(
+            "{group} consumes lite topics, so it has no offsets in the queues of {topic}: reset it to a time"
+        )));
     }
     // Queue ids beyond the topic's current queue count are accepted: after a topic shrinks, a client keeps committing offsets for
     // the removed queues until it notices.

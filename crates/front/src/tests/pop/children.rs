@@ -170,6 +170,8 @@ async fn lite_topics_are_subscribed_popped_and_reported() {
         let body = info(&mut client, code, &format!("{names} {more}")).await;
         assert_eq!(body.pointer(path), Some(&expected), "{body}");
     }
+    let commit = request_with(request::UPDATE_CONSUMER_OFFSET, &format!("{names} queueId=0 commitOffset=1"));
+    assert!(client.call(commit).await.remark.unwrap().contains("reset it to a time"));
     client.call_ok(request_with(request::TRIGGER_LITE_DISPATCH, names)).await;
     for (attempts, code) in [("0", request::CHANGE_MESSAGE_INVISIBLETIME), ("1", request::ACK_MESSAGE)] {
         let fields = format!("{names} maxMsgNum=32 invisibleTime={HOUR_MS} pollTime=8000");
