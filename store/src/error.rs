@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// An error of the store. Every variant except [`StoreError::TooLarge`] and [`StoreError::Illegal`] stops the node.
+/// An error of the store. Every variant except `TooLarge`, `Archive` and `Illegal` stops the node.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The disk refused an operation.
@@ -58,6 +58,9 @@ pub enum StoreError {
     /// The store has failed or was closed, so it writes nothing more.
     #[error("the store has stopped: {0}")]
     Stopped(String),
+    /// A message has left the log, and its copy cannot be read now. Only the layers above make this error.
+    #[error("{0}")]
+    Archive(String),
     /// The caller passed an invalid argument.
     #[error("{0}")]
     Illegal(String),
@@ -66,10 +69,10 @@ pub enum StoreError {
 /// The reasons for which a message cannot be read now.
 #[derive(Debug, thiserror::Error)]
 pub enum UnreadableReason {
-    /// The message has to be read from the disk, but the caller must not block.
+    /// The message has to be read from the disk, but the caller must not block; or from an archive.
     #[error("the message is not in memory")]
     NotInMemory,
-    /// The message or its unit is corrupt.
+    /// The message or its unit is corrupt, or its archive is away.
     #[error(transparent)]
     Corrupt(#[from] StoreError),
 }

@@ -16,11 +16,12 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     CrateRule { name: "filter", may_use: &[], tests_may_use: &[] },
     CrateRule { name: "tls", may_use: &["world"], tests_may_use: &[] },
     CrateRule { name: "access", may_use: &["message", "world"], tests_may_use: &[] },
+    CrateRule { name: "archive", may_use: &["message", "world"], tests_may_use: &[] },
     CrateRule { name: "store", may_use: &["message", "world"], tests_may_use: &[] },
     CrateRule { name: "raft", may_use: &["store", "message", "world"], tests_may_use: &["testkit"] },
     CrateRule {
         name: "broker",
-        may_use: &["access", "raft", "store", "filter", "message", "world"],
+        may_use: &["access", "archive", "raft", "store", "filter", "message", "world"],
         tests_may_use: &["testkit"],
     },
     CrateRule { name: "remoting", may_use: &["world"], tests_may_use: &["message"] },

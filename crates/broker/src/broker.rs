@@ -5,11 +5,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_archive::ArchiveOptions;
 use raftmq_raft::{Group, Role, RoleState};
 use raftmq_store::{Arrival, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX};
 use raftmq_world::Threads;
 use tokio::sync::watch;
 
+use crate::archiving::Archiver;
 use crate::clients::{ClientRegistry, Connection};
 use crate::config_manager::ConfigManager;
 use crate::consume_progress::ConsumeProgress;
@@ -58,6 +60,7 @@ pub struct BrokerSettings {
     /// The topics that get histograms of their own.
     pub histogram_topics: Vec<String>,
     pub limits: Limits,
+    pub archive: Option<ArchiveOptions>,
 }
 
 /// The broker of one Raft group. A process can run several.
@@ -82,6 +85,7 @@ pub struct Broker<C: Connection> {
     pub transactions: Transactions,
     pub views: Views,
     pub retention: Retention,
+    pub archiver: Archiver,
     pub queues: Arc<QueueLookup>,
     pub message_search: Arc<MessageSearch>,
     /// Recent message counts by queue and consumer group.
@@ -107,6 +111,7 @@ impl<C: Connection> Broker<C> {
             initial_settings,
             histogram_topics,
             limits,
+            archive,
         } = settings;
         // The size limit for a log entry's payload. An entry is stored as one frame (header and payload), which has a maximum
         // size and must also fit into one log segment.
@@ -119,7 +124,7 @@ impl<C: Connection> Broker<C> {
             Arc::new(DynamicConfigStore::new(state.config_overrides.clone(), startup_config));
         let (role, committed) = (group.watch_role(), state.offsets.clone());
         let offsets = Arc::new(PendingOffsets::new(&limits, role, committed, dynamic_config.clone()));
-        let replica = Arc::new(Replica::new(group, state));
+        let replica = Arc::new(Replica::new(group, state, archive, env.threads.clone()));
         let locks = Arc::new(QueueLockManager::new(replica.clone(), &limits));
         let queues = Arc::new(QueueLookup::new(replica.clone()));
         let levels = delay_levels.count();
@@ -212,6 +217,7 @@ impl<C: Connection> Broker<C> {
                 store_host,
                 env,
             ),
+            archiver: Archiver::new(replica.clone(), env),
             message_search: Arc::new(MessageSearch::new(replica.clone(), views.index.clone())),
             group_cleaner: GroupCleaner::new(
                 replica.clone(),
@@ -277,7 +283,7 @@ impl<C: Connection> Broker<C> {
         queue_id: u32,
         offset: u64,
     ) -> Result<CommitOutcome, Error> {
-        let offset = offset_to_commit(self.replica.store(), topic, queue_id, offset);
+        let offset = offset_to_commit(&self.replica, topic, queue_id, offset);
         self.offsets.commit_offset(group, topic, queue_id, offset)
     }
 
@@ -339,6 +345,7 @@ impl<C: Connection> Broker<C> {
             broker_task(broker(), |broker| Box::pin(broker.follow_role())),
             broker_task(broker(), |broker| Box::pin(broker.drop_delivered_timers())),
             broker_task(broker(), |broker| Box::pin(broker.retention.run(&broker.transactions))),
+            broker_task(broker(), |broker| Box::pin(broker.archiver.run())),
             broker_task(broker(), |broker| Box::pin(broker.group_cleaner.run())),
             broker_task(broker(), |broker| Box::pin(broker.clean_lite_topics())),
             broker_task(broker(), |broker| Box::pin(broker.table_usage.run())),

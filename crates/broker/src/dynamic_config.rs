@@ -102,6 +102,11 @@ pub struct RetentionSettings {
     pub unconsumed: Duration,
     /// While this is true nothing expires, whatever the other settings say. A restore sets it.
     pub is_paused: bool,
+    /// Archived segments leave the disks at this age, or while the log exceeds this size.
+    pub local_time: Option<Duration>,
+    pub local_bytes: Option<u64>,
+    /// If true, segments that are not archived are deleted whenever they would be without an archive.
+    pub deletes_unarchived: bool,
 }
 
 impl Default for RetentionSettings {
@@ -117,6 +122,9 @@ impl Default for RetentionSettings {
             is_forced: true,
             unconsumed: Duration::ZERO,
             is_paused: false,
+            local_time: None,
+            local_bytes: None,
+            deletes_unarchived: false,
         }
     }
 }
@@ -131,7 +139,11 @@ impl RetentionSettings {
     /// Returns the shortest retention time of all topics.
     pub(crate) fn shortest_retention_time(&self, replica: &Replica) -> Duration {
         let topics = replica.state().topics.all();
-        topics.iter().filter_map(|topic| topic.retention()).chain([self.time]).min().unwrap_or(self.time)
+        topics
+            .iter()
+            .filter_map(|topic| topic.retention())
+            .chain(self.local_time)
+            .fold(self.time, Duration::min)
     }
 }
 
@@ -236,6 +248,13 @@ pub static SETTINGS: &[GroupSetting] = &[
         "The same in milliseconds, for short tests"),
     setting!("retention_bytes", "commitLogMaxBytes", retention.bytes, ANY_SIZE,
         "The largest size of the log, such as 500GiB; 0 for any. Older segments are deleted"),
+    setting!("local_retention_hours", "localReservedTime", retention.local_time, HOURS,
+        "With an archive: the time after which archived segments leave the disks; 0 for `retention_hours`"),
+    setting!("local_retention_bytes", "localLogMaxBytes", retention.local_bytes, ANY_SIZE,
+        "With an archive: the size of the log from which archived segments leave the disks; 0 for any"),
+    setting!("delete_unarchived", "deleteUnarchivedEnable", retention.deletes_unarchived, SWITCH,
+        "With an archive that is behind: lose the segments that `retention_hours`, `retention_bytes` or a \
+         full disk would delete without one, instead of keeping them until sends are refused"),
     setting!("delete_when", "deleteWhen", retention.hours, HoursOfDay,
         "The hours of the day (UTC) at which expired messages are deleted, such as `04` or `04;16`. Without \
          it, at any time"),

@@ -1,5 +1,6 @@
 //! Errors of broker operations.
 
+use raftmq_archive::{BucketError, ReadError};
 use raftmq_message::child::LITE_NAME_RULE;
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, NameError};
 use raftmq_raft::{ChangeError, ProposeError};
@@ -19,7 +20,7 @@ pub enum NotServing {
     TransferringLeadership,
     #[error("there is no leader at the moment")]
     NoLeader,
-    /// Data on this member's disk is corrupt. It can be read again after a repair from another member.
+    /// Data is corrupt, or in an archive that is away. It can be read again later, as after a repair.
     #[error("this broker cannot read the requested data: {0}")]
     Corrupt(String),
     #[error("not the leader, the leader is node {id}{}", at_address(address.as_deref()))]
@@ -336,6 +337,18 @@ pub enum Error {
 impl From<UnreadableReason> for Error {
     fn from(reason: UnreadableReason) -> Self {
         NotServing::Corrupt(reason.to_string()).into()
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        NotServing::Corrupt(error.to_string()).into()
+    }
+}
+
+impl From<BucketError> for Error {
+    fn from(error: BucketError) -> Self {
+        Self::Store(error.to_string())
     }
 }
 

@@ -26,7 +26,8 @@
 //! | `term_entry` | log entries that must be appended in the Raft term in which they were prepared |
 //! | [`lite`] | subscriptions, offsets and expiry of lite topics |
 //! | [`retention`] | deletion of expired messages |
-//! | `parcel`, [`whole_queue`] | the layout of carried messages, and reads that find them |
+//! | [`archiving`] | uploads of segments to the archive, and deletions there |
+//! | `parcel`, [`whole_queue`] | the layout of carried messages; reads wherever a message is |
 //! | [`waiting_timers`], [`waiting_room`] | timer messages by due time; limits on messages that wait |
 //! | `group_cleaner` | deletion of unused consumer groups |
 //! | [`tasks`] | background tasks that make no progress |
@@ -45,6 +46,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests reach for the system")
 )]
 
+pub mod archiving;
 pub mod broker;
 pub mod clients;
 pub mod config_manager;
@@ -98,4 +100,5 @@ pub mod whole_queue;
 pub use broker::{Broker, BrokerSettings, BrokerTask};
 pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;
+pub use raftmq_archive as archive;
 pub use replica::{ReadRole, Replica};

@@ -168,6 +168,11 @@ pub const RECALLS_MAX: usize = 4_000_000;
 pub const HELD_PULLS_PER_BATCH_MAX: usize = 64;
 /// At most this many threads read messages from the disk for pulls.
 pub const PULL_DISK_THREADS_MAX: usize = 4;
+/// A request waits this long for the archive, which is below the shortest timeout of clients. Its loads go
+/// on, so its next try gets further.
+pub const ARCHIVE_WAIT_MAX: Duration = Duration::from_millis(2500);
+/// A pull waits this long, as clients give it at least 10 s and pause after an error.
+pub const ARCHIVE_PULL_WAIT_MAX: Duration = Duration::from_secs(8);
 /// The broker checks for expired held pulls at this interval.
 pub const HELD_PULL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A client id has at most this many characters.

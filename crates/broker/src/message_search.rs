@@ -9,8 +9,8 @@ use raftmq_store::{Boundary, IndexFiles, LogSlice, StoreError};
 
 use crate::error::Error;
 use crate::limits::{QUERY_BYTES_MAX, QUERY_INDEX_ENTRIES_MAX, QUERY_QUEUE_UNITS_MAX};
-use crate::queues::store_time;
 use crate::replica::Replica;
+use crate::whole_queue::store_time;
 
 pub struct MessageSearch {
     replica: Arc<Replica>,

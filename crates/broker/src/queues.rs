@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use raftmq_message::RecordView;
 use raftmq_message::record::store_timestamp_ms;
-use raftmq_store::{Boundary, ChildQueue, FrameKind, LogSlice, Store, StoreError, Unit};
+use raftmq_store::{Boundary, FrameKind, LogSlice, Store};
 
 use crate::error::Error;
 use crate::offsets::NewGroupQueue;
@@ -40,28 +39,25 @@ impl QueueLookup {
     /// Returns the offset of a queue's first message and the offset after its last. Both are 0 if the queue never had a
     /// message.
     pub fn offset_bounds(&self, topic: &str, queue_id: u32) -> (u64, u64) {
-        let offsets = WholeQueue::new(&self.replica, topic, queue_id).unexpired();
+        let offsets = self.whole(topic, queue_id).unexpired();
         (offsets.start, offsets.end)
     }
 
     /// Returns the offset of a queue's first message. In a light queue it may be that of an expired one,
     /// if the search would need the disk and `may_block` is false.
     pub fn first_offset(&self, topic: &str, queue_id: u32, may_block: bool) -> u64 {
-        let exact = self.child(topic, queue_id).and_then(|child| child.unexpired_from(0, may_block).ok());
+        let exact =
+            self.whole(topic, queue_id).child().and_then(|child| child.unexpired_from(0, may_block).ok());
         exact.unwrap_or_else(|| self.offset_bounds(topic, queue_id).0)
     }
 
-    fn child(&self, topic: &str, queue_id: u32) -> Option<ChildQueue<'_>> {
-        self.store().children().get(topic, queue_id).filter(|_| self.store().queue(topic, queue_id).is_none())
+    fn whole<'a>(&'a self, topic: &'a str, queue_id: u32) -> WholeQueue<'a> {
+        WholeQueue::new(&self.replica, topic, queue_id)
     }
 
     /// Returns the store time of the message at an offset, in ms since the epoch.
     pub fn store_time_at(&self, topic: &str, queue_id: u32, offset: u64) -> Option<i64> {
-        if let Some(child) = self.child(topic, queue_id) {
-            return Some(child.units(offset..offset.saturating_add(1), true).ok()?.pop()?.store_timestamp_ms);
-        }
-        let unit = self.store().queue(topic, queue_id)?.get(offset)?;
-        store_time(self.store(), unit).ok()?
+        self.whole(topic, queue_id).reported_ms(offset)
     }
 
     /// Returns the time at which the log's first message was stored, in ms since the epoch. May block on disk reads.
@@ -92,12 +88,7 @@ impl QueueLookup {
         timestamp_ms: i64,
         boundary: Boundary,
     ) -> Result<u64, Error> {
-        if let Some(child) = self.child(topic, queue_id) {
-            let found = child_offset_at_time(&child, timestamp_ms, boundary);
-            return found.map_err(|error| Error::Store(error.to_string()));
-        }
-        let Some(queue) = self.store().queue(topic, queue_id) else { return Ok(0) };
-        let found = queue.offset_by_time(timestamp_ms, boundary, |unit| store_time(self.store(), unit));
+        let found = self.whole(topic, queue_id).offset_at_time(timestamp_ms, boundary);
         found.map_err(|error| Error::Store(error.to_string()))
     }
 
@@ -113,7 +104,8 @@ impl QueueLookup {
         let end = self.store().dispatched_physical_offset();
         let Some(queue) = self.store().queue(topic, queue_id) else {
             let (min_offset, max_offset) = self.offset_bounds(topic, queue_id);
-            let first = self.child(topic, queue_id).and_then(|child| child.units(0..1, false).ok()?.pop());
+            let first =
+                self.whole(topic, queue_id).child().and_then(|child| child.units(0..1, false).ok()?.pop());
             let bytes_behind = first.map_or(u64::MAX, |unit| end.saturating_sub(unit.physical_offset));
             return Some(NewGroupQueue { min_offset, max_offset, bytes_behind });
         };
@@ -140,41 +132,25 @@ impl QueueLookup {
         }
         let (mut consumed, mut unconsumed) = (0, u64::MAX);
         for OffsetCommit { queue_id, offset, .. } in commits {
-            let Some(queue) = self.store().queue(topic, queue_id) else { continue };
-            let last = offset.checked_sub(1).and_then(|last| queue.get(last));
+            let queue = self.whole(topic, queue_id);
+            let last = offset.checked_sub(1).and_then(|last| queue.unit_at(last).ok()?);
             consumed = consumed.max(last.map_or(0, |unit| unit.physical_offset + 1));
             // If a queue cannot be read, none of its messages count as seen, so that no message is skipped.
-            let next = queue.physical_offset_from(offset).unwrap_or(Some(0));
-            unconsumed = unconsumed.min(next.unwrap_or(u64::MAX));
+            let next = queue.units_from(offset, 1).map(|(_, mut units)| units.pop());
+            unconsumed =
+                unconsumed.min(next.map_or(0, |unit| unit.map_or(u64::MAX, |own| own.physical_offset)));
         }
-        let Some(queue) = self.store().queue(topic, queue_id) else { return Some(0) };
-        Some(queue.offset_from(consumed.min(unconsumed)).unwrap_or_else(|_| queue.min_offset()))
+        let queue = self.whole(topic, queue_id);
+        Some(queue.offset_from(consumed.min(unconsumed)).unwrap_or_else(|_| queue.unexpired().start))
     }
-}
-
-fn child_offset_at_time(child: &ChildQueue<'_>, ms: i64, boundary: Boundary) -> Result<u64, StoreError> {
-    if matches!(boundary, Boundary::Lower) {
-        return Ok(child.offset_at_time(ms)?);
-    }
-    let later = child.offset_at_time(ms.saturating_add(1))?;
-    Ok(child.unexpired_from(later.saturating_sub(1), true)?)
 }
 
 /// Returns the offset to store for a consumer's commit. One beyond the end of a retry queue is from before
 /// the deletion of that queue, and would hide the next retries from the group's other consumers.
-pub(crate) fn offset_to_commit(store: &Store, topic: &str, queue_id: u32, offset: u64) -> u64 {
-    if !is_retry_queue(topic) || !store.has_dispatched_all() {
+pub(crate) fn offset_to_commit(replica: &Replica, topic: &str, queue_id: u32, offset: u64) -> u64 {
+    if !is_retry_queue(topic) || !replica.store().has_dispatched_all() {
         return offset;
     }
-    let stored = store.queue(topic, queue_id).map_or(0..0, |queue| queue.min_offset()..queue.max_offset());
+    let stored = WholeQueue::new(replica, topic, queue_id).unexpired();
     if offset > stored.end { stored.start } else { offset }
-}
-
-/// Returns the store time of a message in ms since the epoch, or `None` if the log no longer holds it.
-///
-/// # Errors
-/// The message is corrupt. It can be read again once it is repaired.
-pub(crate) fn store_time(store: &Store, unit: Unit) -> Result<Option<i64>, StoreError> {
-    let Some(slice) = store.record(unit.physical_offset, unit.size)? else { return Ok(None) };
-    Ok(RecordView::parse(&slice).ok().map(|record| record.store_timestamp_ms()))
 }

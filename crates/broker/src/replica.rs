@@ -6,15 +6,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raftmq_archive::{Archive, ArchiveOptions, with_loads};
 use raftmq_raft::{
     BatchCompletion, Change, FeatureLevel, Group, MessageBatch, MessagePosition, Outcomes, ProposeError,
     Purpose, Role, RoleState, Table,
 };
 use raftmq_store::Store;
+use raftmq_world::Threads;
 use tokio::sync::{oneshot, watch};
 
 use crate::error::{Error, NotServing};
-use crate::limits::MESSAGE_VISIBILITY_WAIT_MAX;
+use crate::limits::{ARCHIVE_WAIT_MAX, MESSAGE_VISIBILITY_WAIT_MAX};
 use crate::state::{State, SubscriptionGroup};
 use crate::tasks::TaskMonitor;
 
@@ -60,12 +62,21 @@ pub struct Replica {
     node_id: u64,
     stopping: AtomicBool,
     tasks: TaskMonitor,
+    archive: Archive,
+    threads: Arc<dyn Threads>,
 }
 
 impl Replica {
     /// Wraps a running member. `state` has to hold the tables with which `group` was started.
-    pub fn new(group: Group, state: State) -> Self {
+    pub fn new(
+        group: Group,
+        state: State,
+        archive: Option<ArchiveOptions>,
+        threads: Arc<dyn Threads>,
+    ) -> Self {
         Self {
+            archive: Archive::new(state.archived.catalog.clone(), archive, threads.clone()),
+            threads,
             role: group.watch_role(),
             tasks: TaskMonitor::new(group.clock()),
             node_id: group.config().node_id,
@@ -93,6 +104,23 @@ impl Replica {
     /// Returns this member's store.
     pub fn store(&self) -> &Arc<Store> {
         self.group.store()
+    }
+
+    pub fn archive(&self) -> &Archive {
+        &self.archive
+    }
+
+    /// Runs `read` on a thread that may block, and again after each load that it needs from the archive.
+    pub async fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> T + Clone + Send + 'static,
+    ) -> Result<T, Error> {
+        let outcome = with_loads(ARCHIVE_WAIT_MAX, move |reading| {
+            let replica = self.clone();
+            let read = read.clone();
+            self.threads.run(move || reading.run(|| read(&replica)))
+        });
+        outcome.await?.ok_or_else(|| Error::Store("the thread that reads messages has failed".to_owned()))
     }
 
     /// Returns this member's current role.

@@ -12,14 +12,19 @@
 //! A topic can have a shorter retention time. Its expired messages can no longer be read, but their disk
 //! space is freed only with the segment.
 //!
+//! With an archive, a segment expires in the log only once it is archived, and often sooner than without.
+//! Each topic then expires in the archive at its own time.
+//!
 //! | module | content |
 //! |---|---|
 //! | `scan` | decides which segments and topics expire |
+//! | `archived` | decides what expires in the archive |
 //! | `pending`, `census` | the messages that must outlive their segments, and their size |
 //! | `carrier` | copies them to the end of the log |
 //! | `needed_messages` | messages that keep segments from expiring, and those that expire unconsumed |
 //! | `full_disks` | disks that are full for so long that unexpired messages are deleted |
 
+mod archived;
 mod carrier;
 mod census;
 mod full_disks;
@@ -33,20 +38,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftmq_archive::CatalogCommand;
 use raftmq_raft::{Change, DiskReport, GroupTime, Purpose, Table};
 use raftmq_world::{Clock, Threads};
 use tokio::sync::Notify;
 
+use crate::archiving::change_topics;
 use crate::dynamic_config::{DynamicConfigStore, RetentionSettings};
 use crate::env::BrokerEnv;
 use crate::error::{Error, LimitReached};
 use crate::owed::Retries;
 use crate::replica::Replica;
-use crate::state::{CARRY_FEATURE_LEVEL, Carried, CarryCommand, ExpiryCommand, ExpiryOffsets, Recall};
+use crate::state::{
+    ARCHIVE_FEATURE_LEVEL, Archived, CARRY_FEATURE_LEVEL, Carried, CarryCommand, ExpiryCommand,
+    ExpiryOffsets, Recall,
+};
 use crate::tasks::{TIME_UNKNOWN, Task, TaskStep};
 use crate::transactions::{OpenTransactions, Transactions};
 use crate::waiting_room::WaitingRoom;
 use crate::waiting_timers::WaitingTimers;
+use archived::{ArchiveScan, follow_expired_topics};
 use carrier::Carrier;
 use census::Census;
 use full_disks::{FullDisk, FullDisks};
@@ -54,6 +65,7 @@ use needed_messages::count_unconsumed;
 use scan::{ExpiryDecision, ExpiryStep, RetentionScan};
 
 pub use needed_messages::{RetentionHold, UnconsumedLoss};
+pub use scan::UNARCHIVED_HOLD;
 
 /// The reason of the hold while expiry is paused.
 pub const PAUSED_HOLD: &str = "messages that stay until `raftmq settings set expiry_paused false`";
@@ -177,6 +189,8 @@ impl Retention {
         let mut previous = (self.clock.monotonic(), log.end());
         let open = transactions.open_transactions();
         let mut paused_term = None;
+        // True while segments move to the archive, so that the next one will soon be ready to leave.
+        let mut is_moving = false;
         let mut paused_until = Duration::ZERO;
         self.take_census(&open).await;
         loop {
@@ -189,7 +203,9 @@ impl Retention {
                 log.segment_bytes(),
             );
             previous = (now, end);
-            let is_requested = self.wait_for_scan(&settings, is_fast || !full_disks.is_empty()).await;
+            let is_urgent = is_fast || is_moving || !full_disks.is_empty();
+            is_moving = false;
+            let is_requested = self.wait_for_scan(&settings, is_urgent).await;
             self.take_census(&open).await;
             let Ok(term) = self.replica.leader_term() else { continue };
             if settings.is_paused {
@@ -208,6 +224,7 @@ impl Retention {
                 continue;
             };
             let scan = self.prepare_scan(settings, (term, time), is_requested, &mut full_disks, &open);
+            let in_archive = (scan.settings.clone(), scan.time.clone());
             let decided = self.threads.run(move || scan.decide_expiry()).await;
             // Discard the result if the settings changed during the scan, because the new ones may keep more messages.
             if self.dynamic_config.version() != version {
@@ -222,7 +239,14 @@ impl Retention {
                         full_disks = FullDisks::default();
                     }
                     paused_until = self.clock.monotonic() + PAUSE_PER_KEPT_MESSAGE * decision.kept_messages;
+                    is_moving = self.replica.archive().is_expected() && !decision.steps.is_empty()
+                        || decision.hold.as_ref().is_some_and(|hold| hold.by == UNARCHIVED_HOLD);
                     Box::pin(self.apply_decision(&step, Mandate { term, version }, decision, &open)).await;
+                    if let Err(error) =
+                        Box::pin(self.expire_archived(Mandate { term, version }, in_archive)).await
+                    {
+                        step.fail(error);
+                    }
                 }
                 Some(Err(error)) if had_failed => step.fail(error),
                 Some(Err(error)) => {
@@ -285,6 +309,7 @@ impl Retention {
             transactions: open.clone(),
             pending_bytes: self.status.lock().census.total(),
             may_delete_old: is_requested || settings.is_deletion_hour(time.now_ms()) || is_full,
+            needs_space: is_full,
             forced_by: full_disks.update_full_disks(term, self.clock.monotonic(), &disks, limit, span),
             settings,
             time,
@@ -317,6 +342,7 @@ impl Retention {
             if decision.forced_by.is_some_and(|full| !full.is_still_full(&group.disks())) {
                 break;
             }
+            let is_archived = step.end <= self.replica.archive().catalog().end();
             outcome = self.expire_segments(mandate, step, open).await;
             task.advance();
             if self.dynamic_config.version() != mandate.version {
@@ -330,7 +356,8 @@ impl Retention {
                 hold = step.hold.clone().map(|own| RetentionHold { until_leader_acts, ..own });
                 break;
             }
-            if let Some(full) = decision.forced_by.filter(|_| at + 1 == decision.steps.len()) {
+            if let Some(full) = decision.forced_by.filter(|_| at + 1 == decision.steps.len() && !is_archived)
+            {
                 log_early_deletion(full, step.end);
             }
         }
@@ -361,11 +388,18 @@ impl Retention {
         let open = open.clone();
         let waiting = self.carrier.read(move |replica| pending::waiting(replica, &open, end)).await?;
         let recalled = self.carrier.carry(term, waiting).await?;
+        let catalog = self.replica.archive().catalog();
+        if catalog.is_in_use() {
+            let expired = self.replica.read(move |replica| follow_expired_topics(replica, end)).await?;
+            change_topics(&self.replica, term, expired).await?;
+        }
+        let archived_end = catalog.end();
         let in_flight = move |replica: &Replica| pending::in_flight(replica, end);
         // No topic is deleted from here on. Pops go on during the first pass, and wait for the short second.
         let copying = self.retries.copying.lock().await;
         self.carrier.carry(term, self.carrier.read(in_flight).await?).await?;
-        let losses = self.carrier.read(move |replica| count_unconsumed(replica, |_| Some(end))).await?;
+        let losses =
+            self.carrier.read(move |replica| count_unconsumed(replica, archived_end, |_| Some(end))).await?;
         let turn = self.retries.turn.lock().await;
         self.carrier.carry(term, self.carrier.read(in_flight).await?).await?;
         if self.dynamic_config.version() != mandate.version {
@@ -375,12 +409,43 @@ impl Retention {
         if self.replica.state().carried.has_image() {
             change = change.with_command::<Carried>(&CarryCommand::Expire(end))?;
         }
+        let is_given_up = self.replica.archive().is_expected() && archived_end < end;
+        if is_given_up && self.replica.group().feature_level() >= ARCHIVE_FEATURE_LEVEL {
+            change = change.with_command::<Archived>(&CatalogCommand::Skip(end))?;
+        }
         // There is no timeout, as a later pop must not overtake an expiry that may still be committed.
         let expired = self.replica.group().propose_for(Purpose::FreeingSpace, term, change).await;
         drop((turn, copying));
         expired.map_err(|error| self.replica.store_error(&error))?;
+        if is_given_up {
+            let reason = "messages are deleted although they are not archived, as `delete_unarchived` allows";
+            tracing::warn!(event = "early-deletion", physical_offset = end, "{reason}");
+        }
         self.add_losses(losses);
         self.forget_recalls(term, recalled).await
+    }
+
+    async fn expire_archived(
+        &self,
+        mandate: Mandate,
+        (settings, time): (RetentionSettings, GroupTime),
+    ) -> Result<(), Error> {
+        if !self.replica.archive().catalog().is_in_use() {
+            return Ok(());
+        }
+        let decide =
+            move |replica: &Replica| ArchiveScan { replica, settings: &settings, time: &time }.decide();
+        let mut expiry = self.replica.read(decide.clone()).await?;
+        if !expiry.commands.is_empty() {
+            // Pops wait for a second look at the leases, which finds in memory what the first has loaded.
+            let _turn = self.retries.turn.lock().await;
+            expiry = self.carrier.read(move |replica| Ok(decide(replica))).await?;
+            if self.dynamic_config.version() == mandate.version {
+                change_topics(&self.replica, mandate.term, expiry.commands).await?;
+                self.add_losses(expiry.losses);
+            }
+        }
+        expiry.failure.map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// While the disks are full, waits a moment for the deletion of the segments that have expired.
@@ -412,7 +477,7 @@ impl Retention {
             return Ok(());
         }
         let ends: BTreeMap<_, _> = topics.iter().cloned().collect();
-        let count = move |replica: &Replica| count_unconsumed(replica, |topic| ends.get(topic).copied());
+        let count = move |replica: &Replica| count_unconsumed(replica, 0, |topic| ends.get(topic).copied());
         let mut losses = self.carrier.read(count).await?;
         for topics in topics.chunks(TOPICS_PER_CHANGE_MAX) {
             let change = Change::new::<ExpiryOffsets>(&ExpiryCommand::Topics(topics.to_vec()))?;

@@ -15,9 +15,9 @@ use raftmq_store::{Boundary, Store, StoreError, TimerEntry, TimerIndex};
 
 use crate::limits::INDEXED_DELAY_MAX;
 use crate::parcel::{PARCEL_MESSAGES_MAX, Place};
-use crate::queues::store_time;
 use crate::state::{Parcel, Recall, State};
 use crate::whole_queue::WholeQueue;
+use crate::whole_queue::store_time;
 
 /// A count reads at most this many new blocks, and as many that the delivery has reached.
 const COUNTED_BLOCKS_MAX: usize = 16 * 1024;

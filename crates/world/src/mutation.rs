@@ -67,10 +67,18 @@ pub enum Mutation {
     RecallDuringDelivery,
     /// A push consumer keeps the leases whose answer may have been lost.
     KeepUnconfirmedLeases,
+    /// The key of an archived object lacks term and attempt, so two leaders write the same one.
+    ShareObjectKeys,
+    /// An object is registered twice, and deleted because the second time has no effect.
+    DeleteRepeatedObject,
+    /// An object is deleted because the outcome of its registration is unknown.
+    DeleteUnconfirmedObject,
+    /// A new leader counts the size of what earlier leaders have archived twice.
+    CountArchiveTwice,
 }
 
 impl Mutation {
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 35] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
         Self::VoteInDoubt,
@@ -102,6 +110,10 @@ impl Mutation {
         Self::PopPastUnacknowledged,
         Self::RecallDuringDelivery,
         Self::KeepUnconfirmedLeases,
+        Self::ShareObjectKeys,
+        Self::DeleteRepeatedObject,
+        Self::DeleteUnconfirmedObject,
+        Self::CountArchiveTwice,
     ];
 
     /// Returns true if the environment variable `RAFTMQ_MUTATION` names this fault.

@@ -369,9 +369,16 @@ fn base_of(path: &Path, segment_bytes: u64) -> Result<u64, StoreError> {
 /// Bytes of the log, borrowed from a mapped segment. A clone is cheap, and keeps the segment's map alive.
 #[derive(Clone)]
 pub struct LogSlice {
-    segment: Arc<Segment>,
+    source: SliceSource,
     start: usize,
     end: usize,
+}
+
+#[derive(Clone)]
+enum SliceSource {
+    Segment(Arc<Segment>),
+    /// A physical offset, and records that have left the log.
+    Copy(Arc<(u64, bytes::Bytes)>),
 }
 
 impl LogSlice {
@@ -379,21 +386,42 @@ impl LogSlice {
     pub(crate) fn new(segment: Arc<Segment>, physical_offset: u64, len: usize) -> Option<Self> {
         let start = usize::try_from(physical_offset.checked_sub(segment.base)?).ok()?;
         let end = start.checked_add(len)?;
-        (end as u64 <= segment.file.len()).then_some(Self { segment, start, end })
+        (end as u64 <= segment.file.len()).then_some(Self {
+            source: SliceSource::Segment(segment),
+            start,
+            end,
+        })
     }
 
-    pub(crate) fn segment(&self) -> &Segment {
-        &self.segment
+    /// Wraps records that were read from outside the log. Only the first has to be from `physical_offset`.
+    pub fn of_copy(physical_offset: u64, records: bytes::Bytes) -> Self {
+        Self { start: 0, end: records.len(), source: SliceSource::Copy(Arc::new((physical_offset, records))) }
+    }
+
+    /// Returns true if the bytes take memory of the process, instead of the page cache.
+    pub fn is_copy(&self) -> bool {
+        matches!(self.source, SliceSource::Copy(_))
+    }
+
+    pub(crate) fn segment(&self) -> &Arc<Segment> {
+        match &self.source {
+            SliceSource::Segment(segment) => segment,
+            SliceSource::Copy(_) => unreachable!("the store asks only slices that it has taken from the log"),
+        }
     }
 
     /// Physical offset of the first byte.
     pub fn physical_offset(&self) -> u64 {
-        self.segment.base + self.start as u64
+        let base = match &self.source {
+            SliceSource::Segment(segment) => segment.base,
+            SliceSource::Copy(copy) => copy.0,
+        };
+        base + self.start as u64
     }
 
     /// Returns other bytes of the same segment, or `None` if they are not within it.
     pub(crate) fn slice_of_same_segment(&self, physical_offset: u64, len: usize) -> Option<Self> {
-        Self::new(self.segment.clone(), physical_offset, len)
+        Self::new(self.segment().clone(), physical_offset, len)
     }
 
     pub fn len(&self) -> usize {
@@ -414,13 +442,16 @@ impl LogSlice {
             "{range:?} of {} bytes",
             self.end - self.start
         );
-        Self { segment: self.segment.clone(), start: self.start + range.start, end: self.start + range.end }
+        Self { source: self.source.clone(), start: self.start + range.start, end: self.start + range.end }
     }
 }
 
 impl AsRef<[u8]> for LogSlice {
     fn as_ref(&self) -> &[u8] {
-        &self.segment.file.bytes()[self.start..self.end]
+        match &self.source {
+            SliceSource::Segment(segment) => &segment.file.bytes()[self.start..self.end],
+            SliceSource::Copy(copy) => &copy.1[self.start..self.end],
+        }
     }
 }
 

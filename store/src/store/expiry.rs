@@ -31,6 +31,11 @@ impl Store {
         self.snapshots.next_first_segment(self.log.prefix_end().tail.end)
     }
 
+    /// Returns the physical offset below which no queue shows a message.
+    pub fn expired_end(&self) -> u64 {
+        self.queues.expired_end()
+    }
+
     /// Lets the dispatched messages below a physical offset expire on this member alone.
     pub fn expire_below(&self, physical_offset: u64) {
         self.queues.expire(physical_offset.min(self.dispatched_physical_offset()));

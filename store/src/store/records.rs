@@ -1,5 +1,6 @@
 //! Reads the queues and messages of a store.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raftmq_message::record::{RecordView, is_record};
@@ -20,6 +21,16 @@ impl Store {
     /// Returns a queue; `None` if no message was ever dispatched to it.
     pub fn queue(&self, topic: &str, queue_id: u32) -> Option<Arc<ConsumeQueue>> {
         self.queues.get(topic, queue_id)
+    }
+
+    /// Returns the topics that have queues, sorted.
+    pub fn topics(&self) -> Vec<Arc<str>> {
+        self.queues.topics()
+    }
+
+    /// Returns the queues of a topic to which a message was ever dispatched, by their ids.
+    pub fn queues_of(&self, topic: &str) -> BTreeMap<u32, Arc<ConsumeQueue>> {
+        self.queues.of_topic(topic)
     }
 
     pub fn children(&self) -> &ChildQueues {

@@ -298,6 +298,12 @@ impl ConsumeQueues {
         topics
     }
 
+    /// Returns the queues of a topic by their ids; none if it is hidden.
+    pub(crate) fn of_topic(&self, topic: &str) -> BTreeMap<u32, Arc<ConsumeQueue>> {
+        let queues = (!self.is_hidden(topic)).then(|| self.table.read().get(topic).cloned());
+        queues.flatten().unwrap_or_default()
+    }
+
     /// Returns every queue, sorted by topic and queue id.
     pub fn list_queues(&self) -> Vec<(Arc<str>, u32, Arc<ConsumeQueue>)> {
         let table = self.table.read();

@@ -45,12 +45,12 @@ impl Backlog {
         committed: Option<u64>,
     ) -> Self {
         let queue = replica.store().queue(topic, queue_id);
-        let min_offset = queue.as_ref().map_or(0, |queue| queue.min_offset());
+        let whole = WholeQueue::new(replica, topic, queue_id);
+        let min_offset = queue.as_ref().map_or(0, |queue| whole.first_offset(queue.min_offset()));
         let max_offset = queue.as_ref().map_or(0, |queue| queue.max_offset());
         let first = committed.unwrap_or(0).max(min_offset).min(max_offset);
         let leases = replica.state().pops.get(group, topic, queue_id);
         let next = leases.as_ref().map_or(first, |leases| leases.next.clamp(first, max_offset));
-        let whole = WholeQueue::new(replica, topic, queue_id);
         let is_foreign = |offset: &u64| {
             let Ok(Some(slice)) = whole.unexpired_message(*offset) else { return false };
             RecordView::parse(&slice).is_ok_and(|record| addressee(&record) != Some(group))
@@ -107,6 +107,12 @@ impl Backlog {
     pub(crate) fn lost_below(&self, offset: u64) -> u64 {
         let is_carried = self.leases.as_ref().is_some_and(|leases| !leases.is_orderly);
         self.lag_below(offset) - if is_carried { self.in_flight_below(offset) } else { 0 }
+    }
+
+    /// Returns true if a message below an offset must not expire in the archive, as it is in flight.
+    pub(crate) fn keeps_below(&self, offset: u64) -> bool {
+        let leases = self.leases.as_ref().filter(|leases| !leases.is_orderly);
+        leases.and_then(|leases| leases.messages_from(self.first).next()).is_some_and(|(own, _)| own < offset)
     }
 
     pub fn in_flight(&self) -> u64 {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftmq_archive::optional;
 use raftmq_raft::Change;
 use raftmq_world::Mutation;
 use tokio::sync::{Notify, mpsc};
@@ -252,14 +253,14 @@ impl<'a> Expiry<'a> {
         let retries = self.rounds.retries.clone();
         let mut bytes_left = retries.entry_bytes;
         let next: Vec<_> = ended.iter().take(ENDED_PER_ENTRY_MAX).cloned().collect();
-        let copying = self.rounds.threads.run(move || {
+        let copying = replica.read(move |replica| {
             let mut copies = Vec::new();
-            let copy_limit = copy_limit(&replica);
+            let copy_limit = copy_limit(replica);
             for ended in next {
-                let copy = if copy_limit.is_some_and(|limit| is_stored_from(&replica, &ended, limit)) {
+                let copy = if copy_limit.is_some_and(|limit| is_stored_from(replica, &ended, limit)) {
                     Err("the disks are full".to_owned())
                 } else {
-                    ended.copy(&replica, &retries).map_err(|error| error.to_string())
+                    optional(|| ended.copy(replica, &retries)).map_err(|error| error.to_string())
                 };
                 let bytes =
                     LEASE_END_BYTES_MAX + copy.iter().flatten().map(|copy| copy.record.len()).sum::<usize>();
@@ -271,7 +272,7 @@ impl<'a> Expiry<'a> {
             }
             copies
         });
-        let copies = copying.await?;
+        let copies = copying.await.ok()?;
         let mut ready = Vec::new();
         for (copy, ended) in copies.into_iter().zip(std::iter::from_fn(|| ended.pop_front())) {
             // A queue must not be opened for a group or topic that was deleted since the scan.

@@ -8,7 +8,7 @@ mod children;
 use std::sync::Arc;
 
 use raftmq_message::RecordIter;
-use raftmq_store::LogSlice;
+use raftmq_store::{LogSlice, StoreError};
 use raftmq_world::Mutation;
 use raftmq_world::hash::{HashMap, HashSet};
 
@@ -97,12 +97,25 @@ impl RoundPlan {
     }
 }
 
-/// A search that has to read from the disk.
+/// A search that has to read from the disk or the archive.
 pub(super) struct ColdSearch {
     pub(super) source: Source,
     pub(super) topic: String,
     pub(super) offset: u64,
     pub(super) filter: Filter,
+}
+
+impl ColdSearch {
+    pub(super) fn search(&self) -> QueueSearch<'_> {
+        QueueSearch {
+            topic: &self.topic,
+            queue_id: self.source.1,
+            offset: self.offset.cast_signed(),
+            max_messages: POP_MESSAGES_MAX,
+            max_bytes: PULL_BYTES_MAX,
+            filter: &self.filter,
+        }
+    }
 }
 
 /// The messages that a receive gets if the round is committed, and the index of the command for each batch.
@@ -120,6 +133,8 @@ pub(super) struct SubscriptionPlan<'a> {
     /// The queue that may be read although it does not seem to be in memory, because a thread has just read it.
     loaded: Option<Source>,
     pub(super) cold: Option<ColdSearch>,
+    /// The reason why the archive cannot be read, which a receive gets if it finds nothing else.
+    unreadable: Option<Error>,
     /// Set for lite topics.
     pub(super) children: Option<ReadyChildren>,
     /// True if a queue may yield messages soon, without a new one arriving.
@@ -156,6 +171,7 @@ impl<'a> SubscriptionPlan<'a> {
             cursors: HashMap::default(),
             loaded,
             cold: None,
+            unreadable: None,
             children: None,
             looks_again: false,
             has_more: false,
@@ -201,6 +217,7 @@ impl<'a> SubscriptionPlan<'a> {
         };
         let mut collection = self.begin(receive, group.retry_max_times);
         let mut refusal = Ok(None);
+        self.unreadable = None;
         let first_command = self.round.commands.len();
         for source in order.sources(Some(turn)) {
             let topic = if source.0 { retries.as_ref() } else { Some(&topic) };
@@ -229,6 +246,7 @@ impl<'a> SubscriptionPlan<'a> {
         if self.has_more {
             return Ok(None);
         }
+        let refusal = self.unreadable.take().filter(|_| self.cold.is_none()).map_or(refusal, Err);
         refusal.inspect_err(|_| self.restore_cursors(first_command))
     }
 
@@ -526,20 +544,22 @@ impl<'a> SubscriptionPlan<'a> {
             max_bytes,
             filter,
         };
-        let found = match find(store, &search, is_loaded) {
+        let found = match find(&self.sources.replica, &search, is_loaded) {
             Ok(found) => found,
             Err(reason) => {
                 if matches!(reason, UnreadableReason::NotInMemory) && self.cold.is_none() {
                     self.cold =
                         Some(ColdSearch { source, topic: topic.to_owned(), offset, filter: filter.clone() });
+                } else if matches!(reason, UnreadableReason::Corrupt(StoreError::Archive(_))) {
+                    self.unreadable = Some(reason.into());
                 }
                 self.looks_again = true;
                 return None;
             }
         };
         self.round.cost += found.work;
-        let records = store
-            .records(&found.runs)
+        let records = found
+            .records(store)
             .filter(|_| matches!(found.status, PullStatus::Found | PullStatus::NoMatchedMessage));
         // Messages that expire during the search are passed by the next one.
         self.looks_again |= records.is_none() && found.next_offset < found.max_offset;

@@ -2,6 +2,7 @@
 //! when it is applied. The next round begins after that, so rounds grow with the load and need no timer.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_raft::{Change, ProposeError, Purpose, Role};
@@ -16,11 +17,12 @@ use super::plan::{ColdSearch, Planned, ROUND_COST_MAX, RoundPlan, SubscriptionPl
 use super::request::Receive;
 use super::waiting::{OVERTAKING_MAX, Receivers, Subscription, Waiter, Waiting};
 use crate::error::{Error, LimitReached, NotServing};
-use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, PULL_BYTES_MAX, RECEIVES_PER_LINE_MAX};
-use crate::pull::{QueueSearch, find};
+use crate::limits::{HELD_PULL_CHECK_INTERVAL, RECEIVES_PER_LINE_MAX};
+use crate::pull::{find, load_archived};
 use crate::retry_queues::is_retry_queue;
 use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
 use crate::tasks::Task;
+use crate::whole_queue::WholeQueue;
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
 const NOT_READY_PAUSE: Duration = Duration::from_millis(5);
@@ -408,28 +410,25 @@ fn visible_ms(command: &PopCommand) -> Option<i64> {
 }
 
 impl RoundParts {
-    /// Has a thread repeat a search, which brings its messages into memory. Returns false if too many threads are busy.
-    fn start_loading(
-        &self,
-        subscription: Subscription,
-        ColdSearch { source, topic, offset, filter }: ColdSearch,
-    ) -> bool {
+    /// Repeats a search beside the rounds, which brings its messages into memory. Returns false if too many
+    /// threads are busy.
+    fn start_loading(&self, subscription: Subscription, cold: ColdSearch) -> bool {
+        let replica = self.sources.replica.clone();
+        let inbox = self.inbox.clone();
+        let source = cold.source;
+        // No receive waits after the end of the term.
+        let report =
+            move |is_loaded: bool| drop(inbox.send(Input::Loaded(subscription, is_loaded.then_some(source))));
+        if WholeQueue::new(&replica, &cold.topic, source.1).is_archived(cold.offset) {
+            let replica = Arc::downgrade(&replica);
+            raftmq_world::spawn(async move { report(load_archived(&replica, &cold.search()).await.is_ok()) });
+            return true;
+        }
         let Ok(permit) = self.loaders.clone().try_acquire_owned() else { return false };
-        let (replica, inbox) = (self.sources.replica.clone(), self.inbox.clone());
         self.threads.block(Box::new(move || {
-            let (offset, max_messages, max_bytes) = (offset.cast_signed(), POP_MESSAGES_MAX, PULL_BYTES_MAX);
-            let search = QueueSearch {
-                topic: &topic,
-                queue_id: source.1,
-                offset,
-                max_messages,
-                max_bytes,
-                filter: &filter,
-            };
-            let loaded = find(replica.store(), &search, true).is_ok().then_some(source);
+            let is_loaded = find(&replica, &cold.search(), true).is_ok();
             drop(permit);
-            // No receive waits after the end of the term.
-            let _ = inbox.send(Input::Loaded(subscription, loaded));
+            report(is_loaded);
         }));
         true
     }

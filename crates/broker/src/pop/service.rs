@@ -331,9 +331,8 @@ impl PopService {
                     max_bytes,
                     filter: &filter,
                 };
-                let found = find(store, &search, true)
-                    .map_err(|reason| NotServing::Corrupt(format!("{reason:?}")))?;
-                let found_records = store.records(&found.runs).unwrap_or_default();
+                let found = find(&sources.replica, &search, true)?;
+                let found_records = found.records(store).unwrap_or_default();
                 max_bytes = max_bytes.saturating_sub(found_records.iter().map(|slice| slice.len()).sum());
                 max_messages -= found.messages as usize;
                 records.extend(found_records);

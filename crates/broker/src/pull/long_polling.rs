@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use super::disk_reads::{DiskReadQueue, tolerable_wait};
 use super::holds::{HoldKey, HoldTable, HoldTableFull};
 use super::request::{PullRequest, PullResult, PullValidator, SubscriptionLookup, ValidPull};
-use super::scan::{PullAction, PullStatus, ScanResult, UnreadableReason, find};
+use super::scan::{PullAction, PullStatus, ScanResult, UnreadableReason, find, load_archived};
 use crate::dynamic_config::DynamicConfigStore;
 use crate::error::{Error, NotServing};
 use crate::filter_cache::FilterCache;
@@ -262,15 +262,35 @@ impl PullService {
         let (offset, deadline_ms) = (u64::MAX, u64::MAX);
         let (connection, extra_capacity) = (held.waiter.connection(), DISK_READS_OVER_HOLD_LIMIT);
         let key = HoldKey { topic: &topic.name, queue_id, offset, connection, deadline_ms, extra_capacity };
-        match self.hold(&key, held) {
-            Ok(id) => self.disk_reads.lock().push(id, Instant::now() + wait_max),
-            Err((_, held)) => {
+        let queue = WholeQueue::new(&self.validator.replica, &topic.name, queue_id);
+        let archived =
+            queue.is_archived(held.valid_pull.offset.cast_unsigned()).then(|| held.valid_pull.clone());
+        match (self.hold(&key, held), archived) {
+            (Ok(id), Some(pull)) => return self.read_from_archive(id, pull),
+            (Ok(id), None) => self.disk_reads.lock().push(id, Instant::now() + wait_max),
+            (Err((_, held)), _) => {
                 let found = ScanResult::repeat_pull(held.valid_pull.offset);
                 let result = self.validator.answer(&held.valid_pull, &found, ReadRole::Leader);
                 return held.answer(PullResult { action: PullAction::RetryLater, ..result }).flush();
             }
         }
         self.start_disk_reader();
+    }
+
+    /// Answers the held pull `id` once the archive has its first message in memory, or has failed.
+    fn read_from_archive(self: &Arc<Self>, id: u64, pull: ValidPull) {
+        let pulls = Arc::downgrade(self);
+        let replica = Arc::downgrade(&self.validator.replica);
+        raftmq_world::spawn(async move {
+            let loaded = load_archived(&replica, &pull.search()).await;
+            let Some(pulls) = pulls.upgrade() else { return };
+            let Some(held) = pulls.hold_table.lock().take(id) else { return };
+            if let Err(error) = loaded {
+                held.refuse(error.into()).flush();
+            } else if let Some(waiting) = pulls.recheck_and_flush(held, &mut 0, false) {
+                pulls.hold_or_answer(waiting);
+            }
+        });
     }
 
     /// Returns the time for which a pull may wait for the benefit of producers.
@@ -342,7 +362,7 @@ impl PullService {
             return Ok(());
         };
         let (group, topic) = (&pull.group.name, pull.topic);
-        let offset = offset_to_commit(self.validator.replica.store(), topic, queue_id, offset);
+        let offset = offset_to_commit(&self.validator.replica, topic, queue_id, offset);
         if self.offsets.get(group, topic, queue_id).is_none_or(|committed| committed < offset) {
             if !self.validator.replica.is_device_group(group) {
                 validate_group(group)?;
@@ -380,7 +400,7 @@ impl PullService {
     /// Searches for the messages of a pull. Returns `None` if they have to be read from the disk and `may_block` is false.
     fn find_messages(&self, valid_pull: &ValidPull, may_block: bool) -> Result<Option<ScanResult>, Error> {
         let started = Instant::now();
-        match find(self.validator.replica.store(), &valid_pull.search(), may_block) {
+        match find(&self.validator.replica, &valid_pull.search(), may_block) {
             Ok(found) => Ok(Some(ScanResult { elapsed: started.elapsed(), ..found })),
             Err(UnreadableReason::NotInMemory) => Ok(None),
             Err(UnreadableReason::Corrupt(error)) => Err(NotServing::Corrupt(error.to_string()).into()),

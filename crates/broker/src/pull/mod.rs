@@ -18,4 +18,4 @@ pub use long_polling::{PullOutcome, PullResponder, PullService};
 pub(crate) use request::readable_topic;
 pub use request::{PullFilter, PullRequest, PullResult, SubscriptionLookup};
 pub use scan::{PullAction, PullStatus};
-pub(crate) use scan::{QueueSearch, ScanResult, UnreadableReason, find};
+pub(crate) use scan::{QueueSearch, ScanResult, UnreadableReason, find, load_archived};

@@ -270,7 +270,7 @@ impl PullValidator {
             result.action = PullAction::RetryImmediately;
             (result.next_offset, result.suggested_reader) = (valid_pull.offset, 0);
         } else if found.status == PullStatus::Found {
-            match self.replica.store().records(&found.runs) {
+            match found.records(self.replica.store()) {
                 Some(records) => {
                     let got = TrafficCounts {
                         messages: found.messages,

@@ -2,17 +2,21 @@
 
 use std::cell::Cell;
 use std::ops::{Deref, Range};
+use std::sync::Weak;
 use std::time::Duration;
 
+use bytes::Bytes;
+use raftmq_archive::{ArchivedQueue, ReadError, with_loads};
 use raftmq_message::RecordView;
 use raftmq_message::hash::tags_code;
 use raftmq_message::properties::names::TAGS;
 pub(crate) use raftmq_store::UnreadableReason;
-use raftmq_store::{ChildQueue, RecordRun, Store, StoreError, Unit};
+use raftmq_store::{ChildQueue, LogSlice, RecordRun, Store, StoreError, Unit};
 
 use crate::filter::{Filter, TagsCodeMatch};
-use crate::limits::PULL_COST_MAX;
-use crate::replica::ReadRole;
+use crate::limits::{ARCHIVE_PULL_WAIT_MAX, PULL_COST_MAX};
+use crate::replica::{ReadRole, Replica};
+use crate::whole_queue::{WholeQueue, archived_slice, joined, unreadable};
 
 /// The estimated CPU cost of reading one ConsumeQueue unit, in multiples of about 4 ns.
 const UNIT_READ_COST: usize = 4;
@@ -99,6 +103,8 @@ pub(crate) struct ScanResult {
     pub(crate) max_offset: i64,
     /// The locations of the messages in the commit log. Adjacent records are merged into one run.
     pub(crate) runs: Vec<RecordRun>,
+    /// The records themselves, if they are from the archive.
+    pub(super) archived: Bytes,
     pub(crate) messages: u64,
     /// The offsets of the messages in a child. Those in other queues are in their records.
     pub(crate) child_offsets: Vec<u64>,
@@ -117,10 +123,20 @@ impl ScanResult {
             min_offset,
             max_offset,
             runs: Vec::new(),
+            archived: Bytes::new(),
             child_offsets: Vec::new(),
             messages: 0,
             work: 0,
             elapsed: Duration::ZERO,
+        }
+    }
+
+    /// Returns the messages; `None` if they have left the log since the search.
+    pub(crate) fn records(&self, store: &Store) -> Option<Vec<LogSlice>> {
+        if self.archived.is_empty() {
+            store.records(&self.runs)
+        } else {
+            Some(vec![archived_slice(self.archived.clone())])
         }
     }
 
@@ -315,8 +331,85 @@ fn scan_child(
     })
 }
 
-/// Searches for messages in the store. Blocks on the disk only if `may_block` is true.
+/// Adds archived messages to `found`, up to the offset `end` at which the log begins.
+fn collect_archived(
+    (queue, end): &(ArchivedQueue<'_>, u64),
+    search: &QueueSearch<'_>,
+    found: &mut ScanResult,
+    records: &mut Vec<Bytes>,
+) -> Result<(), ReadError> {
+    const UNITS_PER_READ_MIN: usize = 256;
+    let mut bytes = 0;
+    while found.next_offset.cast_unsigned() < *end && records.len() < search.max_messages {
+        let next =
+            queue.units(found.next_offset.cast_unsigned(), search.max_messages.max(UNITS_PER_READ_MIN))?;
+        // The messages in between have just expired, or an operator has given them up.
+        found.next_offset = next.as_ref().map_or(*end, |next| next.first_offset).cast_signed();
+        let Some(next) = next else { break };
+        for unit in &next.units {
+            let is_full = records.len() == search.max_messages
+                || bytes > 0 && bytes + unit.size as usize > search.max_bytes;
+            if is_full || found.work >= PULL_COST_MAX {
+                return Ok(());
+            }
+            let wanted = match search.filter.match_tags_code(unit.tags_code.into()) {
+                TagsCodeMatch::Yes => Some(next.record(unit)?),
+                TagsCodeMatch::No => None,
+                TagsCodeMatch::Maybe => {
+                    Some(next.record(unit)?).filter(|record| search.filter.matches(record, &mut found.work))
+                }
+            };
+            bytes += wanted.as_ref().map_or(0, Bytes::len);
+            records.extend(wanted);
+            found.next_offset += 1;
+            found.work += UNIT_READ_COST;
+        }
+    }
+    Ok(())
+}
+
+/// Searches for messages. Blocks on the disk only if `may_block` is true, and never on the archive.
 pub(crate) fn find(
+    replica: &Replica,
+    search: &QueueSearch<'_>,
+    may_block: bool,
+) -> Result<ScanResult, UnreadableReason> {
+    let local = find_in_log(replica.store(), search, may_block);
+    let whole = WholeQueue::new(replica, search.topic, search.queue_id);
+    // The bounds are read after the search, which passes over messages that leave the log meanwhile.
+    let Some(archived) = replica.archive().is_expected().then(|| whole.archived()).flatten() else {
+        return local;
+    };
+    let first = archived.0.first_offset().min(archived.1);
+    if search.offset >= archived.1.cast_signed() {
+        return local.map(|found| ScanResult { min_offset: first.cast_signed(), ..found });
+    }
+    scan_offsets(search.offset, first..whole.unexpired().end, |found| {
+        let mut records = Vec::new();
+        let collected = collect_archived(&archived, search, found, &mut records);
+        if search.max_messages > 1 {
+            archived.0.load_ahead(found.next_offset.cast_unsigned());
+        }
+        found.messages = records.len() as u64;
+        found.archived = joined(&records);
+        collected.map_err(|error| match error {
+            ReadError::Loading => UnreadableReason::NotInMemory,
+            error => unreadable(error).into(),
+        })
+    })
+}
+
+/// Waits until a search in the archive can make progress. It keeps no member alive that stops meanwhile.
+pub(crate) async fn load_archived(
+    replica: &Weak<Replica>,
+    search: &QueueSearch<'_>,
+) -> Result<(), ReadError> {
+    let search = QueueSearch { max_messages: 1, filter: &Filter::All, ..*search };
+    let look = || drop(replica.upgrade().map(|replica| find(&replica, &search, false)));
+    with_loads(ARCHIVE_PULL_WAIT_MAX, |reading| async { reading.run(look) }).await
+}
+
+fn find_in_log(
     store: &Store,
     search: &QueueSearch<'_>,
     may_block: bool,

@@ -11,6 +11,7 @@ use raftmq_store::{ConsumeQueue, NO_PARENT, Store, StoreError};
 
 use crate::owed::{self, Backlog, LiteLag};
 use crate::replica::Replica;
+use crate::whole_queue::WholeQueue;
 
 /// The reason for keeping a segment that would otherwise expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +35,12 @@ pub struct UnconsumedLoss {
     pub messages: u64,
 }
 
-/// Returns a hold for the oldest message in the log that some consumer group has not consumed yet.
-pub(super) fn first_unconsumed(replica: &Replica) -> Result<Option<RetentionHold>, StoreError> {
+/// Returns a hold for the oldest message in the log that some consumer group has not consumed yet. If the
+/// log `is_archived`, only children count, as they cannot be read from the archive.
+pub(super) fn first_unconsumed(
+    replica: &Replica,
+    is_archived: bool,
+) -> Result<Option<RetentionHold>, StoreError> {
     let mut first: Option<RetentionHold> = None;
     let mut hold = |group: &str, topic: &str, oldest: Option<u64>| {
         let is_first = |own: &u64| first.as_ref().is_none_or(|hold| *own < hold.physical_offset);
@@ -44,11 +49,14 @@ pub(super) fn first_unconsumed(replica: &Replica) -> Result<Option<RetentionHold
             first = Some(RetentionHold { physical_offset, by, until_leader_acts: false });
         }
     };
-    for_each_backlog(replica, |(group, topic), queue, backlog| {
-        let oldest = backlog.oldest_offset().map(|offset| queue.physical_offset_from(offset)).transpose()?;
-        hold(group, topic, oldest.flatten());
-        Ok(())
-    })?;
+    if !is_archived {
+        for_each_backlog(replica, |(group, topic), queue, backlog| {
+            let oldest =
+                backlog.oldest_offset().map(|offset| queue.physical_offset_from(offset)).transpose()?;
+            hold(group, topic, oldest.flatten());
+            Ok(())
+        })?;
+    }
     for group in replica.state().groups.all().iter().filter_map(|group| group.lite()) {
         hold(group.name, group.parent, LiteLag::of(replica, group)?.oldest.map(|unit| unit.physical_offset));
     }
@@ -59,14 +67,17 @@ pub(super) fn first_unconsumed(replica: &Replica) -> Result<Option<RetentionHold
 }
 
 /// Counts the unconsumed messages by group and topic, below the physical offset that `below` gives a topic.
+/// Those below `archived_end` stay readable, except in children.
 pub(super) fn count_unconsumed(
     replica: &Replica,
+    archived_end: u64,
     below: impl Fn(&str) -> Option<u64>,
 ) -> Result<Vec<UnconsumedLoss>, StoreError> {
     let mut losses: BTreeMap<_, u64> = BTreeMap::new();
     for_each_backlog(replica, |(group, topic), queue, backlog| {
-        let Some(below) = below(topic) else { return Ok(()) };
-        let messages = backlog.lost_below(queue.offset_from(below)?);
+        let Some(below) = below(topic).filter(|below| *below > archived_end) else { return Ok(()) };
+        let kept = if archived_end > 0 { backlog.lost_below(queue.offset_from(archived_end)?) } else { 0 };
+        let messages = backlog.lost_below(queue.offset_from(below)?).saturating_sub(kept);
         if messages > 0 {
             *losses.entry((group.to_owned(), topic.to_owned())).or_default() += messages;
         }
@@ -108,14 +119,17 @@ fn for_each_backlog(
 }
 
 /// Returns the physical offset of each topic's oldest unexpired message that is in flight, and not in order.
+/// That of an archived message counts as 0.
 pub(super) fn first_in_flight(replica: &Replica) -> Result<BTreeMap<String, u64>, StoreError> {
     let mut firsts = BTreeMap::new();
     for (_, topic, queue_id, leases) in replica.state().pops.queues().all() {
         let queue = replica.store().queue(topic, queue_id).filter(|_| !leases.is_orderly);
         let Some(queue) = queue else { continue };
-        let Some((first, _)) = leases.messages_from(queue.min_offset()).next() else { continue };
+        let unexpired = WholeQueue::new(replica, topic, queue_id).unexpired();
+        let Some((first, _)) = leases.messages_from(unexpired.start).next() else { continue };
         let of_topic = firsts.entry(topic.to_owned()).or_insert(u64::MAX);
-        *of_topic = queue.physical_offset_from(first)?.unwrap_or(u64::MAX).min(*of_topic);
+        let own = if first < queue.min_offset() { Some(0) } else { queue.physical_offset_from(first)? };
+        *of_topic = own.unwrap_or(u64::MAX).min(*of_topic);
     }
     Ok(firsts)
 }

@@ -12,11 +12,14 @@ use super::full_disks::FullDisk;
 use super::needed_messages::{RetentionHold, first_in_flight, first_unconsumed, physical_offset_of};
 use super::pending;
 use crate::dynamic_config::RetentionSettings;
-use crate::queues::store_time;
 use crate::replica::Replica;
 use crate::state::{CARRY_FEATURE_LEVEL, Topic};
 use crate::tasks::Task;
 use crate::transactions::OpenTransactions;
+use crate::whole_queue::store_time;
+
+/// The reason of the hold of segments that wait for their upload.
+pub const UNARCHIVED_HOLD: &str = "messages that are not archived yet";
 
 /// One scan for expired messages. It runs on a thread that may wait for the disk.
 pub(super) struct RetentionScan {
@@ -29,6 +32,8 @@ pub(super) struct RetentionScan {
     pub(super) time: GroupTime,
     /// True if segments past their retention time may expire now.
     pub(super) may_delete_old: bool,
+    /// True if a disk is so full that the oldest segment leaves it, if that is archived.
+    pub(super) needs_space: bool,
     /// A disk so full that the oldest segment expires, whatever its age.
     pub(super) forced_by: Option<FullDisk>,
 }
@@ -85,6 +90,8 @@ enum ExpiryReason {
     Age,
     /// A disk was full for too long.
     FullDisk(FullDisk),
+    /// The segment is only to move to the archive, because of a local limit or for space.
+    Local,
 }
 
 impl RetentionScan {
@@ -148,14 +155,23 @@ impl RetentionScan {
     fn expired_segments(&self, mut start: u64) -> Result<ExpiryDecision, StoreError> {
         // A full disk forces out one segment at a time, so it is ignored until this member has deleted the
         // segments that have already expired.
-        let full_disk = self.forced_by.filter(|_| start <= self.replica.store().min_physical_offset());
+        let is_settled = start <= self.replica.store().min_physical_offset();
+        let full_disk = self.forced_by.filter(|_| is_settled);
+        let archive = self.replica.archive();
         let read_end = self.transactions.read_end();
         let mut decision = ExpiryDecision::default();
-        while let Some(segment) =
-            self.expired_segment(start, full_disk.filter(|_| decision.forced_by.is_none()))
-        {
-            if self.waits_for_consumers(&segment) {
-                let unconsumed = first_unconsumed(&self.replica)?;
+        while let Some(segment) = self.expired_segment(
+            start,
+            full_disk.filter(|_| decision.forced_by.is_none()),
+            is_settled && decision.steps.is_empty(),
+        ) {
+            let is_archived = segment.end <= archive.catalog().end();
+            let is_local = matches!(segment.reason, ExpiryReason::Local);
+            if archive.is_expected() && !is_archived && (is_local || !self.settings.deletes_unarchived) {
+                let by = UNARCHIVED_HOLD.to_owned();
+                decision.hold = Some(RetentionHold { physical_offset: start, by, until_leader_acts: false });
+            } else if is_local || self.waits_for_consumers(&segment) {
+                let unconsumed = first_unconsumed(&self.replica, is_archived)?;
                 decision.hold = unconsumed.filter(|hold| hold.physical_offset < segment.end);
             }
             if read_end < segment.end {
@@ -209,7 +225,12 @@ impl RetentionScan {
 
     /// Returns the segment that begins at the physical offset `start`, if it has expired. If `full_disk` is set, the segment
     /// counts as expired regardless of its age.
-    fn expired_segment(&self, start: u64, full_disk: Option<FullDisk>) -> Option<ExpiredSegment> {
+    fn expired_segment(
+        &self,
+        start: u64,
+        full_disk: Option<FullDisk>,
+        is_oldest: bool,
+    ) -> Option<ExpiredSegment> {
         let store = self.replica.store();
         let (end, last_ms) = store.next_segment(start)?;
         let size = store.max_physical_offset() - start;
@@ -220,8 +241,13 @@ impl RetentionScan {
             ExpiryReason::LogSize
         } else if self.may_delete_old && self.is_older(last_ms, self.settings.time) {
             ExpiryReason::Age
+        } else if let Some(disk) = full_disk {
+            ExpiryReason::FullDisk(disk)
         } else {
-            ExpiryReason::FullDisk(full_disk?)
+            let is_due = self.settings.local_bytes.is_some_and(exceeds)
+                || self.settings.local_time.is_some_and(|time| self.is_older(last_ms, time))
+                || self.needs_space && is_oldest;
+            (is_due && self.replica.archive().is_expected()).then_some(ExpiryReason::Local)?
         };
         Some(ExpiredSegment { end, last_ms, reason })
     }
@@ -252,7 +278,7 @@ impl RetentionScan {
         }
         let in_flight = first_in_flight(&self.replica)?;
         for topic in self.replica.state().topics.all() {
-            let Some(time) = topic.retention() else { continue };
+            let Some(time) = topic.retention().filter(|time| *time < Duration::MAX) else { continue };
             let held = in_flight.get(&topic.name).copied();
             if let Some(below) = self.expired_end_of_topic(&topic, self.time.cutoff_ms(time), held)? {
                 expired.push((topic.name.clone(), below));

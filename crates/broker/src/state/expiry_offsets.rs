@@ -54,6 +54,11 @@ impl ExpiryOffsets {
         image.topics.get(topic).copied().unwrap_or_default().max(image.log)
     }
 
+    /// Returns true if a topic has expired beyond the start of the log, and so in all of the archive.
+    pub(crate) fn is_ahead_of_log(&self, topic: &str) -> bool {
+        self.image.read().topics.contains_key(topic)
+    }
+
     fn expire_queues(&self, image: &ExpiryOffsetsImage) {
         if let Some(queues) = &self.queues {
             queues.expire(image.log);

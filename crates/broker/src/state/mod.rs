@@ -23,6 +23,7 @@
 //! | [`Carried`] | 17 | the places of pending messages whose segments have expired |
 //! | [`ChildOffsets`] | 18 | consumer offsets in lite topics |
 //! | [`LiteSubscriptions`] | 19 | the lite topics of each consumer |
+//! | [`Archived`] | 20 | the objects of the archive, and where each topic begins in them |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -30,6 +31,7 @@
 //! A view can read any property of a record, but those that it [declares](raftmq_store::View::properties) are extracted in a
 //! single pass for all views. When a member first starts with a new view, it rebuilds all views from the log.
 
+mod archived;
 mod by_queue;
 mod carried;
 mod child_offsets;
@@ -66,6 +68,7 @@ use raftmq_store::{
     ViewSet,
 };
 
+pub use archived::{ARCHIVE_FEATURE_LEVEL, Archived};
 pub use carried::{CARRY_FEATURE_LEVEL, Carried, CarryCommand, Parcel, QueueName};
 pub use child_offsets::{CHILDREN_FEATURE_LEVEL, ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
@@ -89,7 +92,8 @@ pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
 pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
 pub use topics::{
-    DEDUP_WINDOW_MS, FilterType, MESSAGE_TYPE, MessageType, RETENTION_MS, Topic, TopicCommand, Topics,
+    DEDUP_WINDOW_MS, FilterType, MESSAGE_TYPE, MessageType, RESERVE_TIME, RETENTION_MS, Topic, TopicCommand,
+    Topics, UNLIMITED_RETENTION,
 };
 pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
 pub use users::{UserCommand, Users};
@@ -127,6 +131,7 @@ pub struct State {
     pub recalls: Arc<Recalls>,
     pub retry_cutoffs: Arc<RetryCutoffs>,
     pub carried: Arc<Carried>,
+    pub archived: Arc<Archived>,
     pub lite_subscriptions: Arc<LiteSubscriptions>,
 }
 
@@ -138,8 +143,16 @@ impl Default for State {
         let recalls = Arc::new(Recalls::new(delay.clone()));
         let carried = Arc::new(Carried::new(recalls.clone()));
         let pops = Arc::new(Pops::new(offsets.clone(), carried.clone()));
+        let archived = Arc::<Archived>::default();
         Self {
-            removals: Arc::new(Removals::new(topics.clone(), offsets.clone(), locks.clone(), pops.clone())),
+            removals: Arc::new(Removals::new(
+                topics.clone(),
+                offsets.clone(),
+                locks.clone(),
+                pops.clone(),
+                archived.clone(),
+            )),
+            archived,
             recalls,
             carried,
             topics,
@@ -191,6 +204,7 @@ impl State {
             .with(self.carried.clone())
             .with(self.offsets.children.clone())
             .with(self.lite_subscriptions.clone())
+            .with(self.archived.clone())
     }
 }
 

@@ -6,6 +6,7 @@ use raftmq_raft::{FIRST_LEVEL, FeatureLevel, Table, commands};
 use raftmq_store::{ChildRemoval, StoreError, TopicChange};
 use serde::{Deserialize, Serialize};
 
+use super::archived::Archived;
 use super::child_offsets::CHILDREN_FEATURE_LEVEL;
 use super::locks::Locks;
 use super::named::NamedCommand;
@@ -27,19 +28,26 @@ pub enum Removal {
     LiteLeases { group: String, parent: String },
 }
 
-/// A table without content of its own, whose commands remove entries from the tables of topics, offsets, locks and pops.
+/// A table without content of its own, whose commands remove entries from other tables.
 #[derive(Debug)]
 pub struct Removals {
     topics: Arc<Topics>,
     offsets: Arc<Offsets>,
     locks: Arc<Locks>,
     pops: Arc<Pops>,
+    archived: Arc<Archived>,
 }
 
 impl Removals {
     /// Creates the table of removals, which changes these other tables.
-    pub fn new(topics: Arc<Topics>, offsets: Arc<Offsets>, locks: Arc<Locks>, pops: Arc<Pops>) -> Self {
-        Self { topics, offsets, locks, pops }
+    pub fn new(
+        topics: Arc<Topics>,
+        offsets: Arc<Offsets>,
+        locks: Arc<Locks>,
+        pops: Arc<Pops>,
+        archived: Arc<Archived>,
+    ) -> Self {
+        Self { topics, offsets, locks, pops, archived }
     }
 
     fn forget_consumers_of(&self, topic: &str) {
@@ -65,6 +73,7 @@ impl Table for Removals {
         match command {
             Removal::Topic(topic) => {
                 self.topics.remove(&topic);
+                self.archived.catalog.forget_topic(&topic);
                 self.forget_consumers_of(&topic);
             }
             Removal::LiteTopics { parent, ends } => self.pops.forget_children(&parent, &ends),

@@ -111,9 +111,15 @@ impl Topic {
         self.duration_attribute(DEDUP_WINDOW_MS)
     }
 
-    /// Returns the topic's own retention time, if it has one.
+    /// Returns the topic's own retention time, if it has one. An unlimited one is [`Duration::MAX`].
     pub fn retention(&self) -> Option<Duration> {
-        self.duration_attribute(RETENTION_MS)
+        if self.attributes.get(RETENTION_MS).is_some_and(|value| value == UNLIMITED_RETENTION) {
+            return Some(Duration::MAX);
+        }
+        self.duration_attribute(RETENTION_MS).or_else(|| {
+            let hours: u64 = self.attributes.get(RESERVE_TIME)?.parse().ok()?;
+            Some(Duration::from_secs(hours.saturating_mul(3600)))
+        })
     }
 
     /// Returns true if the topic's messages enter the lite topics that they name.
@@ -169,8 +175,12 @@ impl Named for Topic {
 /// broker's [`DedupWindow`](super::DedupWindow), not extend it.
 pub const DEDUP_WINDOW_MS: &str = "dedup.window.ms";
 
-/// Attribute with the topic's retention time in ms. It applies only if it is shorter than the broker's (`fileReservedTime`).
+/// Attribute with the topic's retention time in ms. One longer than the broker's needs an archive.
 pub const RETENTION_MS: &str = "retention.ms";
+/// This value of [`RETENTION_MS`] keeps messages for good.
+pub const UNLIMITED_RETENTION: &str = "-1";
+/// RocketMQ's attribute for the same in hours, where -1 means the broker's time. The other one overrides it.
+pub const RESERVE_TIME: &str = "reserve.time";
 
 /// Attribute with the name of the topic's [`MessageType`], or `MIXED`.
 pub const MESSAGE_TYPE: &str = "message.type";

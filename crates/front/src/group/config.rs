@@ -38,6 +38,7 @@ pub struct BrokerConfig {
     pub initial_settings: Vec<(&'static str, String)>,
     /// The topics that get histograms of their own in the metrics.
     pub histogram_topics: Vec<String>,
+    pub archive: Option<raftmq_broker::archive::ArchiveOptions>,
     /// The `host:port` of the OTLP collector to which gRPC clients push their own metrics.
     pub client_metrics_collector: Option<String>,
     /// `None` if the node has no key for users' secrets.

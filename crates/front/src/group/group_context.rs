@@ -89,6 +89,7 @@ impl GroupContext {
             dynamic_config: config.dynamic_config.clone(),
             initial_settings: config.initial_settings.clone(),
             histogram_topics: config.histogram_topics.clone(),
+            archive: config.archive.clone(),
             // The shares decide which pulls and pops may wait, so the broker needs room for the reserves.
             limits: raftmq_broker::Limits {
                 held_pulls: with_reserves(process.limits.group.held_pulls),

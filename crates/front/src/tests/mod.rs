@@ -249,6 +249,7 @@ fn broker_config(group: &Group) -> BrokerConfig {
         dynamic_config: DynamicConfig::default(),
         initial_settings: Vec::new(),
         histogram_topics: Vec::new(),
+        archive: None,
         client_metrics_collector: None,
         access: None,
         initial_users: None,

@@ -1,0 +1,97 @@
+//! [`Archive`]: one member's access to the archive of its group.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftmq_message::RecordView;
+use raftmq_world::Threads;
+
+use crate::bucket::{Bucket, BucketError};
+use crate::cache::{Cache, CacheStatus, NO_BUCKET};
+use crate::catalog::Catalog;
+use crate::folder::Folder;
+use crate::objects::Object;
+use crate::open_object::OpenObject;
+use crate::reading::{ReadError, note_failure};
+use crate::topic::ArchivedTopic;
+
+pub const DEFAULT_CACHE_BYTES: usize = 256 << 20;
+
+#[derive(Clone, Debug)]
+pub struct ArchiveOptions {
+    pub bucket: Arc<dyn Bucket>,
+    pub cache_bytes: usize,
+}
+
+pub struct Archive {
+    catalog: Arc<Catalog>,
+    bucket: Option<Arc<dyn Bucket>>,
+    cache: Arc<Cache>,
+}
+
+impl Archive {
+    /// Without options, the member knows what its group has archived, but cannot read it.
+    pub fn new(catalog: Arc<Catalog>, options: Option<ArchiveOptions>, threads: Arc<dyn Threads>) -> Self {
+        let cache_bytes = options.as_ref().map_or(DEFAULT_CACHE_BYTES, |options| options.cache_bytes);
+        let bucket = options.map(|options| options.bucket);
+        Self { catalog, cache: Arc::new(Cache::new(bucket.clone(), cache_bytes, threads)), bucket }
+    }
+
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Returns the URL with which this member was started.
+    pub fn location(&self) -> Option<&str> {
+        self.bucket.as_deref().map(Bucket::name)
+    }
+
+    /// Returns true if segments have to be archived before they are deleted.
+    pub fn is_expected(&self) -> bool {
+        self.bucket.is_some() || self.catalog.is_in_use()
+    }
+
+    pub fn cache_status(&self) -> CacheStatus {
+        self.cache.status(&self.catalog.objects())
+    }
+
+    /// Returns the folder of the group with this id. A new archive is named after the broker.
+    pub fn folder(&self, broker_name: &str, group: String) -> Result<Folder<'_>, BucketError> {
+        let bucket = self.bucket.as_ref().ok_or_else(|| BucketError::Refused(NO_BUCKET.to_owned()))?;
+        let list = self.catalog.objects();
+        let name = if list.folder.is_empty() { broker_name } else { &list.folder }.to_owned();
+        Ok(Folder { bucket, catalog: &self.catalog, cache: &self.cache, name, group })
+    }
+
+    /// Returns a topic's messages in the segments before the physical offset `end`, if it has joined.
+    pub fn topic<'a>(&'a self, name: &'a str, end: u64) -> Option<ArchivedTopic<'a>> {
+        let is_complete = self.catalog.end() >= end;
+        let (entry, list) = self.catalog.topic(name)?;
+        Some(ArchivedTopic { cache: &self.cache, name, entry, list, end, is_complete })
+    }
+
+    /// Returns the message at a position in the segment at `start`. Anybody may have chosen that position, as
+    /// the index has only those of real messages.
+    pub fn record_at(&self, start: u64, position: u32) -> Result<Option<Bytes>, ReadError> {
+        let list = self.catalog.objects();
+        let read = |object: &Object| {
+            let open = OpenObject::new(&self.cache, &list, object)?;
+            let number = open.look_up(&open.directory.positions, position, usize::MAX)?.pop();
+            number.map(|number| open.record(&open.unit(number)?)).transpose()
+        };
+        let mut outcome = Ok(None);
+        for object in list.classes.keys().flat_map(|class| list.within(*class, start..start + 1)) {
+            match read(object) {
+                Ok(Some(bytes)) => {
+                    let is_kept = RecordView::parse(&bytes).is_ok_and(|record| {
+                        self.topic(record.topic(), u64::MAX).is_some_and(|own| own.holds(object.id, &record))
+                    });
+                    return Ok(is_kept.then_some(bytes));
+                }
+                Ok(None) => {}
+                Err(error) => outcome = Err(error),
+            }
+        }
+        outcome.inspect_err(note_failure)
+    }
+}

@@ -1,0 +1,182 @@
+//! Writes an object in one pass. Its memory does not grow with the number of messages.
+
+use bytes::Bytes;
+use raftmq_message::RecordView;
+use raftmq_message::properties::{names, split_keys};
+
+use crate::bucket::PART_BYTES;
+use crate::format::{ArchivedUnit, Directory, Extent, Piece, Run, UNIT_BYTES, key_hash, topic_hash};
+use crate::objects::{Object, ObjectId};
+
+/// Only a block with a single message is larger.
+const BLOCK_BYTES: usize = 1 << 20;
+const UNITS_PER_PAGE: usize = 2048;
+const ENTRIES_PER_PAGE: usize = 4096;
+/// An index sorts this many entries at a time. A search reads one page for each such batch.
+const SORTED_ENTRIES_MAX: usize = 2 << 20;
+
+/// The finished pieces.
+#[derive(Default)]
+struct Output {
+    untaken: Vec<u8>,
+    len: u64,
+    scratch: Vec<u8>,
+}
+
+impl Output {
+    fn add(&mut self, plain: &[u8]) -> Extent {
+        let needed = lz4_flex::block::get_maximum_output_size(plain.len());
+        self.scratch.resize(needed.max(self.scratch.len()), 0);
+        let len = lz4_flex::block::compress_into(plain, &mut self.scratch).expect("the worst case fits");
+        let stored = &self.scratch[..len];
+        self.untaken.extend_from_slice(stored);
+        let at = self.len;
+        self.len += len as u64;
+        Extent {
+            at,
+            stored_bytes: len as u32,
+            plain_bytes: plain.len() as u32,
+            checksum: crc32c::crc32c(stored),
+        }
+    }
+
+    /// Ends a block or a page of units before the number `end`.
+    fn end_piece(&mut self, plain: &mut Vec<u8>, end: u32, list: &mut Vec<Piece>) {
+        if !plain.is_empty() {
+            let first = list.last().map_or(0, |before| before.last + 1);
+            list.push(Piece { extent: self.add(plain), first, last: end - 1 });
+            plain.clear();
+        }
+    }
+
+    fn add_entry(&mut self, (value, number): (u32, u32), entries: &mut Vec<u64>, list: &mut Vec<Piece>) {
+        entries.push(u64::from(value) << 32 | u64::from(number));
+        if entries.len() == SORTED_ENTRIES_MAX {
+            self.end_entries(entries, list);
+        }
+    }
+
+    fn end_entries(&mut self, entries: &mut Vec<u64>, list: &mut Vec<Piece>) {
+        entries.sort_unstable();
+        for page in entries.chunks(ENTRIES_PER_PAGE) {
+            let plain: Vec<_> = page.iter().map(|entry| entry.to_le_bytes()).collect();
+            let value = |at: usize| (page[at] >> 32) as u32;
+            list.push(Piece {
+                extent: self.add(plain.as_flattened()),
+                first: value(0),
+                last: value(page.len() - 1),
+            });
+        }
+        entries.clear();
+    }
+}
+
+#[derive(Default)]
+pub struct ObjectBuilder {
+    id: ObjectId,
+    output: Output,
+    directory: Directory,
+    block: Vec<u8>,
+    units: Vec<u8>,
+    positions: Vec<u64>,
+    keys: Vec<u64>,
+    count: u32,
+    topic_hash: u32,
+    first_ms: i64,
+    is_finished: bool,
+}
+
+impl ObjectBuilder {
+    pub fn new(id: ObjectId) -> Self {
+        let directory = Directory { start: id.start, attempt: id.attempt, ..Directory::default() };
+        Self { id, directory, first_ms: i64::MAX, ..Self::default() }
+    }
+
+    /// Begins a queue at an offset. Queues have to come sorted by topic and id. One that begins again loses
+    /// the messages that were added before.
+    pub fn begin_queue(&mut self, topic: &str, queue_id: u32, first_offset: u64) {
+        let run = Run { queue_id, first_offset, first_number: self.count, count: 0 };
+        self.topic_hash = topic_hash(topic);
+        match self.directory.topics.last_mut().filter(|(own, _)| own == topic) {
+            Some((_, runs)) => {
+                runs.pop_if(|last| last.queue_id == queue_id);
+                runs.push(run);
+            }
+            None => self.directory.topics.push((topic.to_owned(), vec![run])),
+        }
+    }
+
+    /// Adds a record.
+    ///
+    /// # Errors
+    /// It is not the next message of the queue, or not from the object's segment.
+    pub fn add(&mut self, bytes: &[u8], tags_code: i32) -> Result<(), String> {
+        let record = RecordView::parse(bytes).map_err(|error| error.to_string())?;
+        let physical_offset = record.physical_offset().cast_unsigned();
+        let misplaced = || {
+            format!("the message at physical offset {physical_offset} is not the one that its queue names")
+        };
+        let position = u32::try_from(physical_offset.wrapping_sub(self.id.start)).map_err(|_| misplaced())?;
+        let topic = self.directory.topics.last_mut().filter(|(topic, _)| topic == record.topic());
+        let place = (record.queue_id().cast_unsigned(), record.queue_offset().cast_unsigned());
+        let run =
+            topic.and_then(|(_, runs)| runs.last_mut()).filter(|run| (run.queue_id, run.end()) == place);
+        run.ok_or_else(misplaced)?.count += 1;
+
+        let number = self.count;
+        if self.block.len() + bytes.len() > BLOCK_BYTES {
+            self.output.end_piece(&mut self.block, number, &mut self.directory.blocks);
+        }
+        if self.units.len() == UNITS_PER_PAGE * UNIT_BYTES {
+            self.output.end_piece(&mut self.units, number, &mut self.directory.units);
+        }
+        let stored_ms = record.store_timestamp_ms();
+        let in_block = self.block.len() as u32;
+        ArchivedUnit { physical_offset, size: bytes.len() as u32, tags_code, stored_ms, number, in_block }
+            .encode(self.id.start, &mut self.units);
+        self.block.extend_from_slice(bytes);
+        self.output.add_entry((position, number), &mut self.positions, &mut self.directory.positions);
+        for key in record
+            .property(names::KEYS)
+            .into_iter()
+            .flat_map(split_keys)
+            .chain(record.property(names::UNIQ_KEY))
+        {
+            let entry = (key_hash(self.topic_hash, key), number);
+            self.output.add_entry(entry, &mut self.keys, &mut self.directory.keys);
+        }
+        self.first_ms = self.first_ms.min(stored_ms);
+        self.count += 1;
+        Ok(())
+    }
+
+    /// Ends the object, and returns its entry for the list. `last_ms` is the last store time of the segment.
+    pub fn finish(&mut self, last_ms: i64) -> Object {
+        self.output.end_piece(&mut self.block, self.count, &mut self.directory.blocks);
+        self.output.end_piece(&mut self.units, self.count, &mut self.directory.units);
+        self.output.end_entries(&mut self.positions, &mut self.directory.positions);
+        self.output.end_entries(&mut self.keys, &mut self.directory.keys);
+        let directory = self.output.add(&self.directory.encode());
+        directory.write_footer(&mut self.output.untaken);
+        self.is_finished = true;
+        Object { id: self.id, first_ms: self.first_ms.min(last_ms), last_ms, directory }
+    }
+
+    pub fn has_part(&self) -> bool {
+        self.output.untaken.len() >= if self.is_finished { 1 } else { PART_BYTES }
+    }
+
+    /// Takes the next part for the bucket, if it is complete.
+    pub fn take_part(&mut self) -> Option<Bytes> {
+        if !self.has_part() {
+            return None;
+        }
+        let untaken = &mut self.output.untaken;
+        let rest = untaken.split_off(PART_BYTES.min(untaken.len()));
+        let part = std::mem::replace(untaken, rest);
+        if !self.is_finished {
+            untaken.reserve(PART_BYTES + BLOCK_BYTES);
+        }
+        Some(part.into())
+    }
+}

@@ -1,0 +1,140 @@
+//! A group's files in the bucket: `BROKER/owner`, and the objects in `BROKER/GROUP ID/`.
+//!
+//! The file `owner` only reveals a wrong URL. Safety does not rest on it, as no two groups share a key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use raftmq_world::Mutation;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::bucket::{Bucket, BucketError, timed_out, within};
+use crate::cache::Cache;
+use crate::catalog::Catalog;
+use crate::objects::{Object, ObjectId};
+
+const SMALL_REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
+/// The store has this time to take a part, to complete an upload, or to list a folder.
+const LARGE_REQUEST_TIME_MAX: Duration = Duration::from_secs(120);
+const OWNER_BYTES_MAX: u64 = 64;
+/// A restored or recovered group shares this many digits of its id with its predecessor.
+const ORIGIN_DIGITS: usize = 8;
+
+/// Takes the parts of an object that is being uploaded.
+pub struct PartSender {
+    parts: mpsc::Sender<Bytes>,
+    bucket: Arc<dyn Bucket>,
+}
+
+impl PartSender {
+    pub async fn send(&self, part: Bytes) -> Result<(), BucketError> {
+        // An upload that takes no more parts has failed, and reports why.
+        let sent = timeout(LARGE_REQUEST_TIME_MAX, self.parts.send(part)).await;
+        sent.map(drop).map_err(|_| timed_out(&*self.bucket, LARGE_REQUEST_TIME_MAX))
+    }
+}
+
+pub struct Folder<'a> {
+    pub(crate) bucket: &'a Arc<dyn Bucket>,
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) cache: &'a Cache,
+    pub name: String,
+    /// The id of this member's group.
+    pub group: String,
+}
+
+impl Folder<'_> {
+    /// Checks that the store answers, and that this is the group's folder. With `may_claim`, a group without
+    /// objects becomes the owner of a folder that has none.
+    pub async fn check_owner(&self, may_claim: bool) -> Result<(), BucketError> {
+        let bucket = &**self.bucket;
+        let key = format!("{}/owner", self.name);
+        let place = format!("{}/{}", bucket.name(), self.name);
+        let has_objects = self.catalog.objects().all().next().is_some();
+        let owner = within(bucket, SMALL_REQUEST_TIME_MAX, bucket.read(&key, 0..OWNER_BYTES_MAX)).await;
+        self.cache.record_request(owner.as_ref().err());
+        match owner {
+            Ok(owner) if owner.get(..ORIGIN_DIGITS) == self.group.as_bytes().get(..ORIGIN_DIGITS) => Ok(()),
+            Ok(owner) => Err(BucketError::Refused(format!(
+                "{place} is the archive of another group, {}: give --archive another path, or delete that \
+                 folder if its group is gone for good",
+                owner.trim_ascii().escape_ascii()
+            ))),
+            Err(BucketError::Missing(_)) if has_objects => Err(BucketError::Refused(format!(
+                "{place} is not this group's archive, as it lacks the file `owner`: give every member the \
+                 same --archive, and make sure that they share it if it is a directory"
+            ))),
+            Err(BucketError::Missing(_)) if may_claim => {
+                let content = stream::iter([Bytes::from(format!("{}\n", self.group))]).boxed();
+                within(bucket, SMALL_REQUEST_TIME_MAX, bucket.write(&key, content)).await
+            }
+            Err(BucketError::Missing(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Uploads the parts that `build` sends, and checks that the store returns the object's directory.
+    pub async fn upload<E: From<BucketError>, F: Future<Output = Result<Object, E>>>(
+        &self,
+        id: ObjectId,
+        build: impl FnOnce(PartSender) -> F,
+    ) -> Result<Object, E> {
+        let bucket = &**self.bucket;
+        let key = self.catalog.objects().key(id);
+        let (sender, mut parts) = mpsc::channel(1);
+        let mut built = None;
+        let building = async {
+            built = Some(build(PartSender { parts: sender, bucket: self.bucket.clone() }).await?);
+            sleep(LARGE_REQUEST_TIME_MAX).await;
+            Err::<(), E>(timed_out(bucket, LARGE_REQUEST_TIME_MAX).into())
+        };
+        tokio::select! {
+            biased;
+            written = bucket.write(&key, stream::poll_fn(move |context| parts.poll_recv(context)).boxed()) => written?,
+            failed = building => failed?,
+        }
+        let differs = || {
+            BucketError::Refused(format!(
+                "{}/{key} differs from what was written: check the store",
+                bucket.name()
+            ))
+        };
+        let object = built.ok_or_else(differs)?;
+        let stored =
+            within(bucket, LARGE_REQUEST_TIME_MAX, bucket.read(&key, object.directory.range())).await?;
+        object.directory.unpack(&stored).map_err(|_| differs())?;
+        Ok(object)
+    }
+
+    /// Deletes an object if it is garbage, and no predecessor may need it. Nothing else deletes a file.
+    pub async fn delete(&self, id: ObjectId) -> Result<(), BucketError> {
+        let list = self.catalog.objects();
+        let is_careless = Mutation::DeleteRepeatedObject.is_on() || Mutation::DeleteUnconfirmedObject.is_on();
+        if !list.may_delete(&self.group, list.writer_of(id)) || !self.catalog.is_garbage(id) && !is_careless {
+            return Ok(());
+        }
+        let key = list.key(id);
+        drop(list);
+        within(&**self.bucket, LARGE_REQUEST_TIME_MAX, self.bucket.delete(&key)).await
+    }
+
+    /// Lists the garbage that failed uploads and interrupted deletions have left. The objects that a
+    /// predecessor has written after this group's backup are none, as they may be the only copy.
+    pub async fn find_garbage(&self) -> Result<Vec<ObjectId>, BucketError> {
+        let list = self.catalog.objects();
+        let mut garbage = Vec::new();
+        for (writer, _) in &list.writers {
+            if list.may_delete(&self.group, writer) {
+                let folder = format!("{}/{writer}", self.name);
+                let names = within(&**self.bucket, LARGE_REQUEST_TIME_MAX, self.bucket.list(&folder)).await?;
+                let ids = names.iter().filter_map(|name| ObjectId::parse(name));
+                garbage
+                    .extend(ids.filter(|id| list.writer_of(*id) == writer && self.catalog.is_garbage(*id)));
+            }
+        }
+        Ok(garbage)
+    }
+}

@@ -1,0 +1,176 @@
+//! The bytes of an object: *pieces*, each an LZ4 block, and then a footer. Integers are little-endian.
+//!
+//! The messages are sorted by topic, queue and offset. A message's *number* is its place in that order.
+//!
+//! | piece | content |
+//! |---|---|
+//! | block | whole records, as in the log |
+//! | page of units | position in the segment (4) and in the block (4), size (4), tags code (4), time (8) |
+//! | page of an index | sorted entries: number (4), then the position in the segment or a key's hash (4) |
+//! | directory | the version (4), and [`Directory`] in bincode's standard encoding |
+//!
+//! The directory is the last piece, and has the checksums of the others. The replicated list has its
+//! [`Extent`], so another object under the same key is never served. The footer repeats that extent (20)
+//! before [`MAGIC`], which keeps an object readable without its group.
+
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+use serde::{Deserialize, Serialize};
+
+const VERSION: u32 = 1;
+const MAGIC: &[u8; 4] = b"RMQA";
+pub(crate) const FOOTER_BYTES: u64 = 24;
+pub(crate) const UNIT_BYTES: usize = 24;
+
+/// The place of a piece in its object.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extent {
+    pub at: u64,
+    pub stored_bytes: u32,
+    pub plain_bytes: u32,
+    /// The CRC-32C of the stored bytes.
+    pub checksum: u32,
+}
+
+impl Extent {
+    pub(crate) fn range(self) -> Range<u64> {
+        self.at..self.at + u64::from(self.stored_bytes)
+    }
+
+    pub(crate) fn unpack(self, stored: &[u8]) -> Result<Bytes, String> {
+        if stored.len() != self.stored_bytes as usize || crc32c::crc32c(stored) != self.checksum {
+            return Err(format!("the bytes {:?} have a wrong checksum", self.range()));
+        }
+        let plain = lz4_flex::block::decompress(stored, self.plain_bytes as usize);
+        plain.map(Bytes::from).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn write_footer(self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.at);
+        [self.stored_bytes, self.plain_bytes, self.checksum].into_iter().for_each(|own| out.put_u32_le(own));
+        out.put_slice(MAGIC);
+    }
+}
+
+/// A block or a page, with the lowest and highest number that it holds; in an index, position or hash.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Piece {
+    pub(crate) extent: Extent,
+    pub(crate) first: u32,
+    pub(crate) last: u32,
+}
+
+/// Returns the blocks or pages of units that hold some of these numbers.
+pub(crate) fn pieces_of(pieces: &[Piece], numbers: Range<u32>) -> impl Iterator<Item = &Piece> {
+    let from = pieces.partition_point(|piece| piece.last < numbers.start);
+    pieces[from..].iter().take_while(move |piece| piece.first < numbers.end)
+}
+
+/// The messages of one queue. An idle queue has an empty run, so that each object can guide a binary search.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Run {
+    pub(crate) queue_id: u32,
+    pub(crate) first_offset: u64,
+    pub(crate) first_number: u32,
+    pub(crate) count: u32,
+}
+
+impl Run {
+    pub(crate) fn end(self) -> u64 {
+        self.first_offset + u64::from(self.count)
+    }
+
+    /// Returns the numbers of the messages from an offset on, which has to be in the run.
+    pub(crate) fn numbers_from(self, offset: u64) -> Range<u32> {
+        self.first_number + (offset - self.first_offset) as u32..self.first_number + self.count
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Directory {
+    /// The physical offset of the segment.
+    pub(crate) start: u64,
+    pub(crate) attempt: u64,
+    pub(crate) topics: Vec<(String, Vec<Run>)>,
+    pub(crate) blocks: Vec<Piece>,
+    pub(crate) units: Vec<Piece>,
+    /// The pages of an index may overlap, as the writer sorts only a bounded number of entries at a time.
+    pub(crate) positions: Vec<Piece>,
+    pub(crate) keys: Vec<Piece>,
+}
+
+impl Directory {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = VERSION.to_le_bytes().to_vec();
+        bincode::serde::encode_into_std_write(self, &mut out, bincode::config::standard())
+            .expect("a vector takes any numbers and texts");
+        out
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, String> {
+        let version = bytes.try_get_u32_le().map_err(|error| error.to_string())?;
+        if version != VERSION {
+            return Err(format!("it has format {version}, and this release reads format {VERSION}"));
+        }
+        let decoded = bincode::serde::decode_from_slice(bytes, bincode::config::standard());
+        decoded.map(|(directory, _)| directory).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let lists = [&self.blocks, &self.units, &self.positions, &self.keys];
+        let topics = self.topics.iter().map(|own| size_of_val(own) + own.0.len() + size_of_val(&*own.1));
+        lists.iter().map(|list| size_of_val(&list[..])).chain(topics).sum()
+    }
+
+    pub(crate) fn runs(&self, topic: &str) -> &[Run] {
+        self.topics.binary_search_by(|(own, _)| own.as_str().cmp(topic)).map_or(&[], |at| &self.topics[at].1)
+    }
+
+    /// A queue that is not listed had no message yet.
+    pub(crate) fn run(&self, topic: &str, queue_id: u32) -> Run {
+        let runs = self.runs(topic);
+        runs.binary_search_by_key(&queue_id, |run| run.queue_id).map_or(Run::default(), |at| runs[at])
+    }
+}
+
+/// The facts about a message that need no block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ArchivedUnit {
+    pub physical_offset: u64,
+    pub size: u32,
+    pub tags_code: i32,
+    pub stored_ms: i64,
+    pub(crate) number: u32,
+    pub(crate) in_block: u32,
+}
+
+impl ArchivedUnit {
+    pub(crate) fn encode(&self, segment_start: u64, out: &mut Vec<u8>) {
+        out.extend(((self.physical_offset - segment_start) as u32).to_le_bytes());
+        out.extend(self.in_block.to_le_bytes());
+        out.extend(self.size.to_le_bytes());
+        out.extend(self.tags_code.to_le_bytes());
+        out.extend(self.stored_ms.to_le_bytes());
+    }
+
+    pub(crate) fn decode(bytes: &[u8; UNIT_BYTES], segment_start: u64, number: u32) -> Self {
+        let mut bytes = &bytes[..];
+        Self {
+            physical_offset: segment_start + u64::from(bytes.get_u32_le()),
+            in_block: bytes.get_u32_le(),
+            size: bytes.get_u32_le(),
+            tags_code: bytes.get_i32_le(),
+            stored_ms: bytes.get_i64_le(),
+            number,
+        }
+    }
+}
+
+pub(crate) fn topic_hash(topic: &str) -> u32 {
+    crc32c::crc32c(topic.as_bytes())
+}
+
+pub(crate) fn key_hash(topic_hash: u32, key: &str) -> u32 {
+    crc32c::crc32c_append(topic_hash, key.as_bytes())
+}

@@ -1,0 +1,40 @@
+//! Keeps the messages of old segments in object storage, and reads them from there.
+//! `docs/internals/archive.md` has the design.
+//!
+//! | module | content |
+//! |---|---|
+//! | `bucket` | the interface of object storage |
+//! | `format`, `builder` | the bytes of an object, and their writer |
+//! | `objects`, `catalog` | the replicated list of objects, and the commands that change it |
+//! | `folder` | a group's files in the bucket: their owner, uploads and deletions |
+//! | `cache`, `reading` | pieces of objects in memory, and the wait for those that are missing |
+//! | `open_object`, `topic`, `queue` | reads in one object, one topic and one queue |
+//! | `archive` | [`Archive`], which holds these parts for one member |
+//!
+//! *Invariant*: no read blocks. One that lacks a piece starts to load it and fails, and [`with_loads`]
+//! repeats it. So a store that hangs occupies no thread.
+
+mod archive;
+mod bucket;
+mod builder;
+mod cache;
+mod catalog;
+mod folder;
+mod format;
+mod objects;
+mod open_object;
+mod queue;
+mod reading;
+mod topic;
+
+pub use archive::{Archive, ArchiveOptions, DEFAULT_CACHE_BYTES};
+pub use bucket::{Bucket, BucketError, BucketFuture, PART_BYTES, Parts};
+pub use builder::ObjectBuilder;
+pub use cache::CacheStatus;
+pub use catalog::{Catalog, CatalogCommand, CatalogImage, FirstOffsets};
+pub use folder::{Folder, PartSender};
+pub use format::{ArchivedUnit, Extent};
+pub use objects::{Class, Object, ObjectId, ObjectList};
+pub use queue::{ArchivedQueue, ArchivedUnits};
+pub use reading::{ReadError, Reading, optional, with_loads};
+pub use topic::{ArchivedTopic, KeyMatches};

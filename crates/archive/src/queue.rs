@@ -1,0 +1,159 @@
+//! The archived messages of one queue. It has gaps only where an operator has given segments up.
+
+use bytes::Bytes;
+
+use crate::format::{ArchivedUnit, Run};
+use crate::objects::Object;
+use crate::open_object::OpenObject;
+use crate::reading::{ReadError, Reading, note_failure};
+use crate::topic::ArchivedTopic;
+
+/// At 30 ms for a request, this many blocks ahead let one consumer read 400 MB/s.
+const BLOCKS_AHEAD: usize = 12;
+
+/// Consecutive messages of a queue.
+pub struct ArchivedUnits<'a> {
+    object: OpenObject<'a>,
+    pub first_offset: u64,
+    pub units: Vec<ArchivedUnit>,
+}
+
+impl ArchivedUnits<'_> {
+    /// Returns the record of one of these units. It keeps its whole block in memory.
+    pub fn record(&self, unit: &ArchivedUnit) -> Result<Bytes, ReadError> {
+        self.object.record(unit).inspect_err(note_failure)
+    }
+}
+
+pub struct ArchivedQueue<'a> {
+    topic: ArchivedTopic<'a>,
+    queue_id: u32,
+}
+
+type Located<'a> = (OpenObject<'a>, Run);
+
+impl<'a> ArchivedQueue<'a> {
+    pub fn new(topic: ArchivedTopic<'a>, queue_id: u32) -> Self {
+        Self { topic, queue_id }
+    }
+
+    pub fn first_offset(&self) -> u64 {
+        self.topic.first_offset(self.queue_id)
+    }
+
+    /// Returns a time after which none of these messages was stored. It needs no object.
+    pub fn latest_ms(&self) -> Option<i64> {
+        Some(self.topic.object(self.topic.count_while(|_| true).checked_sub(1)?)?.last_ms)
+    }
+
+    fn open(&self, object: &Object) -> Result<Located<'_>, ReadError> {
+        let object = self.topic.open(object)?;
+        let run = object.directory.run(self.topic.name, self.queue_id);
+        Ok((object, run))
+    }
+
+    /// Returns the first run that ends after an offset. A damaged object matters only if it may have that run.
+    fn first_run_after(&self, offset: u64) -> Result<Option<Located<'_>>, ReadError> {
+        let mut open = 0..self.topic.count_while(|_| true);
+        let mut later = Ok(None);
+        'search: while !open.is_empty() {
+            let middle = open.start.midpoint(open.end);
+            let mut at_middle = None;
+            for (index, object) in
+                (middle..open.end).map_while(|index| Some((index, self.topic.object(index)?)))
+            {
+                match self.open(object) {
+                    Ok((_, run)) if run.end() <= offset => {
+                        open.start = index + 1;
+                        continue 'search;
+                    }
+                    Ok(found) if found.1.first_offset <= offset => return Ok(Some(found)),
+                    Ok(found) => {
+                        at_middle.get_or_insert(Ok(found));
+                        break;
+                    }
+                    Err(damage @ ReadError::Damaged(_)) => _ = at_middle.get_or_insert(Err(damage)),
+                    Err(error) => return Err(error),
+                }
+            }
+            open.end = middle;
+            later = at_middle.transpose();
+        }
+        later
+    }
+
+    /// Returns the run with the first message from an offset on.
+    fn locate(&self, mut offset: u64) -> Result<Option<Located<'_>>, ReadError> {
+        loop {
+            match self.first_run_after(offset)? {
+                Some((_, run)) if run.count == 0 => offset = run.end(),
+                None if !self.topic.is_complete => {
+                    return Err(ReadError::Unavailable("this member is still catching up".to_owned()));
+                }
+                found => return Ok(found),
+            }
+        }
+    }
+
+    /// Returns up to `max` of the first messages from an offset on; `None` if the archive has none.
+    pub fn units(&self, from: u64, max: usize) -> Result<Option<ArchivedUnits<'_>>, ReadError> {
+        let from = from.max(self.first_offset());
+        let Some((object, run)) = self.locate(from).inspect_err(note_failure)? else { return Ok(None) };
+        let first_offset = from.max(run.first_offset);
+        let units = object.units(run.numbers_from(first_offset), max).inspect_err(note_failure)?;
+        Ok(Some(ArchivedUnits { object, first_offset, units }))
+    }
+
+    /// Starts to load the messages from an offset on. No operation waits for that.
+    pub fn load_ahead(&self, mut offset: u64) {
+        Reading::default().run(|| {
+            let mut left = BLOCKS_AHEAD;
+            while left > 0
+                && let Ok(Some((object, run))) = self.locate(offset)
+                && let Some(count) = object.load_ahead(run.numbers_from(offset.max(run.first_offset)), left)
+            {
+                left -= count;
+                offset = run.end();
+            }
+        });
+    }
+
+    /// Returns the offset of the first message that was stored at a time or later; `None` if all archived
+    /// segments are older.
+    pub fn offset_at_time(&self, time_ms: i64) -> Result<Option<u64>, ReadError> {
+        let index = self.topic.count_while(|object| object.last_ms < time_ms);
+        if index == 0 && self.topic.object(0).is_some_and(|first| time_ms <= first.first_ms) {
+            return Ok(Some(self.first_offset()));
+        }
+        self.partition_point(index, |unit| unit.stored_ms < time_ms).inspect_err(note_failure)
+    }
+
+    /// Does the same for a physical offset.
+    pub fn offset_from(&self, physical_offset: u64) -> Result<Option<u64>, ReadError> {
+        if physical_offset >= self.topic.end {
+            return Ok(None);
+        }
+        let begun = self.topic.count_while(|object| object.id.start < physical_offset);
+        let Some(index) = begun.checked_sub(1) else { return Ok(Some(self.first_offset())) };
+        self.partition_point(index, |unit| unit.physical_offset < physical_offset).inspect_err(note_failure)
+    }
+
+    fn partition_point(
+        &self,
+        index: usize,
+        is_before: impl Fn(ArchivedUnit) -> bool,
+    ) -> Result<Option<u64>, ReadError> {
+        let Some(object) = self.topic.object(index) else { return Ok(None) };
+        let (object, run) = self.open(object)?;
+        let mut open = run.first_offset..run.end();
+        while !open.is_empty() {
+            let middle = open.start.midpoint(open.end);
+            if is_before(object.unit(run.numbers_from(middle).start)?) {
+                open.start = middle + 1;
+            } else {
+                open.end = middle;
+            }
+        }
+        Ok(Some(open.start.max(self.first_offset())))
+    }
+}

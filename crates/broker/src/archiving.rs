@@ -1,0 +1,330 @@
+//! The leader's task that uploads each complete segment to the archive, and deletes the objects that no topic
+//! needs. [`crate::retention`] decides what expires there. Followers only check that they reach the archive.
+
+mod packing;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use raftmq_archive::{
+    BucketError, CacheStatus, CatalogCommand, FirstOffsets, Folder, Object, ObjectId, PartSender,
+};
+use raftmq_raft::{Change, Purpose, Role};
+use raftmq_world::{Clock, Mutation, Threads};
+use tokio::time::sleep;
+
+use crate::env::BrokerEnv;
+use crate::error::{Error, NotServing};
+use crate::replica::Replica;
+use crate::state::{ARCHIVE_FEATURE_LEVEL, Archived};
+use packing::{Packer, Segment};
+
+/// The leader looks for a complete segment at this interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A member that has no archive looks this often whether its group has one. Others check the store.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after a failure doubles from the first of these times up to the second.
+const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(16)];
+/// The leader lists the archive at the start of its term, and then at intervals that double between these
+/// times. An upload that was given up may complete at any later time.
+const SWEEP_INTERVALS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(6 * 3600)];
+const DELETIONS_AT_ONCE: usize = 8;
+/// With these limits, a change fits the smallest segment.
+const QUEUES_PER_COMMAND_MAX: usize = 256;
+const CHANGE_BYTES: usize = 32 << 10;
+
+/// The state of the archive, as one member sees it.
+#[derive(Clone, Debug, Default)]
+pub struct ArchiveStatus {
+    /// `None` if this member was started without the archive that its group has.
+    pub location: Option<String>,
+    pub objects: u64,
+    pub bytes: u64,
+    pub oldest_ms: Option<i64>,
+    /// The size of the complete segments that wait for their upload.
+    pub lag_bytes: u64,
+    /// The age of the last message in the first of them; `None` if that is not known yet.
+    pub lag: Option<Duration>,
+    /// The reasons why this member cannot use the archive now.
+    pub problems: Vec<String>,
+    /// The groups whose objects this one must not delete; see [`Archiver::take_over`].
+    pub predecessors: Vec<String>,
+    /// The objects that this member has uploaded since its start, and its attempts that have failed.
+    pub uploads: u64,
+    pub failed_uploads: u64,
+    pub cache: CacheStatus,
+}
+
+#[derive(Clone, Copy)]
+enum Job {
+    Check,
+    Upload,
+    Deletion,
+}
+
+#[derive(Default)]
+struct Outcomes {
+    /// The error of each job's last run.
+    problems: [Option<String>; 3],
+    uploads: u64,
+    failed_uploads: u64,
+}
+
+pub struct Archiver {
+    replica: Arc<Replica>,
+    clock: Arc<dyn Clock>,
+    threads: Arc<dyn Threads>,
+    outcomes: Mutex<Outcomes>,
+}
+
+impl Archiver {
+    pub(crate) fn new(replica: Arc<Replica>, env: &BrokerEnv) -> Self {
+        Self { replica, clock: env.clock.clone(), threads: env.threads.clone(), outcomes: Mutex::default() }
+    }
+
+    /// Returns `None` if neither this member nor its group has an archive. May block on the disk.
+    pub fn status(&self) -> Option<ArchiveStatus> {
+        let archive = Some(self.replica.archive()).filter(|archive| archive.is_expected())?;
+        let list = archive.catalog().objects();
+        let lag_bytes = self.lag_bytes();
+        let age = |segment: Segment| {
+            Duration::from_millis((self.clock.now_ms() - segment.last_ms).max(0).unsigned_abs())
+        };
+        let lag = if lag_bytes == 0 { Some(Duration::ZERO) } else { Segment::next(&self.replica).map(age) };
+        let predecessors = list.predecessors(&self.replica.group().status().group_id.unwrap_or_default());
+        let outcomes = self.outcomes.lock();
+        let mut problems: Vec<_> = outcomes.problems.iter().flatten().cloned().collect();
+        problems.dedup();
+        Some(ArchiveStatus {
+            location: archive.location().map(str::to_owned),
+            objects: list.all().count() as u64,
+            bytes: list.all().map(Object::bytes).sum(),
+            oldest_ms: list.all().map(|object| object.first_ms).min(),
+            lag_bytes,
+            lag,
+            problems,
+            predecessors,
+            uploads: outcomes.uploads,
+            failed_uploads: outcomes.failed_uploads,
+            cache: archive.cache_status(),
+        })
+    }
+
+    fn lag_bytes(&self) -> u64 {
+        let store = self.replica.store();
+        let unarchived =
+            store.dispatched_physical_offset().saturating_sub(Segment::next_start(&self.replica));
+        unarchived - unarchived % store.log().segment_bytes()
+    }
+
+    /// Lets a restored or recovered group delete the expired objects of its predecessors. The operator knows
+    /// that neither they nor a copy of them will run again.
+    pub async fn take_over(&self) -> Result<(), Error> {
+        let term = self.replica.leader_term()?;
+        self.change(term, &CatalogCommand::TakeOver(self.folder()?.group)).await
+    }
+
+    fn folder(&self) -> Result<Folder<'_>, Error> {
+        let group = self.replica.group();
+        let id = group.status().group_id.ok_or(NotServing::NoLeader)?;
+        Ok(self.replica.archive().folder(&group.config().broker_name, id)?)
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(&self) {
+        if self.replica.archive().location().is_none() {
+            return self.check_store().await;
+        }
+        tokio::join!(self.check_store(), Box::pin(self.upload_segments()), self.delete_objects());
+    }
+
+    /// Records the outcome of a job, and returns true if it has succeeded.
+    fn record(&self, job: Job, outcome: Result<(), Error>) -> bool {
+        // The next leader repeats a job that has lost its term.
+        let is_problem = |error: &&Error| !matches!(error, Error::NotServing(_) | Error::OutcomeUnknown(_));
+        let problem = outcome.as_ref().err().filter(is_problem).map(Error::to_string);
+        let problems = &mut self.outcomes.lock().problems;
+        let was_healthy = problems.iter().all(Option::is_none);
+        problems[job as usize] = problem;
+        match problems.iter().flatten().next() {
+            Some(problem) if was_healthy => tracing::warn!(event = "archive-failing", "{problem}"),
+            None if !was_healthy => tracing::info!("the archive works again"),
+            _ => {}
+        }
+        outcome.is_ok()
+    }
+
+    async fn check_store(&self) {
+        loop {
+            let check = async {
+                if self.replica.archive().is_expected() {
+                    self.folder()?.check_owner(self.replica.is_serving_leader()).await?;
+                }
+                Ok(())
+            };
+            let interval =
+                if self.record(Job::Check, check.await) { CHECK_INTERVAL } else { RETRY_PAUSES[0] };
+            sleep(self.clock.until_next_tick(interval)).await;
+        }
+    }
+
+    async fn upload_segments(&self) {
+        let mut pause = RETRY_PAUSES[0];
+        loop {
+            let outcome = self.archive_next().await;
+            let has_archived = outcome == Ok(true);
+            if self.record(Job::Upload, outcome.map(drop)) {
+                pause = RETRY_PAUSES[0];
+                if !has_archived {
+                    sleep(self.clock.until_next_tick(POLL_INTERVAL)).await;
+                }
+            } else {
+                self.outcomes.lock().failed_uploads += 1;
+                sleep(pause).await;
+                pause = (2 * pause).min(RETRY_PAUSES[1]);
+            }
+        }
+    }
+
+    /// Archives the next segment. Returns false if there is none, or this member does not lead.
+    async fn archive_next(&self) -> Result<bool, Error> {
+        let Some(term) = self.replica.leader_term().ok().filter(|_| self.lag_bytes() > 0) else {
+            return Ok(false);
+        };
+        let Some(segment) = self.replica.read(Segment::next).await? else { return Ok(false) };
+        self.replica.require_feature_level(ARCHIVE_FEATURE_LEVEL, "an archive").await?;
+        let folder = self.folder()?;
+        folder.check_owner(true).await?;
+        let attempt = self.replica.archive().catalog().next_attempt();
+        let start = segment.start;
+        self.change(
+            term,
+            &CatalogCommand::Begin {
+                attempt,
+                start,
+                folder: folder.name.clone(),
+                group: folder.group.clone(),
+            },
+        )
+        .await?;
+        let plan = self.replica.read(move |replica| segment.plan(replica, term, attempt)).await??;
+        let joins = plan.joins.into_iter().flat_map(|(topic, class, first_offsets)| {
+            split(first_offsets).map(move |first_offsets| CatalogCommand::Join {
+                attempt,
+                topic: topic.clone(),
+                class,
+                first_offsets,
+            })
+        });
+        let joins = joins.collect();
+        change_topics(&self.replica, term, joins).await?;
+        let mut objects = Vec::new();
+        let mut role = self.replica.watch_role();
+        for (id, queues) in plan.objects {
+            let packer = Box::new(Packer::new(id, segment, queues));
+            tokio::select! {
+                biased;
+                _ = role.wait_for(|role| role.role != Role::Leader || role.term != term) => return Ok(false),
+                object = folder.upload(id, |parts| self.pack(packer, parts)) => objects.push(object?),
+            }
+            self.outcomes.lock().uploads += 1;
+        }
+        let ids: Vec<_> = objects.iter().map(|object| object.id).collect();
+        let add = CatalogCommand::Add { attempt, end: segment.end, objects };
+        let added = self.change(term, &add).await;
+        if Mutation::DeleteUnconfirmedObject.is_on() && added.is_err()
+            || Mutation::DeleteRepeatedObject.is_on() && self.change(term, &add).await.is_err()
+        {
+            delete_all(&folder, ids).await?;
+        }
+        added.map(|()| true)
+    }
+
+    async fn pack(&self, mut packer: Box<Packer>, parts: PartSender) -> Result<Object, Error> {
+        loop {
+            let store = self.replica.store().clone();
+            let packed = self.threads.run(move || (packer.next_part(&store), packer)).await;
+            let (next, returned) = packed.ok_or(NotServing::Stopping)?;
+            packer = returned;
+            match next? {
+                ControlFlow::Continue(part) => parts.send(part).await?,
+                ControlFlow::Break(object) => return Ok(object),
+            }
+        }
+    }
+
+    /// All changes of the catalog may use the reserve, as no segment can be deleted without them.
+    async fn change(&self, term: u64, command: &CatalogCommand) -> Result<(), Error> {
+        let has_effect =
+            self.replica.change_table_in_term::<Archived>(Purpose::FreeingSpace, term, command).await?;
+        has_effect.then_some(()).ok_or(NotServing::NotReady.into())
+    }
+
+    async fn delete_objects(&self) {
+        let mut swept = None;
+        let mut interval = SWEEP_INTERVALS[0];
+        let mut next_sweep = Duration::ZERO;
+        loop {
+            sleep(self.clock.until_next_tick(CHECK_INTERVAL)).await;
+            let (Ok(term), Ok(folder)) = (self.replica.leader_term(), self.folder()) else {
+                self.record(Job::Deletion, Ok(()));
+                continue;
+            };
+            // Each of these events may leave garbage.
+            let predecessors = self.replica.archive().catalog().objects().predecessors(&folder.group).len();
+            let events = Some((term, self.outcomes.lock().failed_uploads, predecessors));
+            let sweeps = swept != events || next_sweep <= self.clock.monotonic();
+            if sweeps {
+                interval =
+                    if swept == events { (2 * interval).min(SWEEP_INTERVALS[1]) } else { SWEEP_INTERVALS[0] };
+                next_sweep = self.clock.monotonic() + interval;
+            }
+            let outcome = Box::pin(self.delete_unneeded(term, &folder, sweeps)).await;
+            swept = if self.record(Job::Deletion, outcome) { events } else { None };
+        }
+    }
+
+    /// An object leaves the list before it leaves the store.
+    async fn delete_unneeded(&self, term: u64, folder: &Folder<'_>, sweeps: bool) -> Result<(), Error> {
+        let mut garbage = self.replica.read(|replica| replica.archive().catalog().unneeded()).await?;
+        if !garbage.is_empty() {
+            self.change(term, &CatalogCommand::Release).await?;
+        }
+        if sweeps {
+            garbage = folder.find_garbage().await?;
+        }
+        Ok(delete_all(folder, garbage).await?)
+    }
+}
+
+async fn delete_all(folder: &Folder<'_>, ids: Vec<ObjectId>) -> Result<(), BucketError> {
+    stream::iter(ids).map(Ok).try_for_each_concurrent(DELETIONS_AT_ONCE, |id| folder.delete(id)).await
+}
+
+/// Splits the offsets of a topic into those for one command each. There is at least one part.
+pub(crate) fn split(offsets: FirstOffsets) -> impl ExactSizeIterator<Item = FirstOffsets> {
+    let starts = (0..offsets.len().max(1)).step_by(QUEUES_PER_COMMAND_MAX);
+    starts.map(move |start| offsets[start..offsets.len().min(start + QUEUES_PER_COMMAND_MAX)].to_vec())
+}
+
+/// Proposes commands about topics in their order, in as many changes as they need.
+pub(crate) async fn change_topics(
+    replica: &Replica,
+    term: u64,
+    commands: Vec<CatalogCommand>,
+) -> Result<(), Error> {
+    let mut commands = commands.into_iter();
+    while let Some(first) = commands.next() {
+        let mut change = Change::new::<Archived>(&first)?;
+        while change.as_bytes().len() < CHANGE_BYTES
+            && let Some(next) = commands.next()
+        {
+            change = change.with_command::<Archived>(&next)?;
+        }
+        replica.propose_freeing_space(term, change).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! The table that replicates the archive's [`Catalog`].
+
+use std::sync::Arc;
+
+use raftmq_archive::{Catalog, CatalogCommand, CatalogImage};
+use raftmq_raft::{FeatureLevel, Table};
+use raftmq_store::StoreError;
+
+pub const ARCHIVE_FEATURE_LEVEL: FeatureLevel = 8;
+
+#[derive(Debug, Default)]
+pub struct Archived {
+    pub catalog: Arc<Catalog>,
+}
+
+impl Table for Archived {
+    const ID: u8 = 20;
+    const NAME: &'static str = "archived";
+    const IMAGE_VERSION: u8 = 1;
+    type Command = CatalogCommand;
+    /// False if the command was outdated.
+    type Outcome = bool;
+    type Image = CatalogImage;
+
+    fn level(_: &CatalogCommand) -> FeatureLevel {
+        ARCHIVE_FEATURE_LEVEL
+    }
+
+    fn apply(&self, command: CatalogCommand) -> Result<bool, StoreError> {
+        Ok(self.catalog.apply(command))
+    }
+
+    fn has_image(&self) -> bool {
+        !self.catalog.is_new()
+    }
+
+    fn capture_image(&self) -> impl FnOnce() -> CatalogImage + Send + Sync + 'static {
+        self.catalog.capture_image()
+    }
+
+    fn restore(&self, image: CatalogImage) -> Result<(), StoreError> {
+        self.catalog.restore(image);
+        Ok(())
+    }
+}
