@@ -43,6 +43,7 @@ async fn start_groups() -> (Group, Producer) {
     let more_groups = BROKER_NAMES[1..].iter().map(|name| (*name).to_owned()).collect();
     let mut nodes = Group::start(&GroupOptions { more_groups, ..GroupOptions::default() }).unwrap();
     wait_for_leaders(&mut nodes);
+    nodes.wait_all_caught_up(TIMEOUT).unwrap();
     let client = Client::new(ClientConfig::new(&nodes.name_servers()));
     let topic = TopicConfig { topic_name: "Everywhere".into(), ..TopicConfig::default() };
     client.create_topic(&topic).await.unwrap();

@@ -392,10 +392,10 @@ impl Group {
     }
 
     /// Waits until the group uses the highest feature level (format version of log entries) that its members support, which takes
-    /// a moment in a new group.
+    /// a moment in a new group, and until all members have applied that.
     pub fn wait_feature_level(&mut self, timeout: Duration) -> Result<()> {
         self.wait_for(timeout, "the members' feature level", |group| {
-            let leader = group.leader()?;
+            let leader = group.leader_if_caught_up(0)?;
             let is_used = |member: &MemberStatus| member.highest_feature_level == Some(leader.feature_level);
             leader.members.iter().all(is_used).then_some(())
         })

@@ -1,9 +1,9 @@
-//! Configurations of group members and stores for tests.
+//! Configurations of group members and stores for tests, and the check that a group has formed.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use raftmq_raft::{Endpoint, FlushMode, GroupConfig, Member, Secret};
+use raftmq_raft::{Endpoint, FlushMode, Group, GroupConfig, Member, Secret};
 use raftmq_store::{
     ConsumeQueues, CorruptionPolicy, DEFAULT_UNITS_PER_FILE, Extractor, Identity, OpenFiles, ScrubThrottle,
     StoreOptions, TagsCodeFunction, ViewSet,
@@ -46,6 +46,22 @@ pub fn group_config(node_id: u64, members: &[Member], dir: &Path) -> GroupConfig
 pub fn endpoint(config: &GroupConfig, world: World) -> Endpoint {
     let own = config.members.iter().find(|member| member.id == config.node_id);
     Endpoint::new(own.map_or_else(free_address, |own| own.raft.parse().unwrap()), world)
+}
+
+/// Returns true if one of `members` leads, all vote and have applied its log, and the leader knows that.
+/// A group serves sooner, as it needs only a majority for that.
+pub fn has_formed<'a>(members: impl IntoIterator<Item = &'a Group>) -> bool {
+    let members: Vec<_> = members.into_iter().collect();
+    let Some(leader) = members.iter().find(|member| member.role().ready) else { return false };
+    let of_leader = leader.status();
+    members.iter().all(|member| {
+        let status = member.status();
+        let id = status.node_id;
+        let votes = of_leader.members.iter().any(|listed| listed.id == id && listed.voter);
+        let has_log = status.term == of_leader.term && status.applied_index >= of_leader.commit_index;
+        let is_in_sync = id == of_leader.node_id || leader.is_in_sync(id);
+        status.ready && votes && has_log && is_in_sync && leader.member_info(id).is_some()
+    })
 }
 
 /// Returns the options of a store with small segments.

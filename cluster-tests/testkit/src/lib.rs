@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `address` | free addresses on the loopback interface |
 //! | `server` | a server whose replies a test determines |
-//! | `group` | configurations of group members and stores |
+//! | `group` | configurations of group members and stores; the check that a group has formed |
 //! | `disk` | a disk with a simulated amount of free space |
 
 #![allow(
@@ -25,5 +25,5 @@ pub use address::free_address;
 #[cfg(feature = "group")]
 pub use disk::FakeUsageDisk;
 #[cfg(feature = "group")]
-pub use group::{consume_queues_only, endpoint, group_config, store_options};
+pub use group::{consume_queues_only, endpoint, group_config, has_formed, store_options};
 pub use server::{FakeServer, Reply};

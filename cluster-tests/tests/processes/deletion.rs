@@ -19,7 +19,7 @@ fn recreated_topic_is_empty_despite_killed_members() {
     let _shared = share_machine();
     let options = GroupOptions { segment_size: "1MiB".to_owned(), ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
-    group.wait_ready(TIMEOUT).unwrap();
+    group.wait_all_caught_up(TIMEOUT).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let runtime_guard = runtime.enter();
     let client = Client::new(ClientConfig::new(&group.name_servers()));

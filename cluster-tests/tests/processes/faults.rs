@@ -35,7 +35,7 @@ fn start_group() -> Group {
 fn start_group_with_segments(segment_size: &str) -> Group {
     let options = GroupOptions { segment_size: segment_size.to_owned(), ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
-    group.wait_ready(TIMEOUT).unwrap();
+    group.wait_all_caught_up(TIMEOUT).unwrap();
     group
 }
 

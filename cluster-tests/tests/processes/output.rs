@@ -33,7 +33,7 @@ fn name_server_with_closed_log_pipe_serves_and_stops() {
 fn command_with_closed_output_pipe_succeeds() {
     let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
-    let leader = group.wait_ready(TIMEOUT).unwrap().node_id;
+    let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
     let admin = group.node(leader).addr(PortKind::Admin).to_string();
     for (command, argument) in [("member", "list"), ("admin", "cluster")] {
         let (reader, writer) = std::io::pipe().unwrap();

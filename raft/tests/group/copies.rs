@@ -162,7 +162,7 @@ async fn copy_of_a_node_joins_none_of_its_groups() {
             let config = named(name, group_config(member.id, &members, &dir.path().join(name)));
             group.push(try_start_at(endpoint, config, 1).await.unwrap());
         }
-        leaders.push(wait_for_leader(&group).await);
+        leaders.push(wait_until_formed(&group).await);
         all.extend(group);
     }
     // Picks a node that does not lead the first group, so at least one of the copied members is a follower.

@@ -26,6 +26,7 @@ pub(super) async fn start_at_level(
             GroupConfig { disk_reserve_bytes: Some(RESERVE), ..group_config(member.id, &members, dir) };
         groups.push(try_start(config, level, disk.world()).await.unwrap());
     }
+    wait_until_formed(&groups).await;
     (groups, disks)
 }
 

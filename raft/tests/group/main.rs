@@ -31,7 +31,7 @@ use raftmq_raft::{
     MessagePosition, ProposeError, Role, StartError, Table, Tables,
 };
 use raftmq_store::StoreError;
-use raftmq_testkit::{FakeUsageDisk, endpoint, free_address, group_config};
+use raftmq_testkit::{FakeUsageDisk, endpoint, free_address, group_config, has_formed};
 use raftmq_world::{Clock, SystemClock, World};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -190,15 +190,20 @@ async fn start(id: u64, members: &[Member], dir: &Path) -> RunningMember {
     try_start(group_config(id, members, dir), 1, World::system()).await.unwrap()
 }
 
-/// Starts all members, in the order of their ids, and waits until each has joined the group. Two of them can elect a leader sooner.
+/// Starts all members, in the order of their ids, and waits until the group has formed.
 async fn start_all(members: &[Member], dir: &Path) -> Vec<RunningMember> {
     let mut groups = Vec::new();
     for member in members {
         groups.push(start(member.id, members, dir).await);
     }
-    wait_until("all members in the group", || groups.iter().all(|group| group.status().group_id.is_some()))
-        .await;
+    wait_until_formed(&groups).await;
     groups
+}
+
+/// Waits until all members vote and have the log, and returns the leader. Two of them can elect it sooner.
+async fn wait_until_formed(groups: &[RunningMember]) -> RunningMember {
+    wait_until("the forming of the group", || has_formed(groups.iter().map(|member| &member.group))).await;
+    wait_for_leader(groups).await
 }
 
 async fn stop_all(groups: &[RunningMember]) {

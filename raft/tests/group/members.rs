@@ -278,7 +278,7 @@ async fn member_that_may_not_lead_names_a_transfer_target() {
             GroupConfig { can_lead: member.id == 3, ..group_config(member.id, &members, dir.path()) };
         group.push(try_start_at(&endpoint(&config, World::system()), config, 1).await.unwrap());
     }
-    let first = wait_for_leader(&group).await;
+    let first = wait_until_formed(&group).await;
     assert_eq!(first.status().node_id, 3);
     // Only node 3 has `can_lead` set. So when node 1 is made leader, it asks to pass leadership on to node 2, which in turn asks
     // to pass it on to node 3.

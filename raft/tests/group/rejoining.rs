@@ -313,7 +313,7 @@ async fn removed_member_that_returns_does_not_vote() {
     for member in &members {
         groups.push(start(member.id).await.unwrap());
     }
-    let first = wait_for_leader(&groups).await;
+    let first = wait_until_formed(&groups).await;
     wait_until("the feature level of desired roles", || first.feature_level() == 2).await;
     let node = other_members(&groups, &first)[0].status().node_id;
     let at = groups.iter().position(|group| group.status().node_id == node).unwrap();

@@ -45,7 +45,11 @@ async fn corrupt_messages_are_repaired_from_other_members_while_the_group_serves
     for (node, changed) in [(1, [2, 17, 35]), (2, [3, 12, 28])] {
         changed.iter().for_each(|at| corrupt_message(dir.path(), node, &expected[*at]));
     }
-    let restarted = start_all(&members, dir.path()).await;
+    // The test sends as soon as there is a leader, so that the repairs may still be running.
+    let mut restarted = Vec::new();
+    for member in &members {
+        restarted.push(start(member.id, &members, dir.path()).await);
+    }
     let next = wait_for_leader(&restarted).await;
     send_messages(&next, 0, &bodies("meanwhile", 1)).await;
     for group in &restarted {

@@ -32,7 +32,7 @@ pub(super) async fn start_founding_members(
     for member in members {
         groups.push(try_start(group_config(member.id, members, dir), 2, World::system()).await.unwrap());
     }
-    let first = wait_for_leader(&groups).await;
+    let first = wait_until_formed(&groups).await;
     wait_until("every member's release to be known", || first.feature_level() == 2).await;
     (groups, first)
 }

@@ -234,7 +234,7 @@ async fn leader_reports_clock_differences_and_offline_members() {
         let config = group_config(member.id, &members, dir.path());
         groups.push(try_start(config, 1, world).await.unwrap());
     }
-    let leader = wait_for_leader(&groups).await;
+    let leader = wait_until_formed(&groups).await;
     let own = leader.config().node_id;
     let off_ms = |id: u64| if id == 2 { 3_600_000 } else { 0 };
     wait_until("every clock to be compared", || {
@@ -307,7 +307,7 @@ async fn feature_level_rises_once_every_member_supports_it() {
     for id in [2, 3] {
         groups.push(release(id, 2).await.unwrap());
     }
-    let first = wait_for_leader(&groups).await;
+    let first = wait_until_formed(&groups).await;
     first.propose(PlainTable::change(&SumCommand::Add(3))).await.unwrap();
     let reason = match first.propose(PlainTable::change(&SumCommand::Double)).await {
         Err(ProposeError::FeatureNotEnabled(reason)) => reason,

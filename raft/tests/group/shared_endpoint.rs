@@ -31,7 +31,7 @@ async fn groups_share_an_endpoint_and_fail_alone() {
         groups.push(group);
     }
     for group in &groups {
-        let first = wait_for_leader(group).await;
+        let first = wait_until_formed(group).await;
         send_messages(&first, 0, &bodies("a", 3)).await;
     }
     let twice = start_twice(&endpoints[0], &members, dir.path()).await;

@@ -12,7 +12,7 @@ async fn leader_with_a_silent_transfer_target_leads_again() {
             GroupConfig { can_lead: member.id != 3, ..group_config(member.id, &members, dir.path()) };
         groups.push(try_start(config, 1, World::system()).await.unwrap());
     }
-    let first = wait_for_leader(&groups).await;
+    let first = wait_until_formed(&groups).await;
     let target =
         other_members(&groups, &first).into_iter().find(|other| other.status().node_id != 3).unwrap();
     let term = first.status().term;

@@ -40,7 +40,7 @@ impl Replay {
 #[test]
 fn group_replies_like_recorded_java_broker() {
     let mut group = Group::start(&GroupOptions { flush: "async".into(), ..GroupOptions::default() }).unwrap();
-    let leader = group.wait_ready(Duration::from_secs(30)).unwrap().node_id;
+    let leader = group.wait_all_caught_up(Duration::from_secs(30)).unwrap().node_id;
     let node = group.node(leader);
     let (broker, name_server) = (node.addr(PortKind::Client), node.addr(PortKind::NameServer));
     let replay = Replay {

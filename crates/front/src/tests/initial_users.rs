@@ -13,7 +13,7 @@ async fn start_with_accounts(accounts: Vec<PlainAccount>) -> TestCluster {
         config.access = Some(Arc::new(AccessControl::new(key, true, World::system().clock, None)));
         config.initial_users = Some(users.clone());
     };
-    TestCluster::start_configured(Limits::default(), |_| World::system(), |_| (), secure).await
+    TestCluster::start_without_waiting(Limits::default(), |_| World::system(), |_| (), secure).await
 }
 
 fn all_serve(cluster: &TestCluster) -> bool {

@@ -1,7 +1,7 @@
 //! Tests of the deletion of expired messages, and of full disks.
 
 use raftmq_broker::state::{Topic, TopicCommand, Topics};
-use raftmq_testkit::FakeUsageDisk;
+use raftmq_testkit::{FakeUsageDisk, has_formed};
 
 use super::*;
 
@@ -35,6 +35,7 @@ pub(super) async fn start_group(nodes: u64, kept: Duration, dir: &Path) -> Vec<T
         member.group.feature_level() == FEATURE_LEVEL && member.broker.state().topics.has("C1_REPLY_TOPIC")
     };
     wait_until(|| members.iter().all(is_ready)).await;
+    wait_until(|| has_formed(members.iter().map(|member| &member.group))).await;
     members
 }
 

@@ -1,6 +1,7 @@
 //! A real group of three members in one process, with a broker for each.
 
 use raftmq_raft::DesiredRole;
+use raftmq_testkit::has_formed;
 
 use super::*;
 
@@ -38,7 +39,19 @@ impl TestCluster {
         .await
     }
 
+    /// Starts a cluster, and waits until all members vote and have the log.
     pub(super) async fn start_configured(
+        limits: Limits,
+        world: impl Fn(u64) -> World,
+        configure_group: impl Fn(&mut GroupConfig),
+        configure_broker: impl Fn(&mut BrokerConfig),
+    ) -> Self {
+        let cluster = Self::start_without_waiting(limits, world, configure_group, configure_broker).await;
+        wait_until(|| has_formed(cluster.members.iter().map(|(_, group)| group))).await;
+        cluster
+    }
+
+    pub(super) async fn start_without_waiting(
         limits: Limits,
         world: impl Fn(u64) -> World,
         configure_group: impl Fn(&mut GroupConfig),
