@@ -64,7 +64,7 @@ impl GroupId {
         (self.bits() & MARK_MASK == FORCED_MARK).then(|| (self.bits() >> TIME_SHIFT) as i64 & TIME_MS_MAX)
     }
 
-    pub(crate) fn is_copy(self) -> bool {
+    pub fn is_copy(self) -> bool {
         self.forced_ms().is_some() && self.bits() & COPY_BIT != 0
     }
 

@@ -31,8 +31,11 @@ pub fn find_cycles(dependencies: &FileDependencies) -> Vec<Cycle> {
     let mut unvisited: BTreeSet<&Path> = dependencies.keys().map(|(from, _)| from.as_path()).collect();
     let mut cycles = Vec::new();
     while let Some(file) = unvisited.pop_first() {
-        let mut files: BTreeSet<PathBuf> =
-            reachable_files(dependencies, file).into_iter().map(Path::to_owned).collect();
+        let reachable = reachable_files(dependencies, file);
+        if !reachable.contains(file) {
+            continue;
+        }
+        let mut files: BTreeSet<PathBuf> = reachable.into_iter().map(Path::to_owned).collect();
         files.retain(|other| reachable_files(dependencies, other).contains(file));
         if files.len() > 1 {
             unvisited.retain(|other| !files.contains(*other));
@@ -49,7 +52,8 @@ fn reachable_files<'a>(dependencies: &'a FileDependencies, from: &'a Path) -> BT
     let mut reachable = BTreeSet::new();
     let mut next = vec![from];
     while let Some(file) = next.pop() {
-        let to = dependencies.keys().filter(|(from, _)| from == file).map(|(_, to)| to.as_path());
+        let later = dependencies.range((file.to_owned(), PathBuf::new())..).map(|(files, _)| files);
+        let to = later.take_while(|(from, _)| from == file).map(|(_, to)| to.as_path());
         next.extend(to.filter(|to| reachable.insert(*to)));
     }
     reachable

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raftmq_message::RecordView;
-use raftmq_message::properties::{names, split_keys};
+use raftmq_message::properties::{get_each, names, split_keys};
 
 use crate::bucket::PART_BYTES;
 use crate::format::{ArchivedUnit, Directory, Extent, Piece, Run, UNIT_BYTES, key_hash, topic_hash};
@@ -136,12 +136,8 @@ impl ObjectBuilder {
             .encode(self.id.start, &mut self.units);
         self.block.extend_from_slice(bytes);
         self.output.add_entry((position, number), &mut self.positions, &mut self.directory.positions);
-        for key in record
-            .property(names::KEYS)
-            .into_iter()
-            .flat_map(split_keys)
-            .chain(record.property(names::UNIQ_KEY))
-        {
+        let [keys, unique_key] = get_each(record.properties(), [names::KEYS, names::UNIQ_KEY]);
+        for key in keys.into_iter().flat_map(split_keys).chain(unique_key) {
             let entry = (key_hash(self.topic_hash, key), number);
             self.output.add_entry(entry, &mut self.keys, &mut self.directory.keys);
         }

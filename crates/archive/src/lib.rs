@@ -25,6 +25,8 @@ mod objects;
 mod open_object;
 mod queue;
 mod reading;
+#[cfg(test)]
+mod tests;
 mod topic;
 
 pub use archive::{Archive, ArchiveOptions, DEFAULT_CACHE_BYTES};

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use raftmq_archive::{
     BucketError, CacheStatus, CatalogCommand, FirstOffsets, Folder, Object, ObjectId, PartSender,
 };
-use raftmq_raft::{Change, Purpose, Role};
+use raftmq_raft::{Change, GroupId, Purpose, Role};
 use raftmq_world::{Clock, Mutation, Threads};
 use tokio::time::sleep;
 
@@ -69,6 +69,8 @@ enum Job {
 struct Outcomes {
     /// The error of each job's last run.
     problems: [Option<String>; 3],
+    /// The segment that was last found to wait for its upload.
+    waiting: Option<Segment>,
     uploads: u64,
     failed_uploads: u64,
 }
@@ -85,15 +87,17 @@ impl Archiver {
         Self { replica, clock: env.clock.clone(), threads: env.threads.clone(), outcomes: Mutex::default() }
     }
 
-    /// Returns `None` if neither this member nor its group has an archive. May block on the disk.
+    /// Returns `None` if neither this member nor its group has an archive.
     pub fn status(&self) -> Option<ArchiveStatus> {
         let archive = Some(self.replica.archive()).filter(|archive| archive.is_expected())?;
         let list = archive.catalog().objects();
         let lag_bytes = self.lag_bytes();
+        let start = Segment::next_start(&self.replica);
+        let waiting = self.outcomes.lock().waiting.filter(|segment| segment.start == start);
         let age = |segment: Segment| {
             Duration::from_millis((self.clock.now_ms() - segment.last_ms).max(0).unsigned_abs())
         };
-        let lag = if lag_bytes == 0 { Some(Duration::ZERO) } else { Segment::next(&self.replica).map(age) };
+        let lag = if lag_bytes == 0 { Some(Duration::ZERO) } else { waiting.map(age) };
         let predecessors = list.predecessors(&self.replica.group().status().group_id.unwrap_or_default());
         let outcomes = self.outcomes.lock();
         let mut problems: Vec<_> = outcomes.problems.iter().flatten().cloned().collect();
@@ -124,7 +128,12 @@ impl Archiver {
     /// that neither they nor a copy of them will run again.
     pub async fn take_over(&self) -> Result<(), Error> {
         let term = self.replica.leader_term()?;
-        self.change(term, &CatalogCommand::TakeOver(self.folder()?.group)).await
+        let group = self.folder()?.group;
+        if group.parse().is_ok_and(GroupId::is_copy) {
+            let why = "this group is a copy, and its original needs the objects: restore without --as-copy";
+            return Err(Error::ChangeRejected(why.to_owned()));
+        }
+        self.change(term, &CatalogCommand::TakeOver(group)).await
     }
 
     fn folder(&self) -> Result<Folder<'_>, Error> {
@@ -191,10 +200,12 @@ impl Archiver {
 
     /// Archives the next segment. Returns false if there is none, or this member does not lead.
     async fn archive_next(&self) -> Result<bool, Error> {
-        let Some(term) = self.replica.leader_term().ok().filter(|_| self.lag_bytes() > 0) else {
+        if self.lag_bytes() == 0 {
             return Ok(false);
-        };
-        let Some(segment) = self.replica.read(Segment::next).await? else { return Ok(false) };
+        }
+        let waiting = self.replica.read(Segment::next).await?;
+        self.outcomes.lock().waiting = waiting;
+        let (Some(segment), Ok(term)) = (waiting, self.replica.leader_term()) else { return Ok(false) };
         self.replica.require_feature_level(ARCHIVE_FEATURE_LEVEL, "an archive").await?;
         let folder = self.folder()?;
         folder.check_owner(true).await?;

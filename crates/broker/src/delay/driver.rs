@@ -245,7 +245,13 @@ mod tests {
             assert!(!self.plans.fetch_add(1, Ordering::Relaxed).is_multiple_of(2), "a simulated defect");
             let progress = DelayProgress::Level { level: 7, from: self.next, to: self.next + 1 };
             let records = BytesMut::new();
-            Ok(DeliveryAction::Deliver(Delivery { records, count: 0, progress, has_more: true }))
+            Ok(DeliveryAction::Deliver(Delivery {
+                records,
+                count: 0,
+                light_bytes: 0,
+                progress,
+                has_more: true,
+            }))
         }
 
         fn delivery_applied(&mut self) {

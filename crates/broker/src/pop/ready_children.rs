@@ -105,13 +105,15 @@ impl ReadyChildren {
         }
     }
 
-    /// Adds the children of new subscriptions.
+    /// Only a new list is filled from the names, as a later subscription wakes its children.
     pub(super) fn follow_names(&mut self, names: LiteNames, children: &ChildQueues, parent: &str) {
-        if !LiteNames::ptr_eq(&names, &self.names) {
-            let earlier = std::mem::replace(&mut self.names, names.clone());
-            let new = names.difference(&earlier).filter_map(|name| children.find(parent, name));
-            new.for_each(|child| self.add(child.queue_id));
+        if self.names.is_empty() {
+            names
+                .iter()
+                .filter_map(|name| children.find(parent, name))
+                .for_each(|child| self.add(child.queue_id));
         }
+        self.names = names;
     }
 
     /// Adds the next children of the first pass. Returns false if that is over.

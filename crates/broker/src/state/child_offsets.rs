@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::by_queue::QueueMap;
 
-/// The feature level of lite topics and light queues.
+/// The feature level of lite topics, light queues and priorities.
 pub const CHILDREN_FEATURE_LEVEL: FeatureLevel = 8;
 /// Checkpoints share blocks of this many queue ids with the table. They differ in their lowest byte.
 const BLOCK_IDS: u32 = 256;

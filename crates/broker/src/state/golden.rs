@@ -5,6 +5,7 @@ use raftmq_access::{
     AclKey, Actions, AddressPattern, Directory, DirectoryChange, Edit, Editor, RateLimits, ResourcePattern,
     Rule, UserUpdate,
 };
+use raftmq_archive::{CatalogCommand, Class, Extent, Object, ObjectId};
 use raftmq_raft::{Change, Table, TableImage};
 
 use super::*;
@@ -217,7 +218,53 @@ fn changes() -> Vec<(&'static str, Change)> {
             "subscriber removed",
             change::<LiteSubscriptions>(LiteSubscriptionCommand::RemoveAll(subscriber("d"))),
         ),
+        ("archive closed", change::<Archived>(CatalogCommand::Close)),
+        ("segments skipped", change::<Archived>(CatalogCommand::Skip(2))),
+        (
+            "upload begun",
+            change::<Archived>(CatalogCommand::Begin {
+                attempt: 1,
+                start: 2,
+                folder: "b".into(),
+                group: "g".into(),
+            }),
+        ),
+        (
+            "topic archived",
+            change::<Archived>(CatalogCommand::Join {
+                attempt: 1,
+                topic: "t".into(),
+                class: sample_object().id.class,
+                first_offsets: vec![(3, 4)],
+            }),
+        ),
+        (
+            "objects added",
+            change::<Archived>(CatalogCommand::Add { attempt: 1, end: 5, objects: vec![sample_object()] }),
+        ),
+        (
+            "archive expired",
+            change::<Archived>(CatalogCommand::Expire {
+                topic: "t".into(),
+                joined: 1,
+                start: 2,
+                first_offsets: vec![(3, 6)],
+            }),
+        ),
+        ("objects released", change::<Archived>(CatalogCommand::Release)),
+        ("archive taken over", change::<Archived>(CatalogCommand::TakeOver("h".into()))),
     ]
+}
+
+fn sample_object() -> Object {
+    let id =
+        ObjectId { start: 2, class: Class::of(Some(std::time::Duration::from_secs(4))), term: 4, attempt: 1 };
+    Object {
+        id,
+        first_ms: 5,
+        last_ms: 6,
+        directory: Extent { at: 7, stored_bytes: 8, plain_bytes: 9, checksum: 10 },
+    }
 }
 
 const CHILD: u32 = raftmq_store::FIRST_CHILD_ID;
@@ -310,7 +357,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        14,
+        15,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

@@ -117,7 +117,7 @@ impl Topic {
             return Some(Duration::MAX);
         }
         self.duration_attribute(RETENTION_MS).or_else(|| {
-            let hours: u64 = self.attributes.get(RESERVE_TIME)?.parse().ok()?;
+            let hours: u64 = self.attributes.get(RESERVE_TIME)?.parse().ok().filter(|hours| *hours > 0)?;
             Some(Duration::from_secs(hours.saturating_mul(3600)))
         })
     }

@@ -22,12 +22,7 @@ impl SubscriptionPlan<'_> {
             let replica = &self.sources.replica;
             let subscriber = Subscriber { group: group.name.clone(), parent: parent.name.clone(), client_id };
             let names = replica.state().lite_subscriptions.names_of(&subscriber);
-            // Only a new list is filled from the table. A later subscription wakes its children.
-            if ready.names.is_empty() {
-                ready.follow_names(names, replica.store().children(), self.topic);
-            } else {
-                ready.names = names;
-            }
+            ready.follow_names(names, replica.store().children(), self.topic);
         }
         let mut collection = self.begin(receive, group.retry_max_times);
         let outcome = self.collect_children(&mut collection, parent, &mut ready);
