@@ -9,6 +9,7 @@
 //! | `released` | the paths and commands that stay for earlier releases' users |
 //! | `config` | the settings of a broker |
 //! | `security` | TLS, secrets and access control of a process |
+//! | `storage` | directories and buckets for backups and archives |
 //! | `telemetry` | the log and the metrics |
 //! | `causes`, `output` | formats errors for people; prints text that is safe for a terminal |
 
@@ -31,6 +32,7 @@ mod node;
 mod output;
 mod released;
 mod security;
+mod storage;
 mod supervisor;
 mod telemetry;
 

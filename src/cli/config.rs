@@ -23,6 +23,7 @@ use crate::node::member_config::{MemberConfig, read_secret};
 use crate::output::print_line;
 use crate::released::commands::{SetArgs, set_config};
 use crate::security::{Security, read_initial_users, world_of_node};
+use crate::storage::archive_bucket;
 
 /// The actions of `raftmq config`.
 #[derive(Subcommand, Clone, Debug)]
@@ -109,6 +110,7 @@ pub(crate) fn check_start(args: &BrokerArgs, world: &World) -> Result<(), Config
     read_secret(args, &*world.disk).map_err(problem)?;
     Security::load(&args.security, world).map_err(problem)?;
     read_initial_users(&args.security, &*world.disk).map_err(problem)?;
+    args.archive.as_ref().map(archive_bucket::open).transpose().map_err(problem)?;
     // A node that joins gets its peers, name servers and fixed settings from the group.
     if args.join.is_some() {
         return Ok(());

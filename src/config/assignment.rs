@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::broker_args::{BrokerArgs, GroupValue};
 use super::settings::{SWITCH, Setting, Target};
+use crate::storage::place::Place;
 
 /// Errors repeat at most this many characters of a user's text.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -53,6 +54,7 @@ impl Assignment {
                 store(args, self.path()?);
                 Ok(())
             }
+            Target::Place(store) => self.place().map(|place| store(args, place)),
             Target::Group(_) => {
                 let value = self.group_value()?;
                 if !value.is_initial {
@@ -98,6 +100,12 @@ impl Assignment {
         Ok(file.parent().unwrap_or(Path::new("")).join(&self.value))
     }
 
+    fn place(&self) -> Result<Place, String> {
+        let text = self.text()?;
+        let full = if text.is_empty() || Place::is_url(text) { PathBuf::from(text) } else { self.path()? };
+        Place::parse(&full.to_string_lossy()).map_err(|expected| self.error(expected))
+    }
+
     fn error(&self, expected: &str) -> String {
         format!("{self}: expected {expected}")
     }
@@ -114,6 +122,7 @@ impl Assignment {
             Target::Path(_) => {
                 self.path().and_then(|path| std::path::absolute(path).map_err(|error| error.to_string()))
             }
+            Target::Place(_) => self.place().map(|place| PathBuf::from(place.to_string())),
             _ => Ok(self.value.clone().into()),
         };
         toml_value(&text.unwrap_or_default().to_string_lossy())

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use raftmq_broker::archive::{ArchiveOptions, Bucket};
 use raftmq_broker::delay::DelayLevels;
 use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::state::DedupWindow;
@@ -11,6 +12,7 @@ use raftmq_raft::{FlushMode, Member};
 
 use crate::node::dev_addresses::DevAddresses;
 use crate::security::SecurityArgs;
+use crate::storage::place::Place;
 use crate::telemetry::logging::LogFormat;
 
 /// The settings of a broker, which is a member of one or more groups.
@@ -42,6 +44,11 @@ pub struct BrokerArgs {
     pub(crate) flush: FlushMode,
     pub(crate) segment_size: u64,
     pub(crate) disk_reserve: Option<u64>,
+    pub(crate) archive: Option<Place>,
+    /// The node opens `archive` unless this is set, as it is in the simulator.
+    pub archive_bucket: Option<Arc<dyn Bucket>>,
+    /// The groups of the node get equal shares.
+    pub archive_cache_bytes: usize,
     pub(crate) never_lead: bool,
     pub(crate) preferred: bool,
     pub(crate) heartbeat_ms: u64,
@@ -135,6 +142,9 @@ impl BrokerArgs {
             flush: FlushMode::Sync,
             segment_size: 0,
             disk_reserve: None,
+            archive: None,
+            archive_bucket: None,
+            archive_cache_bytes: 0,
             never_lead: false,
             preferred: false,
             heartbeat_ms: 0,
@@ -158,6 +168,15 @@ impl BrokerArgs {
     pub(crate) fn groups(&self) -> Vec<ServedGroup> {
         let first = ServedGroup { name: self.broker_name.clone(), listen: self.listen };
         [first].into_iter().chain(self.more_groups.iter().cloned()).collect()
+    }
+
+    pub(super) fn archive_cache_share(&self) -> usize {
+        self.archive_cache_bytes / (1 + self.more_groups.len())
+    }
+
+    /// Returns one group's access to the archive, once that is open.
+    pub(crate) fn archive_options(&self) -> Option<ArchiveOptions> {
+        Some(ArchiveOptions { bucket: self.archive_bucket.clone()?, cache_bytes: self.archive_cache_share() })
     }
 
     /// Describes what is open to strangers, if the node listens beyond loopback.

@@ -22,6 +22,8 @@ pub(crate) const DEV_VARIABLES: [&str; 2] = ["RAFTMQ_DEV_TOPICS", "RAFTMQ_DEV_GR
 const DEFAULT_FILES: [&str; 2] = ["raftmq.toml", "/etc/raftmq/raftmq.toml"];
 /// The longest election timeout that members accept, in ms.
 const ELECTION_MS_MAX: u64 = 60_000;
+/// A group's share of the archive's cache has to hold some of the largest messages.
+const CACHE_SHARE_BYTES_MIN: usize = 16 << 20;
 
 /// All values that were given to settings, before they are checked.
 #[derive(Debug)]
@@ -190,7 +192,22 @@ impl Config {
                     .push(format!("{own} has the same port as {other}: choose another port for one of them"));
             }
         }
+        problems.extend(self.archive_contradiction());
         problems
+    }
+
+    fn archive_contradiction(&self) -> Option<String> {
+        if self.args.archive.as_ref()?.is_within(&self.args.dir) {
+            let archive = self.describe("archive");
+            return Some(format!(
+                "{archive} is inside the data directory, and would be lost with it: name a bucket, or a \
+                 directory that all members share"
+            ));
+        }
+        (self.args.archive_cache_share() < CACHE_SHARE_BYTES_MIN).then(|| {
+            let cache = self.describe("archive_cache_bytes");
+            format!("{cache}: expected at least {}MiB for each group", CACHE_SHARE_BYTES_MIN >> 20)
+        })
     }
 }
 

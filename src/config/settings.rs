@@ -14,6 +14,7 @@ use raftmq_raft::FlushMode;
 use super::broker_args::BrokerArgs;
 use super::values::{self, choice, listen_address, number, size, switch};
 use crate::security::{parse_client_auth, parse_tls_mode};
+use crate::storage::place::Place;
 use crate::telemetry::logging::{self, LogFormat};
 
 const COUNT_MAX: u64 = u32::MAX as u64;
@@ -54,6 +55,8 @@ pub(crate) enum Scope {
 pub(super) enum Target {
     Text(fn(&mut BrokerArgs, &str) -> Result<(), String>),
     Path(fn(&mut BrokerArgs, PathBuf)),
+    /// The value is a path or a URL.
+    Place(fn(&mut BrokerArgs, Place)),
     Group(&'static GroupSetting),
 }
 
@@ -249,6 +252,12 @@ static START_SETTINGS: &[Setting] = &[
     node!("disk_reserve", "SIZE", disk_reserve, |text| Some(size(text)?))
         .means("Disk space to keep free. With less, messages are refused until there is space again. Without it, 256MiB or a \
                 16th of a small disk"),
+    Setting::new("archive", "URL", Scope::Node, Target::Place(|args, place| args.archive = Some(place)))
+        .means("Keep old messages in `s3://BUCKET/PREFIX`, with the login in the variables `AWS_...`, or in \
+                a directory that all members share. It has to exist, and all nodes need the same"),
+    node!("archive_cache_bytes", "SIZE", archive_cache_bytes, |text| values::archive_cache_size(text)?)
+        .default("256MiB")
+        .means("The memory for reading the archive, at least 32MiB. The node's groups get equal shares"),
     node!("never_lead", switch, never_lead)
         .means("Vote and store the log, but let only other members lead"),
     node!("preferred", switch, preferred)

@@ -258,3 +258,21 @@ fn missing_and_contradictory_settings_name_their_remedy() {
 fn document_lists_every_setting() {
     check_page("docs/reference/configuration.md", &document::markdown());
 }
+
+#[test]
+fn archive_is_a_bucket_or_a_directory_outside_the_data() {
+    let args = resolve(REQUIRED, &[], "--archive s3://old/mq/ --group b=127.0.0.1:1").unwrap().args;
+    assert_eq!(args.archive_cache_share(), raftmq_broker::archive::DEFAULT_CACHE_BYTES / 2);
+    assert_eq!(args.archive.unwrap().to_string(), "s3://old/mq");
+    for (archive, flags, expected) in [
+        ("other/../data/old", "", "inside the data directory"),
+        ("", "", "s3://BUCKET/PREFIX"),
+        ("s3:/old", "", "s3://BUCKET/PREFIX"),
+        ("s3://host:9000/old", "", "s3://BUCKET/PREFIX"),
+        ("old", "--archive-cache-bytes 31MiB", "at least 32MiB"),
+        ("old", "--archive-cache-bytes 32MiB --group b=127.0.0.1:1,c=127.0.0.1:2", "for each group"),
+    ] {
+        let error = resolve(format!("{REQUIRED}archive = {archive:?}"), &[], flags).unwrap_err();
+        assert!(error.contains(expected), "{archive}: {error}");
+    }
+}

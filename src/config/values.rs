@@ -14,6 +14,7 @@ use super::broker_args::ServedGroup;
 const CLIENT_ADDRESS_MAX: usize = 255;
 /// At most this many topics have histograms of their own.
 const HISTOGRAM_TOPICS_MAX: usize = 1000;
+const ARCHIVE_CACHE_BYTES_MIN: usize = 32 << 20;
 
 pub(super) fn name(text: &str) -> Result<String, String> {
     if text.is_empty() { Err("a name".to_owned()) } else { Ok(text.to_owned()) }
@@ -39,6 +40,11 @@ pub(super) fn segment_size(text: &str) -> Result<u64, String> {
     Some(size(text)?).filter(is_valid).ok_or_else(|| {
         format!("a multiple of 4KiB from {}KiB to {}GiB", SEGMENT_BYTES_MIN >> 10, SEGMENT_BYTES_MAX >> 30)
     })
+}
+
+pub(super) fn archive_cache_size(text: &str) -> Result<usize, String> {
+    let bytes = usize::try_from(size(text)?).ok().filter(|bytes| *bytes >= ARCHIVE_CACHE_BYTES_MIN);
+    bytes.ok_or_else(|| format!("at least {}MiB", ARCHIVE_CACHE_BYTES_MIN >> 20))
 }
 
 /// Parses a range of numbers. Both ends are included.

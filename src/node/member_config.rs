@@ -85,7 +85,7 @@ impl MemberConfig {
                 .map(|given| (given.name, given.value.clone()))
                 .collect(),
             histogram_topics: args.histogram_topics.clone(),
-            archive: None,
+            archive: args.archive_options(),
             client_metrics_collector: args.client_metrics_collector.clone(),
             access: None,
             initial_users: None,

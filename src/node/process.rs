@@ -18,7 +18,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::config::BrokerArgs;
+use crate::config::{BrokerArgs, ConfigError};
 use crate::http::{self, AdminServer};
 use crate::node::join;
 use crate::node::kv::GroupKv;
@@ -27,6 +27,7 @@ use crate::node::member_config::{MemberConfig, name_server_address, read_secret}
 use crate::node::occupied;
 use crate::released;
 use crate::security::{Security, read_initial_users};
+use crate::storage::archive_bucket;
 
 /// During startup, once one of this node's members has started, the node waits at most this long for the rest of them.
 const OTHER_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,7 +56,11 @@ impl Node {
         security.keep_current(&world);
         let (members_world, world) =
             (security.secured(&world, PeerKind::Members), security.secured(&world, PeerKind::Clients));
-        let args = &join::joined_settings(args, &world).await?;
+        let bucket = args.archive.as_ref().map(archive_bucket::open).transpose();
+        let bucket = bucket.map_err(|error| ConfigError::from(format!("{error:#}")))?;
+        let mut args = join::joined_settings(args, &world).await?;
+        args.archive_bucket = args.archive_bucket.take().or(bucket);
+        let args = &args;
         let mut configs = MemberConfig::of_all_groups(args)?;
         let secret = read_secret(args, &*world.disk)?;
         let kv = Arc::new(GroupKv::default());

@@ -12,7 +12,6 @@ use raftmq_world::World;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::location::Location;
 use super::manifest::{COMPLETE_FILE, Manifest, Part, UNFINISHED_FILE};
 use crate::causes::with_causes;
 use crate::cli::log_reader::members::{Expired, MembersLog, describe};
@@ -22,6 +21,7 @@ use crate::config::values::size;
 use crate::http::commit_log::CommitLogView;
 use crate::http::group_client::AdminClient;
 use crate::output::print_line;
+use crate::storage::location::Location;
 
 /// A part ends with the first frame that reaches this length, or with its segment.
 const PART_BYTES: usize = 16 << 20;

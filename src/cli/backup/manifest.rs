@@ -15,7 +15,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::location::Location;
+use crate::storage::location::Location;
 
 pub(super) const COMPLETE_FILE: &str = "backup.json";
 pub(super) const UNFINISHED_FILE: &str = "unfinished.json";

@@ -2,8 +2,6 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `location` | a directory or a bucket, and the names of the files in it |
-//! | `bucket_settings` | checks the login and the endpoint of a bucket |
 //! | `manifest` | the list of a backup's files, with their checksums |
 //! | `source` | reads the log in a backup |
 //! | `copy` | makes a backup, or brings it up to date |
@@ -11,9 +9,7 @@
 //! | `topic_history` | finds the settings and messages of one topic in a backup |
 //! | `restore_topic` | sends them to a running group |
 
-mod bucket_settings;
 pub(crate) mod copy;
-mod location;
 mod manifest;
 pub(crate) mod restore;
 mod restore_topic;

@@ -4,9 +4,9 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use raftmq_store::SegmentSnapshot;
 
-use super::location::Location;
 use super::manifest::{COMPLETE_FILE, Manifest, Part};
 use crate::cli::log_reader::{Extent, LogSource, ReadError};
+use crate::storage::location::Location;
 
 /// The last complete backup of a broker group.
 #[derive(Clone)]

@@ -1,7 +1,14 @@
 //! Checks the variables `AWS_...` before anything connects. The library skips an incomplete login, and in the
 //! end uses the role of the instance, which may have other rights than the operator has meant to use.
 
+use std::sync::Arc;
+
 use anyhow::{Context, bail, ensure};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+
+/// The time limit for one request to a bucket. It lets a part of the log pass at 1 Mbit/s.
+const REQUEST_TIMEOUT: &str = "200s";
 
 /// The variables of each kind of login, in the order in which the library tries the kinds.
 const LOGINS: [&[&str]; 5] = [
@@ -12,17 +19,53 @@ const LOGINS: [&[&str]; 5] = [
     &["AWS_METADATA_ENDPOINT"],
 ];
 
+/// Tells when a signature covers the body of a request, which takes a pass of SHA-256 over it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BodyHash {
+    Always,
+    WithoutTls,
+}
+
+/// Connects to a bucket with the settings in the variables `AWS_...`.
+pub(super) fn open_bucket(
+    bucket: &str,
+    retry: RetryConfig,
+    hash: BodyHash,
+) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    let builder = AmazonS3Builder::from_env();
+    let variable = |name: &str| builder.get_config_value(&name.to_ascii_lowercase().parse().ok()?);
+    check_bucket_settings(variable)?;
+    raftmq_tls::install_default_provider();
+    let skips_hash = hash == BodyHash::WithoutTls
+        && !endpoint_of(variable).starts_with("http://")
+        && std::env::var_os("AWS_UNSIGNED_PAYLOAD").is_none();
+    let builder = if uses_only_plain_text(variable) {
+        // The client would refuse to start on a system without certificates of authorities.
+        builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true")
+    } else {
+        builder
+    };
+    let builder = if skips_hash { builder.with_unsigned_payload(true) } else { builder };
+    let builder = builder
+        .with_bucket_name(bucket)
+        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT)
+        // Some services lack the request that deletes several files.
+        .with_disable_bulk_delete(true)
+        .with_retry(retry);
+    Ok(Arc::new(builder.build().context("use the variables AWS_... and the package ca-certificates")?))
+}
+
 fn endpoint_of(variable: impl Fn(&str) -> Option<String>) -> String {
     variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT")).unwrap_or_default()
 }
 
 /// Other logins than keys ask further servers, which may use TLS.
-pub(super) fn uses_only_plain_text(variable: impl Fn(&str) -> Option<String>) -> bool {
+fn uses_only_plain_text(variable: impl Fn(&str) -> Option<String>) -> bool {
     endpoint_of(&variable).starts_with("http://") && variable("AWS_ACCESS_KEY_ID").is_some()
 }
 
 /// Fails unless the first login that has any variable is complete, and plain text is used only on request.
-pub(super) fn check_bucket_settings(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<()> {
+fn check_bucket_settings(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<()> {
     let login = LOGINS.iter().find(|names| names.iter().any(|name| variable(name).is_some())).context(
         "there is no login for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
          and AWS_ENDPOINT for a service other than Amazon's",
@@ -32,6 +75,7 @@ pub(super) fn check_bucket_settings(variable: impl Fn(&str) -> Option<String>) -
         let all = login.join(" and ");
         bail!("the login for the bucket lacks {missing}: set it, or unset {all} to use another login");
     }
+    check_syntax(&variable)?;
     let endpoint = endpoint_of(&variable);
     ensure!(
         !endpoint.starts_with("http://") || variable("AWS_ALLOW_HTTP").is_some_and(|value| value != "false"),
@@ -40,10 +84,24 @@ pub(super) fn check_bucket_settings(variable: impl Fn(&str) -> Option<String>) -
     Ok(())
 }
 
+/// The library panics at the first request if a value does not fit into a URL or a header.
+fn check_syntax(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<()> {
+    for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION"] {
+        let is_word = variable(name).is_none_or(|value| value.bytes().all(|byte| byte.is_ascii_graphic()));
+        ensure!(is_word, "{name} has a space, a line break or a character beyond ASCII: remove it");
+    }
+    let is_url = |text: String| {
+        text.parse::<hyper::Uri>().is_ok()
+            && reqwest::Url::parse(&text).is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
+    };
+    for name in ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT"] {
+        ensure!(variable(name).is_none_or(is_url), "{name} is no URL: expected https://HOST[:PORT]");
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
-    use object_store::aws::AmazonS3ConfigKey;
-
     use super::*;
 
     /// Checks assignments such as `ROLE_ARN=x`, and returns the error.
@@ -60,6 +118,8 @@ mod tests {
     fn incomplete_settings_are_refused_with_the_missing_variable() {
         for (assignments, expected) in [
             ("", "there is no login"),
+            ("ACCESS_KEY_ID=x\n SECRET_ACCESS_KEY=x", "AWS_ACCESS_KEY_ID has a space"),
+            ("ACCESS_KEY_ID=x SECRET_ACCESS_KEY=x ENDPOINT=minio:9000", "AWS_ENDPOINT is no URL"),
             ("ACCESS_KEY_ID=x", "lacks AWS_SECRET_ACCESS_KEY"),
             ("ACCESS_KEY_ID= SECRET_ACCESS_KEY=x", "lacks AWS_ACCESS_KEY_ID"),
             ("WEB_IDENTITY_TOKEN_FILE=x", "lacks AWS_ROLE_ARN"),

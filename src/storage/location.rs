@@ -7,26 +7,24 @@ use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 use raftmq_api::text::quoted;
 
-use super::bucket_settings::{check_bucket_settings, uses_only_plain_text};
+use super::bucket_settings::{BodyHash, open_bucket};
+use super::place::Place;
 use crate::config::values::is_plain_name;
 use crate::node::private_data::restrict;
 
-/// The time limit for one request to a bucket. It lets a part of the log pass at 1 Mbit/s.
-const REQUEST_TIMEOUT: &str = "200s";
 /// A failed request to a bucket is repeated for this long.
 const RETRY_TIME: Duration = Duration::from_secs(30);
 
 /// A folder of files that are written and read whole.
 #[derive(Clone)]
-pub(super) struct Location {
+pub(crate) struct Location {
     store: Arc<dyn ObjectStore>,
     prefix: Path,
     /// The folder's name for users.
@@ -35,16 +33,15 @@ pub(super) struct Location {
 
 impl Location {
     /// Opens a directory or `s3://BUCKET/PREFIX`. With `may_create`, a missing directory is created, for its owner alone.
-    pub(super) fn open(name: &str, may_create: bool) -> anyhow::Result<Self> {
-        let (store, prefix): (Arc<dyn ObjectStore>, _) = match name.split_once("://") {
-            Some(("s3", rest)) => {
-                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                (open_bucket(bucket)?, Path::parse(prefix).with_context(|| format!("the path in {name}"))?)
+    pub(crate) fn open(name: &str, may_create: bool) -> anyhow::Result<Self> {
+        let place = Place::parse(name)
+            .map_err(|expected| anyhow!("{} is no place for a backup: name {expected}", quoted(name)))?;
+        let (store, prefix): (Arc<dyn ObjectStore>, _) = match place {
+            Place::Bucket { bucket, prefix } => {
+                let retry = RetryConfig { retry_timeout: RETRY_TIME, ..RetryConfig::default() };
+                (open_bucket(&bucket, retry, BodyHash::Always)?, prefix)
             }
-            Some(_) => {
-                bail!("{} is no place for a backup: name a directory or s3://BUCKET/PREFIX", quoted(name))
-            }
-            None => {
+            Place::Directory(_) => {
                 if may_create {
                     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(name);
                     created.with_context(|| format!("create the directory {name}"))?;
@@ -59,7 +56,7 @@ impl Location {
     }
 
     /// Returns the folder of a broker group.
-    pub(super) fn of_broker(&self, broker_name: &str) -> anyhow::Result<Self> {
+    pub(crate) fn of_broker(&self, broker_name: &str) -> anyhow::Result<Self> {
         ensure!(is_plain_name(broker_name), "{} is no broker name", quoted(broker_name));
         Ok(Self {
             store: self.store.clone(),
@@ -69,28 +66,28 @@ impl Location {
     }
 
     /// Closes this folder to the other users of the host, if it is a directory.
-    pub(super) fn restrict(&self) {
+    pub(crate) fn restrict(&self) {
         if !self.name.starts_with("s3://") {
             restrict(self.name.as_ref());
         }
     }
 
     /// Returns the names of the folders in this one.
-    pub(super) async fn folders(&self) -> anyhow::Result<Vec<String>> {
+    pub(crate) async fn folders(&self) -> anyhow::Result<Vec<String>> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
         let folders = listed.with_context(|| format!("list {}", self.name))?.common_prefixes;
         Ok(folders.iter().filter_map(|path| Some(path.filename()?.to_owned())).collect())
     }
 
     /// Returns the length of each file in this folder, by name.
-    pub(super) async fn files(&self) -> anyhow::Result<BTreeMap<String, u64>> {
+    pub(crate) async fn files(&self) -> anyhow::Result<BTreeMap<String, u64>> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
         let files = listed.with_context(|| format!("list {}", self.name))?.objects;
         Ok(files.iter().filter_map(|file| Some((file.location.filename()?.to_owned(), file.size))).collect())
     }
 
     /// Returns the content of a file, or `None` if it does not exist.
-    pub(super) async fn read(&self, file: &str) -> anyhow::Result<Option<Bytes>> {
+    pub(crate) async fn read(&self, file: &str) -> anyhow::Result<Option<Bytes>> {
         match async { self.store.get(&self.path_of(file)).await?.bytes().await }.await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             read => read.map(Some).with_context(|| format!("read {}", self.name_of(file))),
@@ -98,50 +95,28 @@ impl Location {
     }
 
     /// Creates or replaces a file, atomically and durably.
-    pub(super) async fn write(&self, file: &str, content: Bytes) -> anyhow::Result<()> {
+    pub(crate) async fn write(&self, file: &str, content: Bytes) -> anyhow::Result<()> {
         let written = self.store.put(&self.path_of(file), content.into()).await;
         written.map(drop).with_context(|| format!("write {}", self.name_of(file)))
     }
 
     /// Removes a file, if it exists.
-    pub(super) async fn remove(&self, file: &str) -> anyhow::Result<()> {
+    pub(crate) async fn remove(&self, file: &str) -> anyhow::Result<()> {
         match self.store.delete(&self.path_of(file)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             removed => removed.with_context(|| format!("remove {}", self.name_of(file))),
         }
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    pub(super) fn name_of(&self, file: &str) -> String {
+    pub(crate) fn name_of(&self, file: &str) -> String {
         format!("{}/{file}", self.name)
     }
 
     fn path_of(&self, file: &str) -> Path {
         self.prefix.parts().chain([file.into()]).collect()
     }
-}
-
-/// Connects to a bucket with the settings in the variables `AWS_...`.
-fn open_bucket(bucket: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    ensure!(is_plain_name(bucket), "{} is no name of a bucket: expected s3://BUCKET/PREFIX", quoted(bucket));
-    let builder = AmazonS3Builder::from_env();
-    let variable = |name: &str| builder.get_config_value(&name.to_ascii_lowercase().parse().ok()?);
-    check_bucket_settings(variable)?;
-    raftmq_tls::install_default_provider();
-    let builder = if uses_only_plain_text(variable) {
-        // The client would refuse to start on a system without certificates of authorities.
-        builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true")
-    } else {
-        builder
-    };
-    let builder = builder
-        .with_bucket_name(bucket)
-        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT)
-        // Some services lack the request that deletes several files.
-        .with_disable_bulk_delete(true)
-        .with_retry(RetryConfig { retry_timeout: RETRY_TIME, ..RetryConfig::default() });
-    Ok(Arc::new(builder.build().context("use the variables AWS_... and the package ca-certificates")?))
 }

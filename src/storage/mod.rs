@@ -1,0 +1,17 @@
+//! Directories and buckets of S3-compatible storage, for backups and archives.
+//!
+//! | module | content |
+//! |---|---|
+//! | `place` | the URL of a directory or a bucket |
+//! | `bucket_settings` | the login and the endpoint of a bucket |
+//! | `location` | the files of a backup |
+//! | `archive_bucket` | the files of an archive |
+//! | `worker`, `directory`, `errors` | its thread, its rules for directories, and the texts of its errors |
+
+pub(crate) mod archive_bucket;
+mod bucket_settings;
+mod directory;
+mod errors;
+pub(crate) mod location;
+pub(crate) mod place;
+mod worker;
