@@ -45,12 +45,10 @@ use crate::output::print_line;
 use crate::released;
 use crate::security::{self, Security, audit_files, cert_command};
 use crate::supervisor::signals::{STOP_TIMEOUT, Signals, stop_time};
-use crate::supervisor::supervise;
+use crate::supervisor::supervise::{self, INVALID_SETTINGS_STATUS};
 use crate::supervisor::watchdog::{NETWORK_THREAD, SupervisorNotifier};
 use crate::telemetry::logging::{self, LogFormat};
 
-/// The exit status for invalid settings. It is that of invalid flags, after which systemd does not restart a node.
-const INVALID_SETTINGS_STATUS: u8 = 2;
 /// On exit, the process waits at most this long for blocking tasks that are still running.
 const RUNTIME_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -273,6 +271,11 @@ async fn run_broker(args: &BrokerArgs, mut welcome: Option<trial::Welcome>) -> a
             Some(Err(error)) = welcomed => {
                 Box::pin(node.stop()).await;
                 return Err(error);
+            }
+            Err(error) = Box::pin(node.check_archive(World::system())) => {
+                Box::pin(node.drain(Duration::ZERO)).await;
+                Box::pin(node.stop()).await;
+                return Err(error.into());
             }
             ended = node.wait_for_end() => Some(ended),
             name = signals.next() => {

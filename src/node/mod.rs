@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `process` | members of one or more groups, the HTTP port and a name server |
 //! | `member_config`, `member` | the settings of one group's member; its start and its restarts |
+//! | `archive_check` | tries the archive after the start |
 //! | `kv` | the KV configuration of the node's name server |
 //! | `join` | fetches the settings of a group that this node joins |
 //! | `occupied` | waits until an earlier process has released addresses and directories |
 //! | `private_data` | closes data on disk to the other users of the host |
 //! | `dev_addresses` | the addresses of `raftmq dev` in a container |
 
+mod archive_check;
 pub(crate) mod dev_addresses;
 pub(crate) mod join;
 pub(crate) mod kv;

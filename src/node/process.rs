@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::config::{BrokerArgs, ConfigError};
 use crate::http::{self, AdminServer};
+use crate::node::archive_check;
 use crate::node::join;
 use crate::node::kv::GroupKv;
 use crate::node::member::{Member, MemberEnd, NodeResources, StartFailure};
@@ -149,6 +150,11 @@ impl Node {
                 return member_end.stop_reason;
             }
         }
+    }
+
+    /// Tries the archive, and returns an error if the node must not go on with it.
+    pub(crate) async fn check_archive(&self, world: World) -> Result<(), ConfigError> {
+        archive_check::refusal(&self.members, &world).await.map_or(Ok(()), |reason| Err(reason.into()))
     }
 
     /// Waits for the next member that ends by itself or fails to start.

@@ -49,7 +49,7 @@ pub(super) fn of_directory(error: &object_store::Error) -> Diagnosis {
 pub(super) fn of_bucket(error: &object_store::Error) -> Diagnosis {
     let cause = root_cause(error).to_string();
     let Some((_, answer)) = cause.split_once("Server returned ") else {
-        let cause: String = one_line(&cause).to_string().chars().take(CAUSE_CHARS_MAX).collect();
+        let cause: String = one_line(&cause).chars().take(CAUSE_CHARS_MAX).collect();
         if cause.contains("invalid peer certificate") {
             return (Refused, format!("{cause}: check AWS_ENDPOINT, or name its authority in SSL_CERT_FILE"));
         } else if cause.contains("redirect") {

@@ -7,6 +7,7 @@
 //! | `location` | the files of a backup |
 //! | `archive_bucket` | the files of an archive |
 //! | `worker`, `directory`, `errors` | its thread, its rules for directories, and the texts of its errors |
+//! | `probe` | tries whether a group can use an archive |
 
 pub(crate) mod archive_bucket;
 mod bucket_settings;
@@ -14,4 +15,5 @@ mod directory;
 mod errors;
 pub(crate) mod location;
 pub(crate) mod place;
+pub(crate) mod probe;
 mod worker;

@@ -43,6 +43,8 @@ use crate::supervisor::watchdog::{
     STORED_FDS_MAX, STORED_FDS_MAX_VARIABLE,
 };
 
+/// The exit status for invalid settings or flags, after which systemd does not restart a node.
+pub(crate) const INVALID_SETTINGS_STATUS: u8 = 2;
 /// The number of the first inherited descriptor, `SD_LISTEN_FDS_START` in systemd.
 const FIRST_INHERITED_FD: i32 = 3;
 /// The name that listening sockets get in `LISTEN_FDNAMES`.
@@ -100,7 +102,10 @@ pub(crate) async fn run(args: &SuperviseArgs, broker: &BrokerArgs) -> anyhow::Re
                     (has_ever_served, failed_starts) = (true, 0);
                     launcher.open_sockets(broker);
                 }
-                if !has_ever_served && exit.status.code().is_some() {
+                // A broker learns only after its start that its archive is wrong.
+                let is_refused =
+                    exit.has_served && exit.status.code() == Some(INVALID_SETTINGS_STATUS.into());
+                if is_refused || !has_ever_served && exit.status.code().is_some() {
                     bail!("the broker cannot start: {}", exit.status);
                 }
                 tracing::warn!(

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `finding` | the result of one check |
 //! | `host` | checks of the kernel, limits, the clock and the disk |
-//! | `node` | checks of ports, other nodes and the running node |
+//! | `node` | checks of ports, the archive, other nodes and the running node |
 //! | `report` | the archive for a bug report |
 
 #![expect(clippy::disallowed_methods, reason = "examines the real host")]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftmq_admin::{reachable_address, routed_brokers};
+use raftmq_broker::archive::BucketError;
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_world::{Occupant, World};
 use tokio::time::timeout;
@@ -14,6 +15,8 @@ use crate::config::{BrokerArgs, Config};
 use crate::http::group_client::{AdminClient, ClusterResponse};
 use crate::node::occupied::client_addresses;
 use crate::security::world_of_node;
+use crate::storage::archive_bucket;
+use crate::storage::probe::Probe;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Clocks that differ by more than this many ms get a warning.
@@ -36,6 +39,7 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
         let mut findings = vec![Finding::ok("node", format_args!("node {} does not run", args.id))];
         findings.extend(ports(args, world));
         findings.extend(reachability(args, peers, other_name_servers(args), world).await);
+        findings.extend(archive(args, &[], world).await);
         return findings;
     };
     let members = first.members.iter().map(|member| (member.id, member.raft.clone())).collect();
@@ -43,8 +47,35 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     let routes = first.name_servers.iter().map(|address| missing_routes(address, &states, &as_node));
     findings.extend(join_all(routes).await.into_iter().flatten());
     findings.extend(states.iter().flat_map(judge_member));
+    findings.extend(archive(args, &states, world).await);
     let differences = group_differences(config, world).await.unwrap_or_default();
     findings.extend(differences.into_iter().map(|difference| Finding::warning("settings", difference)));
+    findings
+}
+
+/// Tries the archive for each group. Only a running node tells the id that the owner has to have.
+async fn archive(args: &BrokerArgs, states: &[ClusterResponse], world: &World) -> Vec<Finding> {
+    let bucket = match args.archive.as_ref().map(archive_bucket::open) {
+        Some(Ok(bucket)) => bucket,
+        Some(Err(error)) => return vec![Finding::failure("archive", format_args!("{error:#}"))],
+        None => return Vec::new(),
+    };
+    let groups: Vec<_> = match states {
+        [] => args.groups().into_iter().map(|group| (group.name, None)).collect(),
+        _ => states.iter().map(|state| (state.broker_name.clone(), state.group_id.clone())).collect(),
+    };
+    let mut findings = Vec::new();
+    for (broker_name, group_id) in groups {
+        let owner =
+            if group_id.is_some() { "no other group owns it" } else { "a running node checks its owner" };
+        let success = format!("{}/{broker_name} allows all requests; {owner}", bucket.name());
+        let probe = Probe { broker_name, group_id, ..Probe::default() };
+        findings.push(match probe.run(&bucket, world).await {
+            Ok(()) => Finding::ok("archive", success),
+            Err(BucketError::Unreachable(reason)) => Finding::warning("archive", reason),
+            Err(error) => Finding::failure("archive", error),
+        });
+    }
     findings
 }
 

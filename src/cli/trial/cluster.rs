@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Subcommand, value_parser};
 use raftmq_api::{FinishUpgrade, Request};
+use raftmq_broker::archive::BucketError;
 use raftmq_world::{World, program};
 use rustix::process::{Pid, Signal};
 use serde_json::json;
@@ -19,6 +20,9 @@ use crate::cli::operations::nouns::ClusterVerb;
 use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
 use crate::cli::target::{DEFAULT_TRIAL_FOLDER, TargetArgs, trial_addresses};
 use crate::output::print_line;
+use crate::storage::archive_bucket;
+use crate::storage::place::Place;
+use crate::storage::probe::Probe;
 use crate::supervisor::signals::Signals;
 
 /// The longest wait for nodes that make no progress.
@@ -206,6 +210,9 @@ impl Cluster<'_> {
         for node in NODES {
             self.dir.check_ports(node, args.groups, self.world).await?;
         }
+        if !self.dir.has_group() {
+            self.check_new_archive(&args.flags).await?;
+        }
         let program = named_program().map_or_else(program, Ok).context("find the running program")?;
         let (is_supervised, groups, flags) = (!args.unsupervised, args.groups, &args.flags[..]);
         self.dir.prepare(&UpOptions { program: program.as_os_str(), is_supervised, groups, flags })?;
@@ -239,6 +246,22 @@ impl Cluster<'_> {
             None => {}
         }
         Ok(())
+    }
+
+    /// Fails if the archive would refuse a new group, whose nodes would end only after `up` has succeeded.
+    async fn check_new_archive(&self, flags: &[OsString]) -> anyhow::Result<()> {
+        let url = flags.iter().enumerate().find_map(|(at, flag)| match flag.to_str()? {
+            "--archive" => flags.get(at + 1)?.to_str(),
+            flag => flag.strip_prefix("--archive="),
+        });
+        // The nodes report an invalid URL.
+        let Some(Ok(place)) = url.map(Place::parse) else { return Ok(()) };
+        let broker_name = self.dir.broker_names().swap_remove(0);
+        let probe = Probe { broker_name, group_id: Some(String::new()), ..Probe::default() };
+        match probe.run(&archive_bucket::open(&place)?, self.world).await {
+            Err(BucketError::Refused(reason)) => bail!(reason),
+            _ => Ok(()),
+        }
     }
 
     fn check_nothing_runs(&self) -> anyhow::Result<()> {
