@@ -54,6 +54,16 @@ pub(crate) async fn accepts_connections(address: &str, world: &World) -> bool {
     matches!(tokio::time::timeout(ANSWER_TIMEOUT, world.network.connect(address)).await, Ok(Ok(_)))
 }
 
+/// Tells how a new group uses the archive of its predecessor.
+pub(crate) fn archive_advice(is_copy: bool) -> &'static str {
+    if is_copy {
+        "start the copy with the same --archive, and never let it take the archive over"
+    } else {
+        "start every node with the same --archive. The old group's objects stay until you run \
+         `raftmq archive take-over`"
+    }
+}
+
 /// Returns the first change of a new group, whose messages may be older than its retention.
 pub(crate) fn pause_expiry() -> anyhow::Result<Change> {
     let setting = ConfigOverride { name: "expiryPaused".to_owned(), value: "true".to_owned() };
@@ -189,6 +199,7 @@ fn force_new_group(
 ) -> anyhow::Result<()> {
     let recovery = ForcedRecovery::open(store.clone(), node, world)?.with_first_change(pause_expiry()?);
     let last = recovery.last_entry();
+    print_line(format!("if the group has an archive, {}", archive_advice(args.as_copy)))?;
     if args.as_copy {
         let group = recovery.force_new_group_for_copy(address, world)?;
         print_line(format!(

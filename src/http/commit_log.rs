@@ -32,6 +32,9 @@ pub(crate) struct CommitLogView {
     pub(crate) committed_end: u64,
     /// True if this member leads, so that this end covers all it acknowledged. Earlier releases omit it.
     pub(crate) is_current: Option<bool>,
+    /// True if older messages may be in an archive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_archive: bool,
 }
 
 /// Returns the bytes at a physical offset, or `None` if there are none.
@@ -80,9 +83,12 @@ impl LogServer {
 }
 
 async fn describe(State(server): State<LogServer>) -> Result<Json<CommitLogView>, Response> {
-    let (group, config) = (running(&server.member)?.group, server.member.config());
+    let member = running(&server.member)?;
+    let group = &member.group;
+    let config = server.member.config();
     let begins_at = group.store().min_physical_offset();
     Ok(Json(CommitLogView {
+        has_archive: member.server.state().archived.catalog.is_in_use(),
         is_current: Some(group.role().ready),
         cluster: config.cluster.clone(),
         broker_name: config.broker_name.clone(),

@@ -32,6 +32,8 @@ const ATTEMPTS: usize = 3;
 /// This many parts are written at the same time, while the next one is read.
 const WRITES_AT_ONCE: usize = 3;
 const TOO_SLOW_REMEDY: &str = "leave out --rate, or use a faster place";
+const ARCHIVE_NOTICE: &str = "the backup has the local log and the list of archived objects, but not these \
+    objects: a restored node needs the same --archive";
 /// A backup waits this long for an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -100,7 +102,7 @@ async fn back_up_before_expiry(
             done => return done,
         }
     }
-    bail!("{Expired}: {TOO_SLOW_REMEDY}")
+    bail!("{Expired}: {TOO_SLOW_REMEDY}; with an archive, a longer local retention helps too")
 }
 
 /// The members of a group that answer.
@@ -123,6 +125,7 @@ async fn survey(client: &AdminClient<'_>) -> anyhow::Result<Survey> {
     });
     for (other, addr) in join_all(others).await.into_iter().flatten() {
         if other.group_id == log.group_id {
+            log.has_archive |= other.has_archive;
             log.begins_at = log.begins_at.max(other.begins_at);
             log.committed_end = log.committed_end.max(other.committed_end);
             members.push((is_current(client, &addr, &other).await, addr));
@@ -202,6 +205,9 @@ async fn back_up(
         client.addr
     );
     print_line(format_args!("{name}: the backup in {} is complete: {size}{last}", location.name()))?;
+    if log.has_archive {
+        print_line(format_args!("{name}: {ARCHIVE_NOTICE}"))?;
+    }
     let growth = describe(client, &client.addr).await.map(|now| now.committed_end.saturating_sub(to));
     if let Ok(growth) = growth
         && to - from >= PART_BYTES as u64
@@ -236,6 +242,7 @@ async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Resu
         broker_name: log.broker_name.clone(),
         group_id,
         segment_bytes: log.segment_bytes,
+        has_archive: log.has_archive,
         start,
         parts: parts.take_while(|part| files.get(&part.file_name()) == Some(&part.len())).collect(),
         ..Manifest::default()

@@ -37,6 +37,9 @@ pub(crate) struct Manifest {
     /// True if no leader has confirmed that, so that the backup may have less.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unconfirmed: bool,
+    /// True if the group has an archive, whose objects the log lists but does not hold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_archive: bool,
     /// The physical offset at which the log begins.
     pub(super) start: u64,
     pub(super) parts: Vec<Part>,

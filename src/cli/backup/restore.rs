@@ -17,7 +17,7 @@ use super::restore_topic::{self, TopicArgs};
 use super::source::BackupLog;
 use crate::cli::log_reader::{Found, Frames};
 use crate::cli::recover::{
-    EXPIRY_NOTICE, UNFINISHED, accepts_connections, open_store, pause_expiry, raft_address,
+    EXPIRY_NOTICE, UNFINISHED, accepts_connections, archive_advice, open_store, pause_expiry, raft_address,
 };
 use crate::output::print_line;
 
@@ -73,7 +73,7 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
     if !args.as_copy {
         check_old_group_is_gone(&manifest, world).await?;
     }
-    let Manifest { cluster, broker_name, segment_bytes, began_ms, .. } = manifest;
+    let Manifest { cluster, broker_name, segment_bytes, began_ms, has_archive, .. } = manifest;
     let identity = Identity { cluster, broker_name, node_id: node, segment_bytes };
     let store = create_store(path, &identity, snapshot.as_ref(), world)?;
     let restored = append_log(&store, frames, args.before_entry).await.and_then(|messages| {
@@ -96,6 +96,14 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
     print_line(format_args!("{name} is restored up to entry {last}, with {}", counted(messages, "message")))?;
     print_line(format_args!("the backup is from {}, {age} ago", format_time(began_ms)))?;
     print_line(EXPIRY_NOTICE)?;
+    if has_archive {
+        print_line(format_args!("older messages are in the archive: {}", archive_advice(args.as_copy)))?;
+        if args.before_entry.is_some() && snapshot.is_some() {
+            print_line(
+                "segments before the backup's log are left out if they were archived after that entry",
+            )?;
+        }
+    }
     print_line(format_args!("node {node} is the only member of the new group {group}. Start it with:"))?;
     Ok(print_line(format_args!(
         "  --id {node} --dir {dir} --raft {address} --peers {node}={address} --cluster {cluster} --broker-name {name} --segment-size {segment_bytes}"

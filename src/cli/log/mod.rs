@@ -14,6 +14,7 @@ use crate::cli::backup::source::BackupLog;
 use crate::cli::log_reader::directory::DirectoryLog;
 use crate::cli::log_reader::members::{MembersLog, describe};
 use crate::cli::log_reader::{Extent, Frames, LogSource};
+use crate::cli::operations::terminal::note;
 use crate::cli::receive::is_output_closed;
 use crate::cli::target::TargetArgs;
 use print::{EntriesArgs, MessagesArgs};
@@ -23,6 +24,7 @@ const DIRECTORY_REMEDY: &str = "If the group has other members, start this node:
     A node that is alone cannot repair its log. Restore a backup with `raftmq restore`; without one, save the readable messages with `raftmq log messages --json`.";
 const MEMBER_REMEDY: &str = "The member replaces a corrupt entry with another member's when it reads that entry, and checks its whole log after each start. \
     Restart it, and verify again. A member that is alone needs a backup.";
+const ARCHIVE_NOTE: &str = "This reads the local log, and not the older messages in the archive.";
 const BACKUP_REMEDY: &str = "Keep this backup, as it may have messages that the group has deleted, and make \
     a new one in another place. `raftmq restore --before-entry` restores up to the first corrupt entry.";
 
@@ -78,6 +80,9 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
     if let Some(place) = &args.backup {
         let log = BackupLog::open(place, args.broker.as_deref()).await?;
         let (manifest, extent) = (&log.manifest, log.extent());
+        if manifest.has_archive {
+            note(ARCHIVE_NOTE);
+        }
         let doubt = if manifest.is_unconfirmed { " or earlier, as no leader confirmed it" } else { "" };
         let title =
             format!("the backup of {} from {}{doubt}", manifest.broker_name, format_time(manifest.began_ms));
@@ -90,6 +95,9 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
     let client = target.node(args.broker.clone()).await?;
     let addr = client.addr.clone();
     let view = describe(&client, &addr).await?;
+    if view.has_archive {
+        note(ARCHIVE_NOTE);
+    }
     let facts =
         LogFacts::of_committed(format!("{} at {addr}", view.broker_name), &view.broker_name, MEMBER_REMEDY);
     let extent = Extent::exact(view.segment_bytes, view.begins_at..view.committed_end);
