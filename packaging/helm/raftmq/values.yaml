@@ -26,6 +26,12 @@ storage:
   # Without a name, the default class.
   className: ""
 
+archive:
+  # s3://BUCKET/PREFIX, or the path of a volume in extraVolumeMounts that all pods share.
+  url: ""
+  # A Secret whose keys are the variables AWS_..., unless the service account has a role.
+  existingSecret: ""
+
 # The chart generates each secret that is not named. Tools that run `helm template`, such as Argo CD, would
 # get another one each time, so they must name all that they use.
 members:

@@ -44,6 +44,10 @@
 - name: RAFTMQ_GROUP
   value: {{ range $index, $_ := . }}{{ if $index }},{{ end }}{{ .name }}=0.0.0.0:{{ .port }}{{ end }}
 {{- end }}
+{{- with (.Values.archive).url }}
+- name: RAFTMQ_ARCHIVE
+  value: {{ . | quote }}
+{{- end }}
 {{- if ne .Values.tls.mode "disabled" }}
 - name: RAFTMQ_TLS
   value: {{ .Values.tls.mode }}

@@ -86,6 +86,11 @@ spec:
             {{- $text := kindIs "string" $value | ternary $value (toJson $value) }}
             - {{ printf "--%s=%s" (replace "_" "-" $key) $text | quote }}
             {{- end }}
+          {{- with (.Values.archive).existingSecret }}
+          envFrom:
+            - secretRef:
+                name: {{ . | quote }}
+          {{- end }}
           env:
             {{- include "raftmq.environment" . | nindent 12 }}
             {{- with .Values.extraEnv }}
