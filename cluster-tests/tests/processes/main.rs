@@ -2,7 +2,7 @@
 //!
 //! | module | subject |
 //! |---|---|
-//! | `backup` | `raftmq backup`, `restore` and `log` |
+//! | `backup` | `raftmq backup`, `restore` and `log`; the archive |
 //! | `consume` | consumers of every kind, also with a killed leader |
 //! | `corruption` | bits flipped on every member while all are stopped |
 //! | `deletion` | topics that are deleted and created again |

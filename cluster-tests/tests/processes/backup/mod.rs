@@ -1,5 +1,6 @@
 //! `raftmq backup`, `raftmq restore` and `raftmq log`.
 
+mod archive;
 mod bucket;
 mod topic;
 
@@ -35,9 +36,12 @@ struct Site {
 
 impl Site {
     fn start() -> Self {
-        let mut group =
-            Group::start(&GroupOptions { segment_size: "64KiB".to_owned(), ..GroupOptions::default() })
-                .unwrap();
+        Self::start_with(Vec::new())
+    }
+
+    fn start_with(flags: Vec<String>) -> Self {
+        let options = GroupOptions { segment_size: "64KiB".to_owned(), flags, ..GroupOptions::default() };
+        let mut group = Group::start(&options).unwrap();
         group.wait_feature_level(TIMEOUT).unwrap();
         group.wait_all_caught_up(TIMEOUT).unwrap();
         Self { group, folder: Folder::new() }

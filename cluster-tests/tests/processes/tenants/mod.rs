@@ -1,5 +1,5 @@
 //! Two tenants share a node. Tenant A makes every request with the names, positions and handles of tenant B.
-//! A never sees B's messages, and B's state never changes.
+//! A never sees B's messages, and B's state never changes. In one of the two runs they are archived.
 //!
 //! | module | content |
 //! |---|---|
@@ -41,10 +41,10 @@ fn all_rows(scene: &Scene, seed: u64) -> Vec<Row> {
 }
 
 /// Runs all requests as a user with these rules, who is also denied B's groups.
-fn check_isolation(allow: &[&str], deny: &[&str]) {
+fn check_isolation(allow: &[&str], deny: &[&str], archive: Option<tempfile::TempDir>) {
     let _shared = share_machine();
     let seed = std::env::var("TENANTS_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let scene = Scene::start();
+    let scene = Scene::start_with(archive);
     let groups = [B_PULL_GROUP, B_POP_GROUP, B_LITE_GROUP].map(|group| format!("Group:{group}=All"));
     let deny = [deny, &groups.each_ref().map(String::as_str)].concat();
     let tenant = scene.add_user("a", allow, &deny, 0);
@@ -92,7 +92,7 @@ fn check_isolation(allow: &[&str], deny: &[&str]) {
 
 #[test]
 fn tenant_with_rights_to_its_prefixes_reaches_nothing_of_another() {
-    check_isolation(&["Topic:a*=All", "Group:shop-*=All"], &[]);
+    check_isolation(&["Topic:a*=All", "Group:shop-*=All"], &[], Some(tempfile::tempdir().unwrap()));
 }
 
 #[test]
@@ -100,5 +100,5 @@ fn tenant_with_rights_to_all_that_is_not_denied_reaches_nothing_of_another() {
     let dead_letters = format!("%DLQ%{B_PULL_GROUP}");
     let topics = [B_TOPIC, dead_letters.as_str()].into_iter().chain(B_FURTHER_TOPICS);
     let deny: Vec<_> = topics.map(|topic| format!("Topic:{topic}=Pub,Sub,Create,Update,Delete")).collect();
-    check_isolation(&["Topic:*=All", "Group:*=All"], &Vec::from_iter(deny.iter().map(String::as_str)));
+    check_isolation(&["Topic:*=All", "Group:*=All"], &Vec::from_iter(deny.iter().map(String::as_str)), None);
 }

@@ -11,6 +11,7 @@ use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::RecallHandle;
 use raftmq_remoting::{Command, Ext};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use super::children::{self, A_LITE_GROUP, B_FURTHER_TOPICS, B_LIGHT_QUEUE, B_LITE_GROUP, B_PARENT};
 use super::choices::{Kind, Values};
@@ -97,13 +98,33 @@ pub(super) struct Scene {
     /// A super user, who also acts for B.
     pub(super) root: Client,
     node: SecureNode,
+    archive: Option<TempDir>,
 }
 
 impl Scene {
     pub(super) fn start() -> Self {
-        let flags = format!("--tls permissive --segment-size 4MiB --flush async --broker-name {BROKER}");
+        Self::start_with(None)
+    }
+
+    /// With an archive, `store_data` moves B's messages there.
+    pub(super) fn start_with(archive: Option<TempDir>) -> Self {
+        let mut flags = format!("--tls permissive --segment-size 4MiB --flush async --broker-name {BROKER}");
+        flags.extend(archive.iter().map(|dir| format!(" --archive {}", dir.path().display())));
         let node = SecureNode::start(&flags);
-        Self { root: Client::connect(&node, &node.manage("user add root --role own")), node }
+        Self { root: Client::connect(&node, &node.manage("user add root --role own")), node, archive }
+    }
+
+    /// Fills the first segment, and waits until only the archive has it.
+    fn archive_first_segment(&self) {
+        for _ in 0..4 {
+            self.root.store(send("filler", "", vec![FILLER; 1 << 20]));
+        }
+        self.node.manage("settings set local_retention_bytes 4MiB --yes");
+        wait_until("the segment to leave the log", || {
+            self.root.call_ok(Command::request(request::DELETE_EXPIRED_COMMITLOG, Ext::new()));
+            self.root.get("/cluster")["min_physical_offset"].as_u64().unwrap() > 0
+        });
+        self.node.manage("settings set local_retention_bytes 0 --yes");
     }
 
     /// Adds a user with the role `view`. A rate of 0 is no limit.
@@ -147,6 +168,10 @@ impl Scene {
         root.call_ok(command(request::UPDATE_CONSUMER_OFFSET, &commit));
         let pop_time = self.pop_one(HOUR_MS);
         self.pop_one(100);
+        // Children are read only from the log.
+        if self.archive.is_some() {
+            self.archive_first_segment();
+        }
         children::store(root);
         self.renew_consumer_of_b();
 
