@@ -34,7 +34,7 @@
   "^(id|peers|found|join|join_as_learner|namesrv)$" "replicas"
   "^(listen|group|broker_name)$" "groups"
   "^(advertise|namesrv_listen|raft|admin)$" "service"
-  "^(secret_file|no_secret)$" "members"
+  "^(secret_file|no_secret)$" "members" "^archive$" "archive"
   "^cluster$" "cluster" "^dir$" "storage" "^drain$" "updates" "^tls" "tls" "^acl" "acl" }}
 {{- range $key, $value := .Values.settings }}
   {{- if and (has $key (list "never_lead" "preferred" "raft_advertise")) (ne (toString $value) "false") }}
