@@ -84,13 +84,12 @@ pub(super) async fn members(member: Own) -> Answer {
 
 pub(super) async fn topics(member: Own, page: Parameters<TopicPage>) -> Answer {
     let page = page.map_err(bad_request)?;
-    let RunningMember { group, server, .. } = running(&member)?;
+    let RunningMember { server, .. } = running(&member)?;
     let topics = server.state().topics.all();
     let listed = topics.iter().filter(|topic| topic.name > page.after);
     Ok(fill_page(listed.filter(|topic| server.is_system_topic(&topic.name) == page.system).map(|topic| {
         let queues = Vec::from_iter((0..topic.queues()).map(|id| {
-            let queue = group.store().queue(&topic.name, id);
-            let (min, max) = queue.map_or((0, 0), |queue| (queue.min_offset(), queue.max_offset()));
+            let (min, max) = server.broker().queues.offset_bounds(&topic.name, id);
             object! { queue_id: id, min_offset: min, max_offset: max }
         }));
         let item = object! {

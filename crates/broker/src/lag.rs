@@ -7,7 +7,6 @@ use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use crate::owed::{self, Backlog, LiteLag};
 use crate::replica::Replica;
 use crate::retry_queues::popped_topic;
-use crate::whole_queue::record_at;
 
 /// One report looks for the oldest unconsumed message in at most this many queues, because each look may read from the disk. The
 /// topics with the most unconsumed messages come first.
@@ -57,7 +56,7 @@ pub fn consumer_lags(replica: &Replica) -> Vec<TopicLag> {
             break;
         }
         aged_queues += backlog.len();
-        lag.age_ms = oldest_age_ms(replica, backlog);
+        lag.age_ms = Backlog::oldest_age_ms(replica, backlog);
     }
     lags.into_iter().map(|(lag, _)| lag).chain(lags_in_children(replica)).collect()
 }
@@ -82,12 +81,4 @@ fn lags_in_children(replica: &Replica) -> Vec<TopicLag> {
         lags.push(named(&group, LIGHT_QUEUE_PREFIX, lag));
     }
     lags
-}
-
-fn oldest_age_ms(replica: &Replica, backlog: &[Backlog]) -> Option<u64> {
-    // Store times never decrease along the log (invariant 6), so only the first of these messages has to be read.
-    let units = backlog.iter().filter_map(Backlog::first_unit);
-    let record = record_at(replica, units.map(|unit| unit.physical_offset).min()?)?;
-    let stored_ms = raftmq_message::record::store_timestamp_ms(&record)?;
-    Some(replica.group().clock().now_ms().saturating_sub(stored_ms).max(0).unsigned_abs())
 }

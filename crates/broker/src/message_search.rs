@@ -1,16 +1,25 @@
 //! Search for messages by key, by unique key or by tag. Keys are found in the index. Tags are not indexed, so they are
-//! found by scanning the ConsumeQueues of the topic.
+//! found by scanning the ConsumeQueues of the topic. A caller continues either search in the archive.
 
 use std::sync::Arc;
 
+use raftmq_archive::optional;
 use raftmq_message::properties::{names, split_keys};
 use raftmq_message::{RecordView, hash};
 use raftmq_store::{Boundary, IndexFiles, LogSlice, StoreError};
 
 use crate::error::Error;
 use crate::limits::{QUERY_BYTES_MAX, QUERY_INDEX_ENTRIES_MAX, QUERY_QUEUE_UNITS_MAX};
+use crate::queues::{read_all, units_in};
 use crate::replica::Replica;
-use crate::whole_queue::store_time;
+use crate::whole_queue::{WholeQueue, archived_slice, archived_topic, joined, store_time, unreadable};
+
+/// A search over many topics takes no further one once it has covered this many archived objects.
+const ARCHIVED_OBJECTS_MAX: usize = 1024;
+/// A topic counts as at least this many objects, because its hits need blocks.
+const OBJECTS_PER_TOPIC_MIN: usize = 16;
+/// A search by tag reads at most this many archived units.
+const ARCHIVED_UNITS_MAX: u64 = 128 * 1024;
 
 pub struct MessageSearch {
     replica: Arc<Replica>,
@@ -31,6 +40,12 @@ pub struct KeyQuery {
 }
 
 impl KeyQuery {
+    /// Asks for messages that were stored no earlier than `message`, such as its copies.
+    pub fn since(message: &RecordView<'_>, topic: &str, key: &str, max: usize) -> Self {
+        let stored_ms = (message.store_timestamp_ms(), i64::MAX);
+        Self { topic: topic.to_owned(), key: key.to_owned(), stored_ms, max }
+    }
+
     /// Returns true if a record really has the queried topic, key and store time. An index hit does not prove that, because the
     /// index stores only hashes of keys, and timestamps in whole seconds.
     fn matches(&self, record: &RecordView<'_>) -> bool {
@@ -50,7 +65,7 @@ impl MessageSearch {
         Self { replica, index }
     }
 
-    /// Returns the newest messages with a key, in the order of the log. Blocks on the disk.
+    /// Returns the log's newest messages with a key, oldest first. Blocks on the disk.
     ///
     /// # Errors
     /// The index cannot be read.
@@ -169,4 +184,112 @@ fn limit_reply_bytes(mut newest: Vec<LogSlice>) -> Vec<LogSlice> {
     newest.truncate(count);
     newest.reverse();
     newest
+}
+
+/// The archive's part of one search, which may cover many topics. It keeps the log's hits whatever happens.
+#[derive(Default)]
+pub struct ArchiveSearch {
+    objects: usize,
+    is_partial: bool,
+    failure: Option<String>,
+}
+
+/// Archived messages with the newest first, and true if the search has left some out.
+type ArchivedHits = Result<(Vec<LogSlice>, bool), StoreError>;
+
+impl ArchiveSearch {
+    /// Returns the cause and the remedy, if further archived messages may match.
+    pub fn gap(&self) -> Option<String> {
+        let partial = "only a part of the archive was searched: name one topic and a shorter range of time";
+        self.failure.clone().or_else(|| self.is_partial.then(|| partial.to_owned()))
+    }
+
+    /// Returns true if the same search may find more later.
+    pub fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Adds archived messages to the result of [`MessageSearch::find`].
+    pub fn add_by_key(&mut self, replica: &Replica, query: &KeyQuery, found: &mut Vec<LogSlice>) {
+        self.add(replica, query, found, |rest| find_archived(replica, rest, |_| true));
+    }
+
+    /// Adds archived messages to the result of [`MessageSearch::find_by_tag`].
+    pub fn add_by_tag(&mut self, replica: &Replica, query: &KeyQuery, found: &mut Vec<LogSlice>) {
+        self.add(replica, query, found, |rest| find_archived_by_tag(replica, rest));
+    }
+
+    fn add(
+        &mut self,
+        replica: &Replica,
+        query: &KeyQuery,
+        found: &mut Vec<LogSlice>,
+        search: impl FnOnce(&KeyQuery) -> ArchivedHits,
+    ) {
+        let Some(topic) = archived_topic(replica, &query.topic) else { return };
+        let older = topic.count_while(|object| object.last_ms < query.stored_ms.0);
+        let objects = topic.count_while(|object| object.first_ms <= query.stored_ms.1).saturating_sub(older);
+        if objects == 0 || found.len() >= query.max {
+            return;
+        }
+        let bytes: usize = found.iter().map(LogSlice::len).sum();
+        if self.objects >= ARCHIVED_OBJECTS_MAX || bytes >= QUERY_BYTES_MAX / 2 {
+            self.is_partial = true;
+            return;
+        }
+        self.objects += objects.max(OBJECTS_PER_TOPIC_MIN);
+        match optional(|| search(&KeyQuery { max: query.max - found.len(), ..query.clone() })) {
+            Ok((mut archived, is_partial)) => {
+                self.is_partial |= is_partial;
+                // A hit may have left the log since it was found there.
+                let end = found.first().map_or(u64::MAX, LogSlice::physical_offset);
+                archived.retain(|record| record.physical_offset() < end);
+                *found = limit_reply_bytes(found.drain(..).rev().chain(archived).collect());
+            }
+            Err(error) => self.failure = Some(error.to_string()),
+        }
+    }
+}
+
+/// Returns the newest archived messages with a key that `is_wanted` accepts.
+pub fn find_archived(
+    replica: &Replica,
+    query: &KeyQuery,
+    is_wanted: impl Fn(&RecordView<'_>) -> bool,
+) -> ArchivedHits {
+    let Some(topic) = archived_topic(replica, &query.topic) else { return Ok((Vec::new(), false)) };
+    let stored_ms = query.stored_ms.0..=query.stored_ms.1;
+    let found = topic
+        .find_key(&query.key, stored_ms, query.max, |record| query.matches(record) && is_wanted(record))
+        .map_err(unreadable)?;
+    let records = found.records.into_iter().map(|record| archived_slice(joined(&[record])));
+    Ok((records.collect(), found.is_partial))
+}
+
+fn find_archived_by_tag(replica: &Replica, query: &KeyQuery) -> ArchivedHits {
+    let queues = replica.state().topics.get(&query.topic).map_or(0, |topic| topic.queues());
+    let code = hash::tags_code(&query.key);
+    let mut is_partial = false;
+    let mut hits = Vec::new();
+    let scan = |queue_id: u32| -> Result<(), StoreError> {
+        let queue = WholeQueue::new(replica, &query.topic, queue_id);
+        let Some((_, end)) = queue.archived() else { return Ok(()) };
+        let first = queue.offset_at_time(query.stored_ms.0, Boundary::Lower)?;
+        let end = end.min(queue.offset_at_time(query.stored_ms.1.saturating_add(1), Boundary::Lower)?);
+        let lowest = end.saturating_sub(ARCHIVED_UNITS_MAX / u64::from(queues));
+        is_partial |= first < lowest;
+        let units = units_in(queue, first.max(lowest)..end)?.into_iter();
+        let tagged = units.filter(|(_, unit)| unit.tags_code == code);
+        hits.extend(tagged.map(|(offset, unit)| (unit.physical_offset, queue, offset)));
+        Ok(())
+    };
+    read_all((0..queues).map(scan))?;
+    hits.sort_unstable_by_key(|hit| std::cmp::Reverse(hit.0));
+    let read = read_all(hits.iter().take(query.max).map(|(_, queue, at)| queue.unexpired_message(*at)))?;
+    let has_tag = |slice: &LogSlice| {
+        RecordView::parse(slice).is_ok_and(|record| record.property(names::TAGS) == Some(&query.key))
+    };
+    let records: Vec<_> = read.into_iter().flatten().filter(has_tag).collect();
+    let lacks_some = records.len() < query.max && (is_partial || hits.len() > query.max);
+    Ok((records, lacks_some))
 }

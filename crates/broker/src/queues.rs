@@ -1,9 +1,10 @@
 //! Read access to queues: first and last offsets, offsets by time, and store times of messages.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use raftmq_message::record::store_timestamp_ms;
-use raftmq_store::{Boundary, FrameKind, LogSlice, Store};
+use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
 
 use crate::error::Error;
 use crate::offsets::NewGroupQueue;
@@ -55,7 +56,7 @@ impl QueueLookup {
         WholeQueue::new(&self.replica, topic, queue_id)
     }
 
-    /// Returns the store time of the message at an offset, in ms since the epoch.
+    /// Returns the store time of the message at an offset for a report; see [`WholeQueue::reported_ms`].
     pub fn store_time_at(&self, topic: &str, queue_id: u32, offset: u64) -> Option<i64> {
         self.whole(topic, queue_id).reported_ms(offset)
     }
@@ -153,4 +154,23 @@ pub(crate) fn offset_to_commit(replica: &Replica, topic: &str, queue_id: u32, of
     }
     let stored = WholeQueue::new(replica, topic, queue_id).unexpired();
     if offset > stored.end { stored.start } else { offset }
+}
+
+/// Runs all reads before it returns the first error, so that their loads from the archive run side by side.
+pub fn read_all<T, E>(reads: impl Iterator<Item = Result<T, E>>) -> Result<Vec<T>, E> {
+    reads.collect::<Vec<_>>().into_iter().collect()
+}
+
+/// Returns the units of the unexpired messages in a range, each with its offset.
+pub fn units_in(queue: WholeQueue<'_>, mut offsets: Range<u64>) -> Result<Vec<(u64, Unit)>, StoreError> {
+    let mut found = Vec::new();
+    while !offsets.is_empty() {
+        let (first, units) = queue.units_from(offsets.start, (offsets.end - offsets.start) as usize)?;
+        if units.is_empty() {
+            break;
+        }
+        offsets.start = first + units.len() as u64;
+        found.extend((first..offsets.end).zip(units));
+    }
+    Ok(found)
 }

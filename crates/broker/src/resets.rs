@@ -4,6 +4,7 @@
 //! pull of the group has been redirected to the new offset (`PendingOffsets::apply_reset`); until then, offsets that running
 //! consumers commit are ignored.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use raftmq_raft::Purpose;
@@ -15,7 +16,7 @@ use crate::offsets::{PendingOffsets, split_into_batches};
 use crate::owed::Retries;
 use crate::pop::PopService;
 use crate::pull::PullService;
-use crate::queues::QueueLookup;
+use crate::queues::{QueueLookup, read_all};
 use crate::replica::Replica;
 use crate::retry_queues::{Pair, is_retry_queue};
 use crate::state::{OffsetCommand, OffsetCommit, Offsets, Topic};
@@ -79,7 +80,6 @@ impl OffsetResetter {
         // A reset to the end must skip every message acknowledged so far, so wait until they are all in their ConsumeQueues.
         self.replica.wait_until_visible().await;
         let term = self.replica.leader_term()?;
-        let _copying = self.retries.copying.lock().await;
         let queues = match queue_id {
             None => 0..topic.read_queues,
             Some(id) => {
@@ -87,6 +87,15 @@ impl OffsetResetter {
                 id..id + 1
             }
         };
+        let may_skip = is_force && queue_id.is_none();
+        // Other groups need the lock, so the wait for the archive comes before it.
+        if self.replica.archive().is_expected() {
+            Box::pin(self.load_target(&topic.name, queues.clone(), target)).await?;
+            if may_skip && self.skips_retries(topic, target) {
+                Box::pin(self.retries.prepare_skip(group)).await?;
+            }
+        }
+        let _copying = self.retries.copying.lock().await;
         let (mut resets, mut new_offsets) = (Vec::new(), Vec::new());
         for queue_id in queues {
             let mut offset = self.target_offset(&topic.name, queue_id, target)?;
@@ -103,11 +112,27 @@ impl OffsetResetter {
         tracing::info!(group, topic = topic.name, ?target, queues = resets.len(), "consumer offsets reset");
         self.offsets.check_offset_limit(&resets)?;
         self.reset_offsets(term, group, resets).await?;
-        if is_force && queue_id.is_none() && self.skips_retries(topic, target) {
+        if may_skip && self.skips_retries(topic, target) {
             let resets = Box::pin(self.retries.skip(term, Pair { group, topic: &topic.name })).await?;
             self.reset_offsets(term, group, resets).await?;
         }
         Ok(new_offsets)
+    }
+
+    /// Loads the pieces of the archive that [`Self::target_offset`] reads.
+    async fn load_target(
+        &self,
+        topic: &str,
+        queue_ids: Range<u32>,
+        target: OffsetTarget,
+    ) -> Result<(), Error> {
+        let OffsetTarget::Time(time_ms) = target else { return Ok(()) };
+        let queues = self.queues.clone();
+        let topic = topic.to_owned();
+        let search = move |_: &Replica| {
+            read_all(queue_ids.map(|id| queues.offset_at_time(&topic, id, time_ms, Boundary::Lower)))
+        };
+        self.replica.read(search).await?.map(drop)
     }
 
     /// Returns true if a reset of all queues to `target` skips the whole backlog, and so the retries too.

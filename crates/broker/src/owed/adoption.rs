@@ -13,7 +13,7 @@ use crate::state::PopQueue;
 use crate::tasks::TaskStep;
 
 /// One step reads at most this many messages of a queue.
-const SEARCHED_PER_STEP_MAX: u64 = 16 * 1024;
+const SEARCHED_PER_STEP_MAX: usize = 16 * 1024;
 
 /// A queue that a pair may have used without an offset.
 pub(super) struct Orphan {
@@ -57,9 +57,9 @@ impl Retries {
     /// the search goes on.
     async fn search(self: &Arc<Self>, term: u64, orphan: &Orphan) -> Result<u64, Error> {
         let Range { start, end } = orphan.unsearched;
-        let part_end = end.min(start + SEARCHED_PER_STEP_MAX);
+        let part_end = end.min(start + self.read_max(&orphan.queue, start, SEARCHED_PER_STEP_MAX) as u64);
         let queue = orphan.queue.clone();
-        let first_own = self.on_thread(move |own| {
+        let first_own = self.read(move |own| {
             let read = |offset| own.read_own(&queue, offset, |_| Some(offset)).transpose();
             (start..part_end).find_map(read).transpose()
         });

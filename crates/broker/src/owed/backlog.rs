@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use raftmq_archive::optional;
 use raftmq_message::RecordView;
 use raftmq_message::child::is_light_queue;
+use raftmq_message::record::store_timestamp_ms;
 use raftmq_message::topic::retry_topic;
 use raftmq_store::{ConsumeQueue, Unit};
 
@@ -12,7 +14,7 @@ use super::children::is_bound;
 use crate::replica::Replica;
 use crate::retry_queues::{addressee, is_retry_queue_of, is_shared};
 use crate::state::QueueLeases;
-use crate::whole_queue::WholeQueue;
+use crate::whole_queue::{WholeQueue, record_at};
 
 /// In a retry queue with several owners, this many messages are read to tell whose they are. Later ones count
 /// for every owner, until the leader has moved them apart.
@@ -35,6 +37,8 @@ pub struct Backlog {
     first_carried: Option<Unit>,
     /// The sorted offsets from `next` on of other groups' retries.
     foreign: Vec<u64>,
+    /// The topic, if the backlog begins in the archive.
+    archived_topic: Option<String>,
 }
 
 impl Backlog {
@@ -52,7 +56,7 @@ impl Backlog {
         let leases = replica.state().pops.get(group, topic, queue_id);
         let next = leases.as_ref().map_or(first, |leases| leases.next.clamp(first, max_offset));
         let is_foreign = |offset: &u64| {
-            let Ok(Some(slice)) = whole.unexpired_message(*offset) else { return false };
+            let Ok(Some(slice)) = optional(|| whole.unexpired_message(*offset)) else { return false };
             RecordView::parse(&slice).is_ok_and(|record| addressee(&record) != Some(group))
         };
         let mut foreign = Vec::new();
@@ -74,6 +78,7 @@ impl Backlog {
         }
         let first_carried =
             place.map(|own| Unit { physical_offset: own.physical_offset, size: own.size, tags_code: 0 });
+        let is_archived = queue.as_ref().is_some_and(|queue| first < queue.min_offset());
         Self {
             queue_id,
             committed,
@@ -85,6 +90,7 @@ impl Backlog {
             leased_from,
             first_carried,
             foreign,
+            archived_topic: is_archived.then(|| topic.to_owned()),
         }
     }
 
@@ -145,13 +151,25 @@ impl Backlog {
         self.leased_offsets().skip_while(|offset| *offset < self.first).chain(self.ready_offsets(0)).next()
     }
 
-    pub fn unit_at(&self, offset: u64) -> Option<Unit> {
-        self.queue.as_ref()?.get(offset)
+    /// Returns the unit of the oldest unconsumed message, unless that is archived.
+    fn first_unit(&self) -> Option<Unit> {
+        self.first_carried.or_else(|| self.queue.as_ref()?.get(self.oldest_offset()?))
     }
 
-    /// Returns the unit of the oldest unconsumed message.
-    pub fn first_unit(&self) -> Option<Unit> {
-        self.first_carried.or_else(|| self.unit_at(self.oldest_offset()?))
+    /// Returns the age of the oldest message in some backlogs; `None` if there is none or it cannot be read.
+    /// While the archive cannot tell it, this is the least age that the message can have.
+    pub fn oldest_age_ms(replica: &Replica, backlogs: &[Self]) -> Option<u64> {
+        // Store times never decrease along the log (invariant 6), so only its first message has to be read.
+        let first = backlogs.iter().filter_map(Self::first_unit).map(|unit| unit.physical_offset).min();
+        let record = first.and_then(|at| optional(|| record_at(replica, at)));
+        let archived = backlogs.iter().filter_map(|own| {
+            let queue = WholeQueue::new(replica, own.archived_topic.as_deref()?, own.queue_id);
+            let oldest = own.oldest_offset()?;
+            // An operator may have given up the segment with that offset.
+            queue.reported_ms(optional(|| queue.units_from(oldest, 1)).map_or(oldest, |(next, _)| next))
+        });
+        let stored_ms = archived.chain(record.and_then(|record| store_timestamp_ms(&record))).min()?;
+        Some(replica.group().clock().now_ms().saturating_sub(stored_ms).max(0).unsigned_abs())
     }
 }
 

@@ -121,6 +121,14 @@ impl Retries {
         Ok(())
     }
 
+    /// Fails if [`Self::skip`] needs the archive, and that is away.
+    pub(crate) async fn prepare_skip(self: &Arc<Self>, group: &str) -> Result<(), Error> {
+        for queue in self.queues_of(group, &retry_topic(group)) {
+            self.load_unread(&queue).await?;
+        }
+        Ok(())
+    }
+
     /// Cancels a pair's waiting retries, and returns the resets that skip its due ones. The caller holds
     /// `copying` until it has stored them.
     pub(crate) async fn skip(
@@ -136,7 +144,7 @@ impl Retries {
             let mut unread = self.unread(&queue);
             let search = (queue.clone(), topic.to_owned());
             let last = self
-                .on_thread(move |own| own.due_retries_of(&search.0, &search.1).next_back().transpose())
+                .read(move |own| own.due_retries_of(&search.0, &search.1).next_back().transpose())
                 .await?;
             let Some(last) = last else { continue };
             unread.end = last + 1;

@@ -1,6 +1,7 @@
 //! Finds the state of one message for one group. An offset beyond the message does not prove that it was
 //! consumed, as a copy may have taken its place. The newest copy then decides.
 
+use raftmq_archive::optional;
 use raftmq_message::RecordView;
 use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;
@@ -10,13 +11,18 @@ use raftmq_store::{ChildQueue, IndexFiles, LogSlice, NO_PARENT, StoreError};
 use super::backlog::Backlog;
 use super::children::{ChildBacklog, is_bound, is_owed};
 use super::light::light_backlog;
+use crate::message_search::{KeyQuery, find_archived};
+use crate::queues::read_all;
 use crate::replica::Replica;
 use crate::retry_queues::{Pair, addressee, popped_topic};
 use crate::send::origin_message_id;
 use crate::state::{LeaseTerms, PopQueue};
+use crate::whole_queue::WholeQueue;
 
 /// The search for a copy reads at most this many messages of one topic.
 const CANDIDATES_MAX: usize = 1024;
+/// Without a unique key, it reads this many archived messages of one queue.
+const ARCHIVED_CANDIDATES_MAX: u64 = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
@@ -161,11 +167,33 @@ impl CopySearch<'_> {
         let mut records = positions.iter().filter_map(|at| self.replica.store().record_at(*at));
         match records.find(|slice| RecordView::parse(slice).is_ok_and(|other| self.is_copy(topic, &other))) {
             Some(copy) => Some(Some(copy.into_slice())),
-            None => (positions.len() < CANDIDATES_MAX).then_some(None),
+            None if positions.len() < CANDIDATES_MAX => optional(|| self.newest_archived_in(topic)),
+            None => None,
         }
     }
 
-    /// Returns the positions of later messages that may be copies, the newest first.
+    fn newest_archived_in(&self, topic: &str) -> Option<Option<LogSlice>> {
+        if let Some(key) = self.message.property(names::UNIQ_KEY) {
+            let query = KeyQuery::since(self.message, topic, key, 1);
+            let (mut copies, is_partial) =
+                find_archived(self.replica, &query, |other| self.is_copy(topic, other)).ok()?;
+            return (!is_partial).then(|| copies.pop());
+        }
+        let mut later = Vec::new();
+        for queue_id in 0..self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues()) {
+            let queue = WholeQueue::new(self.replica, topic, queue_id);
+            let Some((_, end)) = queue.archived() else { continue };
+            let first = queue.offset_from(self.message.physical_offset().cast_unsigned()).ok()?;
+            if first + ARCHIVED_CANDIDATES_MAX < end {
+                return None;
+            }
+            later.extend(read_all((first..end).map(|offset| queue.unexpired_message(offset))).ok()?);
+        }
+        let is_copy = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|own| self.is_copy(topic, &own));
+        Some(later.into_iter().flatten().filter(is_copy).max_by_key(LogSlice::physical_offset))
+    }
+
+    /// Returns the positions of later messages in the log that may be copies, the newest first.
     fn candidates(&self, topic: &str) -> Option<Vec<u64>> {
         let store = self.replica.store();
         if let Some(key) = self.message.property(names::UNIQ_KEY) {

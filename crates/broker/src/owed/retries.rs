@@ -15,6 +15,7 @@ use crate::config_manager::ConfigManager;
 use crate::error::Error;
 use crate::limits::{LEASE_END_BYTES_MAX, SUBMIT_BATCH_BYTES};
 use crate::offsets::PendingOffsets;
+use crate::queues::read_all;
 use crate::replica::{Replica, TermEntry};
 use crate::retry_queues::{Pair, addressee, is_retry_queue, retry_queue_count};
 use crate::send::{FailedDelivery, SendEncoder};
@@ -23,6 +24,8 @@ use crate::whole_queue::WholeQueue;
 
 /// One entry moves at most this many messages.
 const MOVED_PER_ENTRY_MAX: usize = 1024;
+/// It moves this many if they are archived.
+const ARCHIVED_PER_ENTRY_MAX: usize = 32;
 
 /// The retries of all groups.
 pub struct Retries {
@@ -116,6 +119,40 @@ impl Retries {
         Ok(())
     }
 
+    /// Runs `read` as [`Replica::read`] does.
+    pub(super) async fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> Result<T, Error> + Clone + Send + 'static,
+    ) -> Result<T, Error> {
+        let own = self.clone();
+        self.replica.read(move |_| read(&own)).await?
+    }
+
+    /// Loads the next unread retries of a queue if they are archived. A caller does this before it takes
+    /// `copying`, so that a store which is away holds up no other group.
+    pub(super) async fn load_unread(self: &Arc<Self>, queue: &PopQueue) -> Result<(), Error> {
+        let unread = self.unread(queue);
+        if self.whole(queue).is_archived(unread.start) {
+            let queue = queue.clone();
+            let load = move |own: &Self| {
+                let offsets = unread.take(ARCHIVED_PER_ENTRY_MAX);
+                read_all(offsets.map(|offset| own.read_own(&queue, offset, |_| Some(()))))
+            };
+            self.read(load).await?;
+        }
+        Ok(())
+    }
+
+    fn whole<'a>(&'a self, queue: &'a PopQueue) -> WholeQueue<'a> {
+        WholeQueue::new(&self.replica, &queue.topic, queue.queue_id)
+    }
+
+    /// Limits the messages that one read takes from an offset on, as each archived one may need a block.
+    pub(super) fn read_max(&self, queue: &PopQueue, from: u64, local_max: usize) -> usize {
+        if self.whole(queue).is_archived(from) { ARCHIVED_PER_ENTRY_MAX } else { local_max }
+    }
+
+    /// Runs work that does not wait for the archive.
     pub(crate) async fn on_thread<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
@@ -132,9 +169,8 @@ impl Retries {
         offset: u64,
         read: impl FnOnce(&RecordView<'_>) -> Option<T>,
     ) -> Result<Option<T>, Error> {
-        let slice = WholeQueue::new(&self.replica, &queue.topic, queue.queue_id)
-            .unexpired_message(offset)
-            .map_err(|error| Error::Store(error.to_string()))?;
+        let slice =
+            self.whole(queue).unexpired_message(offset).map_err(|error| Error::Store(error.to_string()))?;
         let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
         Ok(record.filter(|record| addressee(record) == Some(&queue.group)).as_ref().and_then(read))
     }
@@ -147,7 +183,7 @@ impl Retries {
         destination: Destination,
     ) -> Result<Copies, Error> {
         let source = queue.clone();
-        let copies = self.on_thread(move |own| own.encode(&source, offsets, &destination)).await?;
+        let copies = self.read(move |own| own.encode(&source, offsets, &destination)).await?;
         for (topic, queue_id) in &copies.queues {
             self.open(&queue.group, topic, *queue_id).await?;
         }
@@ -156,7 +192,7 @@ impl Retries {
 
     fn encode(&self, queue: &PopQueue, offsets: Range<u64>, to: &Destination) -> Result<Copies, Error> {
         let mut copies = Copies { end: offsets.start, ..Copies::default() };
-        for offset in offsets.take(MOVED_PER_ENTRY_MAX) {
+        for offset in offsets.take(self.read_max(queue, copies.end, MOVED_PER_ENTRY_MAX)) {
             let copy = self.read_own(queue, offset, |record| {
                 let target = self.target_of(&queue.group, record, to)?;
                 self.encoder.copy_failed(&FailedDelivery::of_retry(&queue.group, record), target, record)
@@ -204,8 +240,11 @@ impl Retries {
 
     /// Returns the offsets in a queue that its group has neither consumed nor popped.
     pub(super) fn unread(&self, queue: &PopQueue) -> Range<u64> {
-        let Some(stored) = self.replica.store().queue(&queue.topic, queue.queue_id) else { return 0..0 };
-        self.replica.state().pops.cursor(queue).unwrap_or(0).max(stored.min_offset())..stored.max_offset()
+        let stored = self.whole(queue).unexpired();
+        if stored.end == 0 {
+            return stored;
+        }
+        self.replica.state().pops.cursor(queue).unwrap_or(0).max(stored.start)..stored.end
     }
 }
 

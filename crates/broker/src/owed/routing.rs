@@ -124,6 +124,7 @@ impl Retries {
 
     /// Moves the next retries of a queue with one entry. Returns true if more are left.
     async fn move_next(self: &Arc<Self>, term: u64, queue: PopQueue, to: Destination) -> Result<bool, Error> {
+        self.load_unread(&queue).await?;
         let _copying = self.copying.lock().await;
         let pops = &self.replica.state().pops;
         let unread = self.unread(&queue);

@@ -5,7 +5,6 @@ pub(super) use raftmq_broker::owed::Backlog;
 use raftmq_broker::owed::is_bound;
 use raftmq_broker::retry_queues::{Pair, retry_queue_count};
 use raftmq_broker::state::Topic;
-use raftmq_store::Unit;
 
 use super::local::LocalMember;
 
@@ -38,10 +37,8 @@ impl LocalMember {
         Pair { group, topic }.queues(self.state()).map(lag_in).sum()
     }
 
-    /// Returns the age of a message, or 0 if it cannot be read.
-    pub(super) fn age_ms(&self, unit: Option<Unit>) -> u64 {
-        let record = unit.and_then(|unit| self.broker().queues.record_at(unit.physical_offset.cast_signed()));
-        let stored_ms = record.and_then(|record| raftmq_message::record::store_timestamp_ms(&record));
-        stored_ms.map_or(0, |stored_ms| self.now_ms().saturating_sub(stored_ms).max(0).unsigned_abs())
+    /// Returns the age of the oldest message, or 0 if there is none or it is corrupt.
+    pub(super) fn age_ms(&self, backlogs: &[Backlog]) -> u64 {
+        Backlog::oldest_age_ms(&self.broker().replica, backlogs).unwrap_or(0)
     }
 }

@@ -6,7 +6,10 @@
 use std::collections::BTreeSet;
 
 use raftmq_api::*;
+use raftmq_broker::archive::optional;
+use raftmq_broker::message_search::{KeyQuery, find_archived};
 use raftmq_broker::send::{RecordBuffer, SendError};
+use raftmq_broker::whole_queue::WholeQueue;
 use raftmq_message::RecordView;
 use raftmq_message::child::light_queues_in;
 use raftmq_message::id::OffsetMessageId;
@@ -14,7 +17,7 @@ use raftmq_message::properties::names;
 use raftmq_message::topic::{dlq_topic, retry_topic};
 
 use super::local::{LocalMember, problem_of};
-use super::messages::unreadable;
+use super::messages::{NeededBlocks, unreadable};
 use crate::call::ResentPart;
 use crate::cursor::{first_offset_after, offset_key};
 
@@ -47,7 +50,7 @@ impl LocalMember {
         let mut page =
             self.list_messages(&ListMessages { topic, containing, limit, after, ..Default::default() })?;
         for message in &mut page.items {
-            let record = self.broker().replica.store().record_at(message.physical_offset);
+            let record = self.record(&message.topic, message.queue, message.offset).ok();
             message.resent_ms = record
                 .and_then(|record| self.resent_ms(&list.group, &RecordView::parse(&record).ok()?).ok()?);
         }
@@ -75,18 +78,27 @@ impl LocalMember {
             .query_with_repair(store, (&topic, id), since, COPIES_MAX)
             .map_err(unreadable)?;
         let position = physical_offset.to_string();
-        let copy_time = |at: &u64| {
-            let slice = store.record_at(*at)?;
-            let copy = RecordView::parse(&slice).ok()?;
-            // The retries of a copy inherit its properties.
-            let is_copy = copy.reconsume_times() == 0
+        // The retries of a copy inherit its properties.
+        let is_copy = |copy: &RecordView<'_>| {
+            copy.reconsume_times() == 0
                 && copy.topic() == topic
-                && copy.property(names::RESENT_FROM) == Some(&position);
-            is_copy.then(|| copy.store_timestamp_ms())
+                && copy.property(names::RESENT_FROM) == Some(&position)
         };
-        match newest.iter().find_map(copy_time) {
+        let copy_time =
+            |slice: &[u8]| Some(RecordView::parse(slice).ok().filter(is_copy)?.store_timestamp_ms());
+        match newest.iter().find_map(|at| copy_time(&store.record_at(*at)?.into_slice())) {
             None if newest.len() == COPIES_MAX => {
                 Err(ProblemKind::Failed.with("too many messages have its id to tell whether it was resent"))
+            }
+            None => {
+                let query = KeyQuery::since(dead_letter, &topic, id, 1);
+                let (copies, is_partial) =
+                    find_archived(&self.broker().replica, &query, is_copy).map_err(unreadable)?;
+                if copies.is_empty() && is_partial {
+                    let reason = "it is too old to tell whether it was resent: resend it by its position";
+                    return Err(ProblemKind::Failed.with(reason));
+                }
+                Ok(copies.first().and_then(|copy| copy_time(copy)))
             }
             time_ms => Ok(time_ms),
         }
@@ -94,26 +106,34 @@ impl LocalMember {
 
     /// Counts the dead letters that were resent. Each call reads up to `reads_max` further retries, and
     /// returns `None` if more are unread.
-    pub(super) fn count_resent(&self, group: &str, mut reads_max: usize) -> Option<u64> {
-        let store = self.broker().replica.store();
-        let dead_letters = store.queue(&dlq_topic(group), 0);
-        let Some(dead_letters) = dead_letters.filter(|queue| queue.min_offset() < queue.max_offset()) else {
+    pub(super) fn count_resent(&self, group: &str, reads_max: usize) -> Option<u64> {
+        optional(|| self.read_resends(group, reads_max))
+    }
+
+    fn read_resends(&self, group: &str, mut reads_max: usize) -> Option<u64> {
+        let replica = &self.broker().replica;
+        let dead_topic = dlq_topic(group);
+        let dead_letters = WholeQueue::new(replica, &dead_topic, 0);
+        let Some(oldest) = dead_letters.units_from(0, 1).ok()?.1.pop().map(|unit| unit.physical_offset)
+        else {
             self.history.lock().resends.remove(group);
             return Some(0);
         };
-        let oldest = dead_letters.get(dead_letters.min_offset())?.physical_offset;
         let resends = self.history.lock().resends.entry(group.to_owned()).or_default().clone();
         let mut resends = resends.lock();
         resends.dead_letters = resends.dead_letters.split_off(&oldest);
         let topic = retry_topic(group);
         for queue_id in 0..self.state().topics.get(&topic).map_or(0, |topic| topic.queues()) {
-            let Some(queue) = store.queue(&topic, queue_id) else { continue };
+            let queue = WholeQueue::new(replica, &topic, queue_id);
             let from = resends.unread_from.get(&queue_id).map_or(oldest, |from| oldest.max(*from));
-            for offset in queue.offset_from(from).ok()?.max(queue.min_offset())..queue.max_offset() {
+            let mut next = queue.offset_from(from).ok()?;
+            loop {
+                let (offset, mut units) = queue.units_from(next, 1).ok()?;
+                let Some(unit) = units.pop() else { break };
+                next = offset + 1;
                 reads_max =
                     reads_max.checked_sub(1).filter(|_| resends.dead_letters.len() < COUNTED_RESENDS_MAX)?;
-                let unit = queue.get(offset)?;
-                let slice = store.record(unit.physical_offset, unit.size).ok()??;
+                let slice = queue.unexpired_message(offset).ok()??;
                 let copy = RecordView::parse(&slice).ok()?;
                 let source = copy.property(names::RESENT_FROM).and_then(|at| at.parse::<u64>().ok());
                 resends.dead_letters.extend(source.filter(|at| *at >= oldest && copy.reconsume_times() == 0));
@@ -126,10 +146,21 @@ impl LocalMember {
     /// Returns the store time of a group's newest dead letter, unless it was resent.
     pub(super) fn last_dead_letter_ms(&self, group: &str) -> Option<i64> {
         let topic = dlq_topic(group);
-        let record =
-            self.record(&topic, 0, self.broker().queues.offset_bounds(&topic, 0).1.checked_sub(1)?).ok()?;
+        let queue = WholeQueue::new(&self.broker().replica, &topic, 0);
+        let last = queue.unexpired().end.checked_sub(1)?;
+        if queue.is_archived(last) {
+            // A list of groups must not search the archive for each, so it uses the work of `count_resent`.
+            let unit = optional(|| queue.unit_at(last)).ok().flatten();
+            let resends = self.history.lock().resends.get(group).cloned();
+            let is_resent = unit
+                .zip(resends)
+                .is_some_and(|(unit, resends)| resends.lock().dead_letters.contains(&unit.physical_offset));
+            return queue.reported_ms(last).filter(|_| !is_resent);
+        }
+        let record = self.record(&topic, 0, last).ok()?;
         let record = RecordView::parse(&record).ok()?;
-        (!matches!(self.resent_ms(group, &record), Ok(Some(_)))).then(|| record.store_timestamp_ms())
+        (!matches!(optional(|| self.resent_ms(group, &record)), Ok(Some(_))))
+            .then(|| record.store_timestamp_ms())
     }
 
     pub(super) async fn resend_dead_letters(&self, resend: ResendDeadLetters) -> Result<ResentPart, Problem> {
@@ -174,7 +205,10 @@ impl LocalMember {
             return Ok(copies);
         }
         // Dead letters are always stored in queue 0.
-        let (min, max) = self.broker().queues.offset_bounds(&dlq_topic(&resend.group), 0);
+        let topic = dlq_topic(&resend.group);
+        let replica = &self.broker().replica;
+        let (min, max) = self.broker().queues.offset_bounds(&topic, 0);
+        let mut blocks = NeededBlocks::default();
         let first = first_offset_after(resend.after.as_deref(), self.name())?.max(min);
         for offset in first..max.min(first.saturating_add(BATCH_MESSAGES_MAX)) {
             if let Err(problem) = self.copy_dead_letter(resend, (0, offset), &mut copies) {
@@ -185,7 +219,10 @@ impl LocalMember {
                 });
             }
             copies.report.after = (offset + 1 < max).then(|| offset_key(self.name(), offset));
-            if copies.bytes > BATCH_BYTES_MAX {
+            if let Ok(Some(unit)) = WholeQueue::new(replica, &topic, 0).unit_at(offset) {
+                blocks.add(replica, 0, unit.physical_offset, unit.size);
+            }
+            if copies.bytes > BATCH_BYTES_MAX || blocks.are_too_many() {
                 break;
             }
         }

@@ -16,7 +16,7 @@ use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
 
 use super::backlog::Backlog;
 use super::lite_topics::LISTED_CHILDREN_MAX;
-use super::local::{LocalMember, matcher, problem_of, problem_of_refusal};
+use super::local::{LocalMember, matcher, problem_of, problem_of_refusal, without_waiting};
 use super::messages::unreadable;
 use crate::attributes::attribute_changes;
 use crate::findings::{OVERVIEW_GROUPS_MAX, needs_attention};
@@ -54,14 +54,12 @@ impl LocalMember {
         let (name, broker) = (&group.name, self.broker());
         let topics = broker.consume_progress.consumed_topics(name);
         let backlogs: Vec<_> = topics.iter().flat_map(|topic| self.backlogs(name, topic)).collect();
-        // Store times never decrease along the log (invariant 6), so only the first unconsumed message has to be read.
-        let oldest = backlogs.iter().filter_map(Backlog::first_unit).min_by_key(|unit| unit.physical_offset);
         GroupSummary {
             name: name.clone(),
             brokers: vec![self.name().to_owned()],
             consumers: broker.clients.consumer_clients(name).len() as u64,
             lag: backlogs.iter().map(Backlog::lag).sum::<u64>() + children.messages,
-            lag_ms: self.age_ms(oldest).max(children.age_ms(self.now_ms())),
+            lag_ms: self.age_ms(&backlogs).max(children.age_ms(self.now_ms())),
             dead_letters: self
                 .state()
                 .topics
@@ -77,7 +75,15 @@ impl LocalMember {
 
     pub(super) fn all_group_summaries(&self) -> Result<Vec<GroupSummary>, Problem> {
         self.history.lock().resends.retain(|name, _| self.state().groups.has(name));
-        self.state().groups.all().iter().map(|group| Ok(self.thorough(self.group_summary(group)?))).collect()
+        // The caller stores a sample, so it must not be repeated.
+        without_waiting(|| {
+            self.state()
+                .groups
+                .all()
+                .iter()
+                .map(|group| Ok(self.thorough(self.group_summary(group)?)))
+                .collect()
+        })
     }
 
     fn thorough(&self, group: GroupSummary) -> GroupSummary {
@@ -104,13 +110,19 @@ impl LocalMember {
 
     pub(super) fn troubled_groups(&self) -> Result<Vec<GroupSummary>, Problem> {
         if self.state().groups.count() <= LIVE_GROUPS_MAX {
-            let groups: Result<Vec<_>, _> =
-                self.state().groups.all().iter().map(|own| self.group_summary(own)).collect();
+            let groups: Result<Vec<_>, _> = self
+                .state()
+                .groups
+                .all()
+                .iter()
+                .map(|own| without_waiting(|| self.group_summary(own)))
+                .collect();
             return Ok(self.most_troubled(&groups?));
         }
         let names = self.history.lock().troubled_groups.clone();
         let groups = names.iter().filter_map(|name| self.state().groups.get(name));
-        let groups: Result<Vec<_>, _> = groups.map(|group| self.group_summary(&group)).collect();
+        let groups: Result<Vec<_>, _> =
+            groups.map(|group| without_waiting(|| self.group_summary(&group))).collect();
         Ok(self.most_troubled(&groups?))
     }
 
@@ -146,7 +158,7 @@ impl LocalMember {
             max_offset: backlog.max_offset,
             committed: backlog.committed,
             lag: backlog.lag(),
-            lag_ms: self.age_ms(backlog.first_unit()),
+            lag_ms: self.age_ms(std::slice::from_ref(backlog)),
             consumer: consumer(&topics[*at].name, backlog.queue_id),
             pulled_ms: last_pull(&topics[*at].name, backlog.queue_id).map(|pull| pull.time_ms),
             locked_by: locks.get(&(&topics[*at].name, backlog.queue_id)).map(|id| (*id).clone()),

@@ -45,12 +45,20 @@ impl LocalMember {
             }
             let queue = WholeQueue::new(&self.broker().replica, topic, *queue_id);
             let mut first = self.pending_after(queue, cursor)?;
+            let start = queue.unexpired().start;
+            if let Some(cursor) = cursor.filter(|_| queue.is_archived(start)) {
+                let after = self.offset_of_cursor(topic, *queue_id, cursor, Direction::OldestFirst)?;
+                first = if after > start { after } else { first.min(start) };
+            }
             if leases.is_orderly {
-                first = first.max(self.broker().queues.offset_bounds(topic, *queue_id).0);
+                first = first.max(start);
             }
             for (offset, terms) in leases.messages_from(first).take(size + 1) {
-                let place = queue.place_at(offset).map_err(unreadable)?;
-                oldest.extend(place.map(|place| (place.physical_offset, (terms, None))));
+                let position = match queue.place_at(offset).map_err(unreadable)? {
+                    Some(place) => Some(place.physical_offset),
+                    None => queue.unit_at(offset).map_err(unreadable)?.map(|unit| unit.physical_offset),
+                };
+                oldest.extend(position.map(|position| (position, (terms, None))));
                 if oldest.len() > size + 1 {
                     oldest.pop_last();
                 }

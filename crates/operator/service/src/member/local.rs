@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind};
+use raftmq_broker::archive::{Reading, with_loads};
 use raftmq_broker::clients::Connection;
 use raftmq_broker::state::{State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
@@ -18,6 +20,10 @@ use crate::node::NodeParts;
 
 /// At most this many queries of a process read from the disk at a time.
 const CONCURRENT_QUERIES_MAX: usize = 4;
+/// A query waits this long for the archive, which is less than another node waits for its answer.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(1);
+/// One that has no answer without the archive waits this much longer.
+const NEEDED_ARCHIVE_WAIT: Duration = Duration::from_secs(3);
 
 /// The history and the lock for resending, which outlast the restart of a member.
 type LastingParts = (Arc<Mutex<History>>, Arc<AsyncMutex<()>>);
@@ -90,18 +96,39 @@ impl LocalMember {
         self.broker().replica.group().clock().now_ms()
     }
 
-    /// Runs `query` on a thread that may block.
+    /// Runs `query` on a thread that may block, and again after each load that it needs from the archive.
     pub(super) async fn on_thread<T: Send + 'static>(
         &self,
-        query: impl FnOnce(&Self) -> Result<T, Problem> + Send + 'static,
+        query: impl FnOnce(&Self) -> Result<T, Problem> + Clone + Send + 'static,
     ) -> Result<T, Problem> {
-        // The thread holds the permit, as it goes on when its caller is gone.
-        let (permit, member) = (self.queries.clone().acquire_owned().await, self.clone());
-        let outcome = self.node.world.threads.run(move || {
-            let _permit = permit;
-            query(&member)
+        let first = query.clone();
+        match self.run_with_loads(ARCHIVE_WAIT, first).await {
+            Err(problem) if problem.kind == ProblemKind::Unavailable => {}
+            outcome => return outcome,
+        }
+        self.run_with_loads(NEEDED_ARCHIVE_WAIT, query).await
+    }
+
+    async fn run_with_loads<T: Send + 'static>(
+        &self,
+        patience: Duration,
+        query: impl FnOnce(&Self) -> Result<T, Problem> + Clone + Send + 'static,
+    ) -> Result<T, Problem> {
+        let outcome = with_loads(patience, move |reading| {
+            let member = self.clone();
+            let query = query.clone();
+            async move {
+                // The thread holds the permit, as it goes on when its caller is gone.
+                let permit = self.queries.clone().acquire_owned().await;
+                let run = move || {
+                    let _permit = permit;
+                    reading.run(|| query(&member))
+                };
+                self.node.world.threads.run(run).await
+            }
         });
-        outcome.await.unwrap_or_else(|| Err(ProblemKind::Failed.with("the thread of the query has failed")))
+        let outcome = Box::pin(outcome).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
+        outcome.unwrap_or_else(|| Err(ProblemKind::Failed.with("the thread of the query has failed")))
     }
 
     pub(super) fn existing_topic(&self, name: &str) -> Result<Arc<Topic>, Problem> {
@@ -115,6 +142,11 @@ impl LocalMember {
         }
         self.state().groups.get(name).ok_or_else(|| not_found("consumer group", name))
     }
+}
+
+/// Runs a part of a query with the archive's cached pieces. It starts loads, which the query does not await.
+pub(super) fn without_waiting<T>(read: impl FnOnce() -> T) -> T {
+    Reading::default().run(read)
 }
 
 pub(super) fn not_found(kind: &str, name: &str) -> Problem {

@@ -1,24 +1,24 @@
 //! Lists, finds and shows the messages of one broker.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use raftmq_api::time::{Position, parse_time};
 use raftmq_api::*;
-use raftmq_broker::Error;
 use raftmq_broker::filter::Filter;
 use raftmq_broker::limits::QUERY_BYTES_MAX;
-use raftmq_broker::message_search::KeyQuery;
+use raftmq_broker::message_search::{ArchiveSearch, KeyQuery};
+use raftmq_broker::queues::read_all;
 use raftmq_broker::whole_queue::{WholeQueue, record_at};
+use raftmq_broker::{Error, Replica};
 use raftmq_client::MessageExt;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, split_keys};
 use raftmq_message::record::{store_timestamp_ms, sys_flag};
 use raftmq_message::topic::TRACE_TOPIC;
-use raftmq_store::{Boundary, ConsumeQueue, LogSlice, StoreError};
+use raftmq_store::{Boundary, LogSlice, StoreError};
 
 use super::local::{LocalMember, not_found, problem_of};
 use crate::call::Found;
@@ -35,6 +35,9 @@ const RECORD_WORK: usize = 500;
 const BODY_BYTES_PER_WORK: usize = 4;
 /// A page also ends at this size, as properties can be large and the answer has to fit into a frame.
 const PAGE_PROPERTY_BYTES_MAX: usize = 1 << 20;
+/// A page ends once it needs about this many bytes of archived blocks, as the cache has to hold them all.
+const PAGE_BLOCK_BYTES_MAX: u64 = 64 << 20;
+const BLOCK_BYTES: u64 = 1 << 20;
 
 pub(crate) fn direction_of(list: &ListMessages) -> Direction {
     if list.from.as_deref().is_none_or(|from| Position::parse(from) == Ok(Position::Last)) {
@@ -57,27 +60,76 @@ fn contains(message: &MessageExt, text: &str) -> bool {
         || message.body.utf8_chunks().any(|chunk| chunk.valid().contains(text))
 }
 
+/// Estimates the archived blocks that consecutive messages of some queues need.
+#[derive(Default)]
+pub(super) struct NeededBlocks {
+    /// Each queue begins in another block of each segment's object.
+    runs: BTreeSet<(usize, u64)>,
+    record_bytes: u64,
+}
+
+impl NeededBlocks {
+    pub(super) fn add(&mut self, replica: &Replica, queue: usize, physical_offset: u64, bytes: u32) {
+        if physical_offset < replica.store().expired_end() {
+            self.runs.insert((queue, physical_offset / replica.store().log().segment_bytes()));
+            self.record_bytes += u64::from(bytes);
+        }
+    }
+
+    pub(super) fn are_too_many(&self) -> bool {
+        self.runs.len() as u64 * BLOCK_BYTES + self.record_bytes > PAGE_BLOCK_BYTES_MAX
+    }
+}
+
 /// The offsets of a queue that a list has not reached yet.
-struct QueueScan {
-    queue: Arc<ConsumeQueue>,
+struct QueueScan<'a> {
+    queue: WholeQueue<'a>,
     offsets: Range<u64>,
 }
 
-impl QueueScan {
-    /// Returns the rank of the next message in the list, which is higher for an earlier one, with its physical offset and size.
-    fn next(&mut self, direction: Direction) -> Result<Option<(u64, u64, u32)>, Problem> {
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct NextMessage {
+    /// The rank is higher for a message that comes earlier in the list.
+    rank: u64,
+    physical_offset: u64,
+    offset: u64,
+    bytes: u32,
+}
+
+impl QueueScan<'_> {
+    fn next(&mut self, direction: Direction) -> Result<Option<NextMessage>, Problem> {
         let is_forward = direction == Direction::OldestFirst;
-        let Some(offset) = (if is_forward { self.offsets.next() } else { self.offsets.next_back() }) else {
-            return Ok(None);
-        };
-        let unit = self.queue.try_read(offset, 1).map_err(unreadable)?.pop();
-        Ok(unit.map(|unit| {
-            (
-                if is_forward { !unit.physical_offset } else { unit.physical_offset },
-                unit.physical_offset,
-                unit.size,
-            )
-        }))
+        while let Some(offset) = if is_forward { self.offsets.next() } else { self.offsets.next_back() } {
+            let (found, mut units) = self.queue.units_from(offset, 1).map_err(unreadable)?;
+            if found == offset {
+                return Ok(units.pop().map(|unit| NextMessage {
+                    rank: if is_forward { !unit.physical_offset } else { unit.physical_offset },
+                    physical_offset: unit.physical_offset,
+                    offset,
+                    bytes: unit.size,
+                }));
+            }
+            // The messages before `found` have just expired, or an operator has given them up.
+            if is_forward {
+                self.offsets.start = found;
+            } else {
+                self.skip_gap_at_end().map_err(unreadable)?;
+            }
+        }
+        Ok(None)
+    }
+
+    fn skip_gap_at_end(&mut self) -> Result<(), StoreError> {
+        let mut lowest = self.offsets.start;
+        while lowest < self.offsets.end {
+            let middle = lowest.midpoint(self.offsets.end);
+            if self.queue.units_from(middle, 1)?.0 < self.offsets.end {
+                lowest = middle + 1;
+            } else {
+                self.offsets.end = middle;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -95,7 +147,7 @@ impl LocalMember {
         cursor: Cursor<'_>,
         direction: Direction,
     ) -> Result<u64, Problem> {
-        let Some(queue) = self.broker().replica.store().queue(topic, queue_id) else { return Ok(0) };
+        let queue = WholeQueue::new(&self.broker().replica, topic, queue_id);
         let (first, end) = (
             self.offset_at(topic, queue_id, cursor.time_ms)?,
             self.offset_at(topic, queue_id, cursor.time_ms.saturating_add(1))?,
@@ -127,7 +179,7 @@ impl LocalMember {
         queue.partition_point(is_listed).map_err(unreadable)
     }
 
-    fn scan_of(&self, list: &ListMessages, queue_id: u32) -> Result<Option<QueueScan>, Problem> {
+    fn scan_of<'a>(&'a self, list: &'a ListMessages, queue_id: u32) -> Result<QueueScan<'a>, Problem> {
         let (topic, direction) = (&list.topic, direction_of(list));
         let from = list.from.as_deref().map(Position::parse).transpose()?;
         let until_ms = list.until.as_deref().map(parse_time).transpose()?;
@@ -150,11 +202,9 @@ impl LocalMember {
             (Some(offset), Direction::NewestFirst) => end = end.min(offset),
             (None, _) => {}
         }
-        let queue = self.broker().replica.store().queue(topic, queue_id);
-        Ok(queue.map(|queue| QueueScan {
-            offsets: start.max(queue.min_offset())..end.min(queue.max_offset()),
-            queue,
-        }))
+        let queue = WholeQueue::new(&self.broker().replica, topic, queue_id);
+        let stored = queue.unexpired();
+        Ok(QueueScan { queue, offsets: start.max(stored.start)..end.min(stored.end) })
     }
 
     pub(super) fn list_messages(&self, list: &ListMessages) -> Result<Page<Message>, Problem> {
@@ -174,20 +224,28 @@ impl LocalMember {
             Some(queue) => queue..queue + 1,
             None => 0..topic.queues(),
         };
-        let mut scans =
-            queue_ids.filter_map(|id| self.scan_of(list, id).transpose()).collect::<Result<Vec<_>, _>>()?;
+        let mut scans = read_all(queue_ids.map(|id| self.scan_of(list, id)))?;
         let mut next = BinaryHeap::new();
-        for (at, scan) in scans.iter_mut().enumerate() {
-            next.extend(scan.next(direction)?.map(|unit| (unit, at)));
+        for (at, first) in
+            read_all(scans.iter_mut().map(|scan| scan.next(direction)))?.into_iter().enumerate()
+        {
+            next.extend(first.map(|unit| (unit, at)));
         }
         let (mut items, mut work, mut property_bytes) = (Vec::new(), 0, 0);
-        while let Some(((_, physical_offset, bytes), at)) = next.pop() {
+        let mut blocks = NeededBlocks::default();
+        let mut unloaded = 0;
+        while let Some((NextMessage { physical_offset, offset, bytes, .. }, at)) = next.pop() {
             next.extend(scans[at].next(direction)?.map(|unit| (unit, at)));
-            let Some(record) =
-                self.broker().replica.store().record(physical_offset, bytes).map_err(unreadable)?
-            else {
-                continue;
+            blocks.add(&self.broker().replica, at, physical_offset, bytes);
+            let record = match scans[at].queue.unexpired_message(offset) {
+                // This run's result is dropped. It goes on, so that the page's blocks load side by side.
+                Err(StoreError::Archive(_)) if items.len() + unloaded < size && !blocks.are_too_many() => {
+                    unloaded += 1;
+                    None
+                }
+                read => read.map_err(unreadable)?,
             };
+            let Some(record) = record else { continue };
             work += RECORD_WORK;
             if filters.iter().all(|filter| filter.matches(&record, &mut work)) {
                 let message = self.decompress(&record, &mut work)?;
@@ -198,7 +256,10 @@ impl LocalMember {
                 }
             }
             if !next.is_empty()
-                && (items.len() == size || work > PAGE_WORK_MAX || property_bytes > PAGE_PROPERTY_BYTES_MAX)
+                && (items.len() == size
+                    || blocks.are_too_many()
+                    || work > PAGE_WORK_MAX
+                    || property_bytes > PAGE_PROPERTY_BYTES_MAX)
             {
                 let time_ms = store_timestamp_ms(&record).unwrap_or_default();
                 return Ok(Page {
@@ -261,6 +322,7 @@ impl LocalMember {
     }
 
     /// Returns the newest records of a topic with a key or a unique key, in the order of the log.
+    /// It asks the archive only if the log has none.
     pub(super) fn find(
         &self,
         topic: &str,
@@ -269,7 +331,11 @@ impl LocalMember {
         max: usize,
     ) -> Result<Vec<LogSlice>, Problem> {
         let query = KeyQuery { topic: topic.to_owned(), key: key.to_owned(), stored_ms, max };
-        self.broker().message_search.find(&query).map_err(problem_of)
+        let mut found = self.broker().message_search.find(&query).map_err(problem_of)?;
+        if found.is_empty() {
+            ArchiveSearch::default().add_by_key(&self.broker().replica, &query, &mut found);
+        }
+        Ok(found)
     }
 
     pub(super) fn search_messages(&self, search: &SearchMessages) -> Result<Found, Problem> {
@@ -284,13 +350,28 @@ impl LocalMember {
             // Traces have the keys of the messages that they are about.
             None => self.state().topics.all().into_iter().filter(|topic| topic.name != TRACE_TOPIC).collect(),
         };
-        let mut records = Vec::from_iter(self.record_with_offset_id(key).filter(|_| search.id.is_some()));
+        let mut records = Vec::from_iter(search.id.as_deref().and_then(|id| self.record_with_offset_id(id)));
         let mut is_complete = true;
+        let mut in_log = Vec::new();
         for topic in &topics {
-            let found = self.find(&topic.name, key, stored_ms, size + 1)?;
+            let query = KeyQuery { topic: topic.name.clone(), key: key.clone(), stored_ms, max: size + 1 };
+            in_log.push((self.broker().message_search.find(&query).map_err(problem_of)?, query));
+        }
+        let has_hit = !records.is_empty() || in_log.iter().any(|(found, _)| !found.is_empty());
+        let mut archive = ArchiveSearch::default();
+        for (mut found, query) in in_log {
+            if search.id.is_none() || !has_hit {
+                archive.add_by_key(&self.broker().replica, &query, &mut found);
+            }
             // The search stops at the message that would exceed its limit of bytes.
             is_complete &= found.iter().map(|record| record.len()).sum::<usize>() < QUERY_BYTES_MAX / 3;
             records.extend(found);
+        }
+        match archive.gap() {
+            Some(gap) if records.is_empty() && archive.has_failed() => {
+                return Err(ProblemKind::Unavailable.with(gap));
+            }
+            gap => is_complete &= gap.is_none(),
         }
         records.sort_by_key(|record| Reverse(store_timestamp_ms(record)));
         let (mut messages, mut work, mut bytes) = (Vec::new(), 0, 0);

@@ -4,6 +4,7 @@ use raftmq_api::time::Position;
 use raftmq_api::*;
 use raftmq_broker::lite::ChildPosition;
 use raftmq_broker::owed::{ChildBacklog, child_backlogs, is_bound};
+use raftmq_broker::queues::read_all;
 use raftmq_broker::resets::OffsetTarget;
 use raftmq_broker::retry_queues::Pair;
 use raftmq_broker::state::SubscriptionGroup;
@@ -96,9 +97,10 @@ impl LocalMember {
                 .with("the consumer group broadcasts, so its consumers keep their offsets themselves"));
         }
         let mut effect = Reset::default();
-        for queue in (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue)) {
+        let queues = (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue));
+        let targets = queues.clone().map(|id| self.broker().resets.target_offset(&topic.name, id, target));
+        for (queue, after) in queues.zip(read_all(targets).map_err(problem_of)?) {
             let backlog = self.backlog(&reset.group, &topic.name, queue);
-            let after = self.broker().resets.target_offset(&topic.name, queue, target).map_err(problem_of)?;
             let skipped = backlog.lag_below(after);
             effect.repeated +=
                 backlog.max_offset.saturating_sub(after).saturating_sub(backlog.lag() - skipped);

@@ -44,7 +44,9 @@ impl LocalMember {
                 let first = cursor.map_or(Ok(0), |cursor| {
                     self.offset_of_cursor(&topic.name, backlog.queue_id, cursor, Direction::OldestFirst)
                 })?;
-                let units = backlog.ready_offsets(first).take(size + 1).filter_map(|at| backlog.unit_at(at));
+                let queue = WholeQueue::new(&self.broker().replica, &topic.name, backlog.queue_id);
+                let units =
+                    backlog.ready_offsets(first).take(size + 1).filter_map(|at| queue.unit_at(at).ok()?);
                 let due = units.filter_map(|unit| self.delayed_message(unit.physical_offset));
                 pages.push(page_of(due.collect(), size + 1));
             }

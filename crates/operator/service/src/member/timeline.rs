@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_api::*;
+use raftmq_broker::archive::optional;
+use raftmq_broker::message_search::{ArchiveSearch, KeyQuery, find_archived};
 use raftmq_broker::owed::lease_of;
 use raftmq_broker::pop::attempts_of;
 use raftmq_broker::retry_queues::{Pair, addressee, is_retry_queue, popped_topic};
@@ -56,8 +58,13 @@ impl LocalMember {
     /// Returns the consumer groups that have sent a message back, as these need have no offset in its topic.
     pub(super) fn groups_with_copies(&self, message: &RecordView<'_>) -> BTreeSet<String> {
         let Some(key) = message.property(names::UNIQ_KEY) else { return BTreeSet::new() };
-        let since = (message.store_timestamp_ms(), i64::MAX);
-        let find = |topic: &str, count| self.find(topic, key, since, count).unwrap_or_default();
+        let mut archive = ArchiveSearch::default();
+        let mut find = |topic: &str, count| {
+            let query = KeyQuery::since(message, topic, key, count);
+            let mut found = self.broker().message_search.find(&query).unwrap_or_default();
+            archive.add_by_key(&self.broker().replica, &query, &mut found);
+            found
+        };
         let owner = |topic: &str| {
             topic.strip_prefix(DLQ_PREFIX).or(topic.strip_prefix(RETRY_PREFIX)).map(str::to_owned)
         };
@@ -157,10 +164,10 @@ impl LocalMember {
         let own_id = OffsetMessageId { store_host: message.store_host(), physical_offset }.format();
         // A client that sends a message back by itself names it by its unique key.
         let origins = [message.property(names::ORIGIN_MESSAGE_ID).unwrap_or(own_id.as_str()), key];
-        let is_copy = |other: RecordView<'_>| {
+        let is_copy = |other: &RecordView<'_>| {
             let is_for_group = match other.topic() {
                 SCHEDULE_TOPIC => other.property(names::REAL_TOPIC) == Some(&retry_topic(group)),
-                _ => addressee(&other).is_none_or(|own| own == group),
+                _ => addressee(other).is_none_or(|own| own == group),
             };
             is_for_group && other.property(names::ORIGIN_MESSAGE_ID).is_some_and(|id| origins.contains(&id))
         };
@@ -173,10 +180,15 @@ impl LocalMember {
             let found = index.query_with_repair(store, (&topic, key), since, COPY_CANDIDATES_MAX).ok();
             for at in found.filter(|found| found.len() < COPY_CANDIDATES_MAX)? {
                 let Some(record) = store.record_at(at).filter(|_| at > physical_offset) else { continue };
-                if RecordView::parse(&record).is_ok_and(|other| other.topic() == topic && is_copy(other)) {
+                if RecordView::parse(&record).is_ok_and(|other| other.topic() == topic && is_copy(&other)) {
                     copies.insert(at, record.into_slice());
                 }
             }
+            let query = KeyQuery::since(message, &topic, key, COPY_CANDIDATES_MAX);
+            let archived = optional(|| find_archived(&self.broker().replica, &query, is_copy));
+            let (archived, _) = archived.ok().filter(|(_, is_partial)| !is_partial)?;
+            let archived = archived.into_iter().map(|copy| (copy.physical_offset(), copy));
+            copies.extend(archived.filter(|(at, _)| *at > physical_offset));
         }
         Some(copies.into_values().collect())
     }
