@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftmq_broker::archive::with_loads;
 use raftmq_broker::clients::accepting_broker;
 use raftmq_broker::env::BrokerEnv;
+use raftmq_broker::limits::ARCHIVE_WAIT_MAX;
 use raftmq_broker::state::{State, SubscriptionGroup, Views};
 use raftmq_broker::{Broker, BrokerSettings, Error, NotServing, Replica};
 use raftmq_raft::Group;
 use raftmq_remoting::body::{DataVersion, MessageQueue};
 use tokio::sync::{Semaphore, SetOnce};
+use tokio::time::Instant;
 
 use crate::group::body_digests::BodyDigests;
 use crate::group::config::BrokerConfig;
@@ -22,7 +26,10 @@ use crate::group::refusal_log::RefusalLog;
 use crate::group::registration_status::{RegistrationStatus, broker_id};
 use crate::group::stats::{BrokerStats, Stats};
 use crate::group::subscription_refreshes::SubscriptionRefreshes;
-use crate::limits::{CONNECTION_IDLE_TIMEOUT, OVERLOAD_LATENCY_MIN, OVERLOAD_REPORT_TIME, with_reserves};
+use crate::limits::{
+    CONNECTION_IDLE_TIMEOUT, ORDERED_ARCHIVE_WAIT_MAX, ORDERED_ARCHIVE_WAIT_PAUSE, OVERLOAD_LATENCY_MIN,
+    OVERLOAD_REPORT_TIME, with_reserves,
+};
 use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
 use crate::network::connections::Connections;
@@ -54,6 +61,8 @@ pub(crate) struct GroupContext {
     /// The time (process uptime in ms) and the reason of the last send refusal due to overload: too many bytes in flight, or slow
     /// writes.
     last_overload: Mutex<Option<(u64, String)>>,
+    /// The time at which a report or lookup has last given up waiting for the archive.
+    archive_timeout: Mutex<Option<Instant>>,
     pub(crate) dedup: SendDedup,
     /// True during a leadership transfer. Requests that need a leader then wait for the next one.
     pub(crate) is_transferring: AtomicBool,
@@ -123,6 +132,7 @@ impl GroupContext {
             stats: Stats::default(),
             open_sends: Arc::default(),
             last_overload: Mutex::default(),
+            archive_timeout: Mutex::default(),
             dedup: SendDedup::default(),
             is_transferring: AtomicBool::default(),
             has_closed_connections: SetOnce::new(),
@@ -227,29 +237,69 @@ impl GroupContext {
     /// time; others wait.
     pub(crate) async fn run_report(
         self: &Arc<Self>,
-        operation: impl FnOnce(&Self) -> HandlerResult + Send + 'static,
+        operation: impl FnOnce(&Self) -> HandlerResult + Clone + Send + 'static,
     ) -> HandlerResult {
-        self.run_blocking(&self.process.reports, operation).await?
+        self.run_in_order(&self.process.reports, operation).await?
     }
 
     /// Runs a lookup that may read from the disk on a background thread. Only a few run at a time; others wait.
     pub(crate) async fn run_lookup<T: Send + 'static>(
         self: &Arc<Self>,
-        lookup: impl FnOnce(&Self) -> T + Send + 'static,
+        lookup: impl FnOnce(&Self) -> T + Clone + Send + 'static,
     ) -> Result<T, Refusal> {
-        self.run_blocking(&self.process.lookups, lookup).await
+        self.run_in_order(&self.process.lookups, lookup).await
     }
 
-    /// Waits for one of the `permits`, then runs `operation` on a thread that is allowed to block.
+    /// Runs a lookup for which no other request waits, so that it can give the archive more time.
+    pub(crate) async fn run_patient_lookup<T: Send + 'static>(
+        self: &Arc<Self>,
+        lookup: impl FnOnce(&Self) -> T + Clone + Send + 'static,
+    ) -> Result<T, Refusal> {
+        self.run_blocking(&self.process.lookups, ARCHIVE_WAIT_MAX, lookup).await
+    }
+
+    /// Does the same for a report.
+    pub(crate) async fn run_patient_report(
+        self: &Arc<Self>,
+        operation: impl FnOnce(&Self) -> HandlerResult + Clone + Send + 'static,
+    ) -> HandlerResult {
+        self.run_blocking(&self.process.reports, ARCHIVE_WAIT_MAX, operation).await?
+    }
+
+    /// Runs an operation behind which the sends of its connection may wait.
+    async fn run_in_order<T: Send + 'static>(
+        self: &Arc<Self>,
+        permits: &Semaphore,
+        operation: impl FnOnce(&Self) -> T + Clone + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let is_slow = self.archive_timeout.lock().is_some_and(|at| at.elapsed() < ORDERED_ARCHIVE_WAIT_PAUSE);
+        let patience = if is_slow { Duration::ZERO } else { ORDERED_ARCHIVE_WAIT_MAX };
+        self.run_blocking(permits, patience, operation).await
+    }
+
+    /// Runs `operation` on a thread that may block, and again after each load that it needs from the archive.
+    /// It holds one of the `permits` only while it runs.
     async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         permits: &Semaphore,
-        operation: impl FnOnce(&Self) -> T + Send + 'static,
+        patience: Duration,
+        operation: impl FnOnce(&Self) -> T + Clone + Send + 'static,
     ) -> Result<T, Refusal> {
-        // The semaphore is never closed, so this cannot fail.
-        let _permit = permits.acquire().await;
-        let context = self.clone();
-        let outcome = self.process.world.threads.run(move || operation(&context)).await;
+        let mut began = None;
+        let outcome = with_loads(patience, move |reading| {
+            let waited = began.get_or_insert_with(Instant::now).elapsed();
+            if patience == ORDERED_ARCHIVE_WAIT_MAX && waited >= patience {
+                *self.archive_timeout.lock() = Some(Instant::now());
+            }
+            let context = self.clone();
+            let operation = operation.clone();
+            async move {
+                // The semaphore is never closed, so this cannot fail.
+                let _permit = permits.acquire().await;
+                self.process.world.threads.run(move || reading.run(|| operation(&context))).await
+            }
+        });
+        let outcome = Box::pin(outcome).await.map_err(Error::from)?;
         outcome.ok_or_else(|| Refusal::error("the answer could not be created, as its thread has failed"))
     }
 

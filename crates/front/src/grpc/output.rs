@@ -27,13 +27,19 @@ const BODY_FIELD: u32 = 4;
 const FIELD_START_BYTES_MAX: usize = 6;
 
 /// Encodes the response to a receive or pull that carries `message`, whose `record` is within `stored`.
-pub(super) fn message_response(mut message: pb::Message, stored: &Bytes, record: &RecordView<'_>) -> Piece {
+/// A copy from the archive is encoded whole, as it takes memory and no follower has it in its log.
+pub(super) fn message_response(
+    mut message: pb::Message,
+    stored: &Bytes,
+    record: &RecordView<'_>,
+    is_copy: bool,
+) -> Piece {
     let start_field = |field, len: usize, out: &mut Vec<u8>| {
         encode_key(field, WireType::LengthDelimited, out);
         encode_varint(len as u64, out);
     };
     let len = message.encoded_len();
-    let body = (message.body.len() >= BULK_BYTES_MIN).then(|| std::mem::take(&mut message.body));
+    let body = (!is_copy && message.body.len() >= BULK_BYTES_MIN).then(|| std::mem::take(&mut message.body));
     let mut head = Vec::with_capacity(FIELD_START_BYTES_MAX + len - body.as_ref().map_or(0, Bytes::len));
     start_field(MESSAGE_FIELD, len, &mut head);
     message.encode_raw(&mut head);

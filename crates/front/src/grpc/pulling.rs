@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftmq_broker::Error;
 use raftmq_broker::offsets::CommitOutcome;
 use raftmq_broker::pull::{PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult};
+use raftmq_broker::{Error, NotServing};
 use raftmq_grpc::pb::pull_message_response::Content;
 use raftmq_grpc::pb::{self, Code, QueryOffsetPolicy};
 use raftmq_grpc::{ProtoMessage, name_of, timestamp_ms};
@@ -84,6 +84,8 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
     let result = match pull_within_share(&call.context, account, pull, || (), responder).await?.0 {
         PullOutcome::Answered(result) => result,
         PullOutcome::Held => match held.await {
+            // After an empty answer, the client would ask again at once and never learn the cause.
+            Ok(Err(error @ Error::NotServing(NotServing::Corrupt(_)))) => return Err(error.into()),
             Ok(Err(Error::NotServing(_))) | Err(_) => return Err(Failure::interrupted()),
             Ok(result) => result?,
         },
@@ -105,12 +107,13 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
     call.prepare_delivery(&result.records).await;
     let encode = |content| Piece::from(pb::PullMessageResponse { content: Some(content) }.encode_to_vec());
     let mut responses = vec![encode(Content::Status(status))];
-    for stored in result.records.into_iter().map(Bytes::from) {
+    for slice in result.records {
+        let is_copy = slice.is_copy();
+        let stored = Bytes::from(slice);
         let records = RecordIter::new(&stored).flatten();
-        responses.extend(
-            records
-                .map(|record| message_response(call.message_of(&stored, &record, topic), &stored, &record)),
-        );
+        responses.extend(records.map(|record| {
+            message_response(call.message_of(&stored, &record, topic), &stored, &record, is_copy)
+        }));
     }
     responses.push(encode(Content::NextOffset(result.next_offset)));
     Ok(responses)
@@ -166,7 +169,7 @@ pub(super) async fn query_offset(call: &Call, request: &pb::QueryOffsetRequest) 
         (QueryOffsetPolicy::Timestamp, Some(time)) => {
             let topic = topic.to_owned();
             context
-                .run_lookup(move |context| {
+                .run_patient_lookup(move |context| {
                     context.broker.queues.offset_at_time(
                         &topic,
                         queue_id,

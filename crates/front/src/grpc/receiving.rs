@@ -95,7 +95,9 @@ fn responses_with(call: &Call, topic: &str, Popped { popped_ms, batches, .. }: P
     for batch in batches {
         call.context.stats.count_get(batch.messages.len() as u64, batch.bytes() as u64);
         let (is_retry, queue_id, mut leased) = (batch.is_retry, batch.queue_id, batch.messages.into_iter());
-        for stored in batch.records.into_iter().map(Bytes::from) {
+        for slice in batch.records {
+            let is_copy = slice.is_copy();
+            let stored = Bytes::from(slice);
             for (record, (offset, earlier)) in RecordIter::new(&stored).flatten().zip(&mut leased) {
                 let mut message = call.message_of(&stored, &record, topic);
                 let system = message.system_properties.get_or_insert_default();
@@ -103,7 +105,7 @@ fn responses_with(call: &Call, topic: &str, Popped { popped_ms, batches, .. }: P
                     Some(ReceiptHandle { is_retry, queue_id, offset, popped_ms, broker_name }.to_string());
                 system.queue_offset = Some(offset.cast_signed());
                 system.delivery_attempt = Some(attempts_of(&record, is_retry, earlier.saturating_add(1)));
-                responses.push(message_response(message, &stored, &record));
+                responses.push(message_response(message, &stored, &record, is_copy));
             }
         }
     }

@@ -70,10 +70,10 @@ impl RequestDispatcher {
         };
         match spec.handler {
             Handler::Send => self.send(spec, command, sends).await,
-            Handler::SendBack => {
-                self.prepare_send_back(command, sends).await;
-                self.send(spec, command, sends).await
-            }
+            Handler::SendBack => match self.prepare_send_back(command, sends).await {
+                Ok(()) => self.send(spec, command, sends).await,
+                Err(refusal) => self.refuse(command, refusal),
+            },
             Handler::Pull => {
                 let before_waiting = || self.finish(sends);
                 let result =
@@ -164,18 +164,24 @@ impl RequestDispatcher {
 
     /// Waits until the message that a consumer sends back is readable. Also applies the connection's flow control before each
     /// send-back, not just once per socket read, because a request of a few bytes can make the broker copy a large message.
-    async fn prepare_send_back(&self, command: &Command, sends: &mut SendBatch) {
+    async fn prepare_send_back(&self, command: &Command, sends: &mut SendBatch) -> Result<(), Refusal> {
         if self.channel.is_over_limit() {
             self.finish(sends);
             if self.waits_for_capacity {
                 self.channel.wait_to_read().await;
             }
         }
-        let header = SendBackHeader::decode(command).ok();
-        if header.is_some_and(|header| self.context.broker.send_encoder.is_undispatched(header.offset)) {
+        let Ok(SendBackHeader { offset, .. }) = SendBackHeader::decode(command) else { return Ok(()) };
+        let replica = &self.context.replica;
+        if self.context.broker.send_encoder.is_undispatched(offset) {
             self.finish(sends);
-            self.context.replica.wait_until_visible().await;
+            replica.wait_until_visible().await;
+        } else if replica.archive().is_expected() && offset.cast_unsigned() < replica.store().expired_end() {
+            self.finish(sends);
+            self.context.leader_term()?;
+            self.context.run_lookup(move |context| context.broker.queues.record_at(offset)).await?;
         }
+        Ok(())
     }
 
     /// Runs a handler to completion and writes its answer. The connection's next request waits until then.

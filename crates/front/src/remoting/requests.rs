@@ -347,13 +347,13 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         SEARCH_OFFSET_BY_TIMESTAMP,
         Leader,
         (Topic, &[Pub, Sub, Get]),
-        ordered!(offsets::search_offset),
+        background!(offsets::search_offset),
     ),
     RequestSpec::new(
         GET_EARLIEST_MSG_STORETIME,
         Leader,
         (Topic, &[Pub, Sub, Get]),
-        ordered!(offsets::earliest_store_time),
+        background!(offsets::earliest_store_time),
     ),
     // Queries for messages.
     RequestSpec::new(VIEW_MESSAGE_BY_ID, Any, (MessageTopic, &[Sub, Get]), ordered!(queries::view_message)),

@@ -37,6 +37,7 @@ use crate::network::shares::Budget;
 
 mod actions;
 mod added_queue;
+mod archive;
 mod clocks;
 mod cpp;
 mod dedup;

@@ -288,11 +288,11 @@ async fn group_reports_agree() {
 }
 
 /// Returns a header that resets group G's offsets in topic T to `timestamp`. Offsets can move forward only if `is_force` is true.
-fn reset_header(timestamp: i64, is_force: bool) -> ResetOffsetHeader {
+pub(super) fn reset_header(timestamp: i64, is_force: bool) -> ResetOffsetHeader {
     ResetOffsetHeader { topic: "T".into(), group: "G".into(), timestamp, is_force, queue_id: -1, offset: -1 }
 }
 
-fn reset_request(header: &ResetOffsetHeader) -> Command {
+pub(super) fn reset_request(header: &ResetOffsetHeader) -> Command {
     Command::request(request::INVOKE_BROKER_TO_RESET_OFFSET, header.to_ext())
 }
 

@@ -15,7 +15,7 @@ mod retries;
 const HOUR_MS: i64 = 3_600_000;
 
 /// Returns a pop of topic T by group G that waits for a message.
-fn pop_of(max_msg_nums: i32) -> PopHeader {
+pub(super) fn pop_of(max_msg_nums: i32) -> PopHeader {
     PopHeader {
         consumer_group: "G".into(),
         topic: "T".into(),

@@ -14,7 +14,7 @@ fn send_with_keys(topic: &'static str, id: &str, keys: &str) -> Command {
     Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(id.to_owned())
 }
 
-fn key_query(topic: &str, key: &str) -> QueryMessageHeader {
+pub(super) fn key_query(topic: &str, key: &str) -> QueryMessageHeader {
     QueryMessageHeader {
         topic: topic.into(),
         key: key.into(),

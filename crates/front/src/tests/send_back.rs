@@ -8,7 +8,7 @@ use super::*;
 const CONSUMER_GROUP: &str = "G";
 
 /// Builds a send-back request for the message at the physical offset `offset`, with a limit of 2 retries.
-fn send_back(offset: i64, delay_level: i32) -> Command {
+pub(super) fn send_back(offset: i64, delay_level: i32) -> Command {
     let header = SendBackHeader {
         offset,
         group: CONSUMER_GROUP.into(),

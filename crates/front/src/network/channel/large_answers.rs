@@ -1,5 +1,5 @@
 //! Appends answers with messages or large bodies. A large message is copied only if it has to be rewritten,
-//! so a client that does not read it holds no memory.
+//! so a client that does not read it holds no memory. Archived messages do, and count towards its share.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -11,11 +11,11 @@ use crate::limits::PULL_BYTES_MAX;
 use crate::network::channel::Channel;
 use crate::network::output_buffer::Sink;
 use crate::network::pieces::{ANSWER_IN_PIECES, ForwardedPiece, ForwardedPieces, Piece, RecordPosition};
-use crate::network::shares::Budget;
+use crate::network::shares::{Budget, guarded};
 
-/// Returns true for a message that is too large to share an answer to a pull with others.
+/// Returns true for a message in the log that is too large to share an answer to a pull with others.
 fn is_large(records: &LogSlice) -> bool {
-    records.len() > PULL_BYTES_MAX
+    records.len() > PULL_BYTES_MAX && !records.is_copy()
 }
 
 impl<S: Sink> Channel<S> {
@@ -41,10 +41,15 @@ impl<S: Sink> Channel<S> {
             encode_header(&mut header)?;
             return self.append_positions(opaque, header.into(), records);
         }
+        let share = |slice: &LogSlice| match slice.is_copy() {
+            true => guarded(slice.clone().into(), self.account().claim(Budget::Output, slice.len())),
+            false => Bytes::from(slice.clone()),
+        };
+        let shared: Vec<_> = records.iter().map(share).collect();
         let mut output = self.output.lock();
         self.append_locked(&mut output, |out| encoded = encode_header(out));
         if encoded.is_ok() && !self.is_closed() {
-            records.iter().for_each(|slice| output.append_shared(slice.clone().into()));
+            shared.into_iter().for_each(|bytes| output.append_shared(bytes));
         }
         encoded
     }

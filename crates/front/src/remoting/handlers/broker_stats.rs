@@ -13,16 +13,20 @@ use crate::group::group_context::GroupContext;
 use crate::reply::{HandlerResult, Refusal, body, json};
 
 /// Handles request 202: returns the offsets of a topic's queues.
-pub(crate) async fn topic_stats(context: &GroupContext, command: &Command) -> HandlerResult {
+pub(crate) async fn topic_stats(context: &Arc<GroupContext>, command: &Command) -> HandlerResult {
     context.replica.wait_until_visible().await;
     let name = TopicHeader::decode(command)?.topic;
     let topic = context.replica.topic_or_light_queue(&name).map_err(|_| Refusal::no_topic(&name))?;
-    let mut offset_table = QueueMap::new();
-    for queue_id in 0..topic.queues() {
-        offset_table.insert(context.message_queue(&name, queue_id), topic_offset(context, &name, queue_id));
-    }
-    let topic_put_tps = context.broker.traffic.messages_per_second(&name, TrafficKind::Put);
-    body(TopicStatsTable { offset_table, topic_put_tps }.to_json())
+    let stats = move |context: &GroupContext| {
+        let mut offset_table = QueueMap::new();
+        for queue_id in 0..topic.queues() {
+            offset_table
+                .insert(context.message_queue(&name, queue_id), topic_offset(context, &name, queue_id));
+        }
+        let topic_put_tps = context.broker.traffic.messages_per_second(&name, TrafficKind::Put);
+        body(TopicStatsTable { offset_table, topic_put_tps }.to_json())
+    };
+    context.run_lookup(stats).await?
 }
 
 /// Returns a queue's minimum and maximum offsets, and the store time of its last message.

@@ -49,7 +49,9 @@ pub(crate) async fn consume_directly(context: Arc<GroupContext>, command: Comman
         let remark = format!("can not find message by the offset, {}", id.physical_offset);
         Refusal::error(remark)
     };
-    let record = context.broker.queues.record_at(id.physical_offset.cast_signed()).ok_or_else(missing)?;
+    let offset = id.physical_offset.cast_signed();
+    let lookup = context.run_patient_lookup(move |context| context.broker.queues.record_at(offset));
+    let record = lookup.await?.ok_or_else(missing)?;
     let mut ext = command.ext.clone();
     ext.set("brokerName", &context.config.broker_name);
     call_consumer(&context, &header, request_to_client(command.code, ext).with_body(record)).await

@@ -16,6 +16,7 @@ use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::offsets::{CommitOutcome, initial_offset};
 use raftmq_broker::owed::is_bound;
+use raftmq_broker::whole_queue::WholeQueue;
 
 /// No connection has this id.
 const NO_CONNECTION: u64 = u64::MAX;
@@ -50,7 +51,7 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
         // a consumer, also look for the first message that its group has not seen.
         let consume_settings = context.broker.clients.consume_settings(group).unwrap_or_default();
         let starts_at_end = consume_settings.from_where.is_queue_end() && !topic.starts_with(RETRY_PREFIX);
-        let lookup = context.run_lookup(move |context| {
+        let lookup = context.run_patient_lookup(move |context| {
             let (queues, topic, queue_id) = (&context.broker.queues, &header.topic, header.queue_id);
             let first = initial_offset(queues.new_group_queue(topic, queue_id), memory_bytes);
             if first.is_some() || !starts_at_end {
@@ -140,26 +141,29 @@ pub(crate) fn min_offset(context: &GroupContext, command: &Command) -> HandlerRe
 }
 
 /// Handles request 32: returns the time at which a queue's first message was stored, or -1 if the queue has none.
-pub(crate) async fn earliest_store_time(context: &Arc<GroupContext>, command: &Command) -> HandlerResult {
-    let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
+pub(crate) async fn earliest_store_time(context: Arc<GroupContext>, command: Command) -> HandlerResult {
+    let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(&command)?;
     let first = move |context: &GroupContext| {
         let queues = &context.broker.queues;
         let id = queues.existing_queue_id(&topic, queue_id)?;
-        queues.store_time_at(&topic, id, queues.first_offset(&topic, id, true))
+        let queue = WholeQueue::new(&context.replica, &topic, id);
+        // The lookup fails as a whole if the archive cannot be read.
+        let (offset, _) = queue.units_from(queues.first_offset(&topic, id, true), 1).ok()?;
+        queue.stored_ms(offset).ok()?
     };
-    let timestamp = context.run_lookup(first).await?.unwrap_or(-1);
+    let timestamp = context.run_patient_lookup(first).await?.unwrap_or(-1);
     Reply::with_fields(EarliestStoreTimeResponse { timestamp }.to_ext())
 }
 
 /// Handles request 29: returns the offset for a time, or 0 if the queue does not exist.
-pub(crate) async fn search_offset(context: &Arc<GroupContext>, command: &Command) -> HandlerResult {
-    let header = SearchOffsetHeader::decode(command)?;
+pub(crate) async fn search_offset(context: Arc<GroupContext>, command: Command) -> HandlerResult {
+    let header = SearchOffsetHeader::decode(&command)?;
     let Some(queue_id) = context.broker.queues.existing_queue_id(&header.topic, header.queue_id) else {
         return offset_reply(0);
     };
     let is_upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("UPPER"));
     let boundary = if is_upper { Boundary::Upper } else { Boundary::Lower };
-    let search = context.run_lookup(move |context| {
+    let search = context.run_patient_lookup(move |context| {
         context.broker.queues.offset_at_time(&header.topic, queue_id, header.timestamp, boundary)
     });
     offset_reply(search.await??)

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use raftmq_broker::limits::PULL_BYTES_MAX;
-use raftmq_broker::message_search::KeyQuery;
+use raftmq_broker::message_search::{ArchiveSearch, KeyQuery};
+use raftmq_broker::queues::units_in;
+use raftmq_broker::whole_queue::WholeQueue;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::{ConsumeQueueData, QueryConsumeQueueResponse};
 use raftmq_remoting::codes::response;
@@ -59,25 +61,51 @@ pub(crate) async fn query_message(
         stored_ms: (header.begin_timestamp, header.end_timestamp),
         max,
     };
-    let is_tag = header.index_type.as_deref() == Some("T");
+    let kind = match header.index_type.as_deref() {
+        Some("T") => KeyKind::Tag,
+        Some("U") => KeyKind::Unique,
+        _ if header.unique_key => KeyKind::Unique,
+        _ => KeyKind::Key,
+    };
     context
-        .run_report(move |context| {
+        .run_patient_report(move |context| {
             // The answer can be large, so it is refused if too much output is already waiting to be sent. The check is made this
             // late because that backlog can grow while the query waits for a background thread.
             if channel.is_congested() {
                 return Err(Refusal::busy("too many bytes wait to be sent"));
             }
             context.check_bytes_left(&channel)?;
-            find_messages(context, &channel, &query, is_tag)
+            find_messages(context, &channel, &query, kind)
         })
         .await
 }
 
-/// Replies with the messages that match `query`. If `is_tag` is true, searches by tag instead of by message key.
-fn find_messages(context: &GroupContext, channel: &Channel, query: &KeyQuery, is_tag: bool) -> HandlerResult {
-    let by_key = &context.broker.message_search;
-    let found = if is_tag { by_key.find_by_tag(query)? } else { by_key.find(query)? };
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeyKind {
+    Key,
+    Unique,
+    Tag,
+}
+
+/// Replies with the messages that match `query`.
+fn find_messages(
+    context: &GroupContext,
+    channel: &Channel,
+    query: &KeyQuery,
+    kind: KeyKind,
+) -> HandlerResult {
+    let log = &context.broker.message_search;
+    let mut found = if kind == KeyKind::Tag { log.find_by_tag(query)? } else { log.find(query)? };
+    let mut archive = ArchiveSearch::default();
+    match kind {
+        KeyKind::Tag => archive.add_by_tag(&context.replica, query, &mut found),
+        KeyKind::Unique if !found.is_empty() => {}
+        KeyKind::Unique | KeyKind::Key => archive.add_by_key(&context.replica, query, &mut found),
+    }
     if found.is_empty() {
+        if let Some(gap) = archive.gap() {
+            return Err(if archive.has_failed() { Refusal::unavailable(gap) } else { Refusal::error(gap) });
+        }
         let remark = "can not find message, maybe time range not correct";
         return Err(Refusal::new(response::QUERY_NOT_FOUND, remark));
     }
@@ -106,14 +134,14 @@ pub(crate) async fn query_consume_queue(context: &Arc<GroupContext>, command: &C
 
 fn read_consume_queue(context: &GroupContext, header: &QueryConsumeQueueHeader) -> HandlerResult {
     let (topic, queue_id) = (&header.topic, header.queue_id);
-    let queue =
-        u32::try_from(queue_id).ok().and_then(|queue_id| context.replica.store().queue(topic, queue_id));
-    let Some(queue) = queue else {
+    let id = u32::try_from(queue_id).ok().filter(|id| context.replica.store().queue(topic, *id).is_some());
+    let Some(queue) = id.map(|id| WholeQueue::new(&context.replica, topic, id)) else {
         return Err(Refusal::error(format!("{queue_id}@{topic} is not exist!")));
     };
+    let offsets = queue.unexpired();
     let mut body = QueryConsumeQueueResponse {
-        min_queue_index: queue.min_offset() as i64,
-        max_queue_index: queue.max_offset() as i64,
+        min_queue_index: offsets.start as i64,
+        max_queue_index: offsets.end as i64,
         ..Default::default()
     };
     if let Some(group) = &header.consumer_group {
@@ -125,10 +153,12 @@ fn read_consume_queue(context: &GroupContext, header: &QueryConsumeQueueHeader) 
         body.subscription_data = subscription;
     }
     let count = usize::try_from(header.count).unwrap_or(0).min(REPORTED_QUEUE_ENTRIES_MAX);
-    let units = u64::try_from(header.index).map(|from| queue.read(from, count)).unwrap_or_default();
+    let from = u64::try_from(header.index).ok().filter(|from| offsets.contains(from));
+    let units = units_in(queue, from.map_or(0..0, |from| from..from + count as u64))
+        .map_err(|error| Refusal::unavailable(error.to_string()))?;
     body.queue_data = units
         .iter()
-        .map(|unit| ConsumeQueueData {
+        .map(|(_, unit)| ConsumeQueueData {
             physic_offset: unit.physical_offset as i64,
             physic_size: unit.size as i32,
             tags_code: unit.tags_code,
