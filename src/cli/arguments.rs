@@ -38,7 +38,7 @@ const COMMANDS_BY_TASK: [(&str, &str); 10] = [
     ("Set up a host", "init, config, cert, completion"),
     ("Run a node", "broker, supervise, namesrv"),
     ("Examine a node", "doctor, log"),
-    ("Protect data", "backup, restore, recover"),
+    ("Protect data", "archive, backup, restore, recover"),
     ("Move from RocketMQ", "migrate"),
 ];
 
@@ -191,7 +191,7 @@ mod tests {
     use crate::cli::operations::examples::TASKS;
     use crate::cli::operations::operator::EXIT_STATUSES;
 
-    const DOCUMENTED: [&str; 14] = [
+    const DOCUMENTED: [&str; 15] = [
         "context",
         "cluster",
         "member",
@@ -204,6 +204,7 @@ mod tests {
         "transaction",
         "client",
         "settings",
+        "archive",
         "user",
         "migrate",
     ];

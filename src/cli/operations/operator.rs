@@ -217,7 +217,7 @@ impl Operator {
             Ok((expiry, warnings)) if warnings.is_empty() => (expiry.messages > 0).then(|| expiry.summary()),
             // The action itself reports these.
             Err(Problem { kind: ProblemKind::Invalid | ProblemKind::NotFound, .. }) => None,
-            _ => Some("It is unknown whether this lets messages expire.".to_owned()),
+            _ => Some(Expiry::UNKNOWN.to_owned()),
         }
     }
 

@@ -117,6 +117,10 @@ fn every_operation_answers_as_the_description_says() {
     assert!(question.body.contains("up to 5 messages expire"), "{}", question.body);
     let kept_longer = call("PATCH /topics/Orders", json!({ "attributes": ["retention.ms=604800000"] }), 200);
     assert!(kept_longer.to_string().contains("no effect beyond the broker's 3d"), "{kept_longer}");
+    call("PATCH /topics/Orders", json!({ "attributes": ["retention.ms=-1", "reserve.time=100"] }), 200);
+    assert_eq!(shop.get("/topics/Orders")["configs"][0]["retention_ms"], 72 * 3_600_000);
+    assert_eq!(call("GET /settings/retention.ms?topic=Orders&value=none", none(), 200)["messages"], 0);
+    call("PATCH /topics/Orders", json!({ "attributes": ["reserve.time="] }), 200);
 
     call("PUT /groups/mail/modes/Orders", json!({ "mode": "pop" }), 200);
     assert_eq!(shop.get("/groups/mail")["popped_topics"], json!(["Orders"]));

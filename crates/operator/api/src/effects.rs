@@ -6,7 +6,9 @@ use crate::leases::{EndLease, LeaseEnd};
 use crate::messages::Resent;
 use crate::operations::Request;
 use crate::pending::TransactionEnd;
-use crate::settings::{ChangeSetting, PreviewSetting, TOPIC_RETENTION};
+use crate::settings::{
+    ChangeSetting, PreviewSetting, REMOVED_ATTRIBUTE, TOPIC_RESERVE_TIME, TOPIC_RETENTION,
+};
 use crate::text::{counted, name_of};
 use crate::topics::ChangeTopic;
 use crate::users::PutUser;
@@ -208,12 +210,20 @@ impl Request {
                 let words = ["retention", "expiry", "filereservedtime"];
                 let concerns_retention =
                     words.iter().any(|word| key.to_lowercase().trim_start_matches('-').starts_with(word));
-                concerns_retention.then_some(PreviewSetting { key, value, broker, topic: None })
+                concerns_retention.then_some(PreviewSetting { key, value, broker, ..Default::default() })
             }
             Self::ChangeTopic(ChangeTopic { topic, attributes, broker, .. }) => {
-                let mut attributes = attributes.iter().filter_map(|text| text.split_once('='));
-                let value = attributes.rfind(|(name, _)| name.trim() == TOPIC_RETENTION)?.1.to_owned();
-                Some(PreviewSetting { key: TOPIC_RETENTION.to_owned(), value, broker, topic: Some(topic) })
+                let new_value = |wanted: &str| {
+                    let mut given = attributes.iter().filter_map(|text| text.split_once('='));
+                    let value = given.rfind(|(name, _)| name.trim() == wanted)?.1.trim();
+                    Some(if value.is_empty() { REMOVED_ATTRIBUTE } else { value }.to_owned())
+                };
+                let mut reserve_time = new_value(TOPIC_RESERVE_TIME);
+                let (key, value) = match new_value(TOPIC_RETENTION) {
+                    Some(value) => (TOPIC_RETENTION, value),
+                    None => (TOPIC_RESERVE_TIME, reserve_time.take()?),
+                };
+                Some(PreviewSetting { key: key.to_owned(), value, broker, topic: Some(topic), reserve_time })
             }
             _ => None,
         }

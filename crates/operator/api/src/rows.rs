@@ -101,6 +101,9 @@ rows! {
         "Permission": Cell::Phrase(name_of(&config.permission)),
         "Ordered": yes_no(config.ordered),
         "Attributes": joined(config.attributes.iter().map(|(name, value)| format!("{name}={value}"))),
+        "Retention": config.retention_ms
+            .map_or(unknown(), |ms| u64::try_from(ms).map_or(Cell::phrase("unlimited"), Duration)),
+        "Only in archive": config.archived_messages.map_or(unknown(), Count),
     }
     Queue, queue {
         "Queue": Cell::text(format!("{}/{}", queue.broker, queue.queue)),

@@ -6,6 +6,10 @@ use utoipa::ToSchema;
 
 /// The attribute with a topic's own retention time.
 pub const TOPIC_RETENTION: &str = "retention.ms";
+/// RocketMQ's attribute for the same in hours.
+pub const TOPIC_RESERVE_TIME: &str = "reserve.time";
+/// In a preview, this value stands for the removal of an attribute.
+pub const REMOVED_ATTRIBUTE: &str = "none";
 
 /// List the settings of the brokers and of the answering node, with their origins and defaults
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
@@ -44,8 +48,10 @@ pub struct PreviewSetting {
     pub value: String,
     /// Only on this broker. Default: on all
     pub broker: Option<String>,
-    /// The topic, if the key is its attribute retention.ms
+    /// The topic, if the key is its attribute retention.ms or reserve.time; the value none removes that
     pub topic: Option<String>,
+    /// The topic's new reserve.time, if that changes together with retention.ms
+    pub reserve_time: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -55,6 +61,9 @@ pub struct Expiry {
 }
 
 impl Expiry {
+    /// This stands in for the summary if a broker cannot count, as while its archive is away.
+    pub const UNKNOWN: &str = "It is unknown whether this lets messages expire.";
+
     pub fn summary(&self) -> String {
         format!("This lets up to {} expire.", crate::text::counted(self.messages, "message"))
     }

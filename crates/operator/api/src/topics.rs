@@ -139,6 +139,10 @@ pub struct TopicConfig {
     pub permission: TopicPermission,
     pub ordered: bool,
     pub attributes: BTreeMap<String, String>,
+    /// The retention time in force, or -1 for no limit. An earlier release reports null here and below.
+    pub retention_ms: Option<i64>,
+    /// The messages that only the archive has.
+    pub archived_messages: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]

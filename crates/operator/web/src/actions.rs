@@ -84,10 +84,14 @@ async fn confirm_or_execute(
         _ => {
             // The change itself reports an invalid value.
             let expiry = match action.expiry_preview() {
-                Some(preview) => visit.call(preview).await.ok(),
+                Some(preview) => match visit.call(preview).await {
+                    Ok(expiry) => Some(expiry.summary()),
+                    Err(Problem { kind: ProblemKind::Invalid | ProblemKind::NotFound, .. }) => None,
+                    Err(_) => Some(Expiry::UNKNOWN.to_owned()),
+                },
                 None => None,
             };
-            html! { @if let Some(expiry) = expiry { p.notice.warning { (expiry.summary()) } } }
+            html! { @if let Some(expiry) = expiry { p.notice.warning { (expiry) } } }
         }
     };
     let content =

@@ -6,7 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftmq_broker::state::{DEDUP_WINDOW_MS, MESSAGE_TYPE, PRIORITY_FACTOR, RETENTION_MS, lite_attributes};
+use raftmq_broker::state::{
+    DEDUP_WINDOW_MS, MESSAGE_TYPE, PRIORITY_FACTOR, RESERVE_TIME, RETENTION_MS, lite_attributes,
+};
 use raftmq_message::topic::{TOPIC_NAME_LEN_MAX, validate_topic};
 
 use crate::reply::Refusal;
@@ -28,12 +30,13 @@ enum AllowedValues {
         supported: &'static [&'static str],
         unsupported: &'static [&'static str],
     },
-    /// An integer in `min..=max`, the valid range. If `supported` is set, this broker refuses all valid values except that one.
+    /// An integer in `min..=max`.
     Number {
         min: i64,
         max: i64,
-        supported: Option<&'static str>,
     },
+    /// A number from 1 on, or -1. The text explains both to an operator.
+    Time(&'static str),
     TopicName,
     /// Only the presence of the attribute counts.
     Any,
@@ -68,21 +71,9 @@ pub(crate) const TOPIC_ATTRIBUTES: &[Attribute] = &[
         is_changeable: false,
         values: AllowedValues::Words { supported: &["DELETE"], unsupported: &["COMPACTION"] },
     },
-    Attribute {
-        name: "reserve.time",
-        is_changeable: true,
-        values: AllowedValues::Number { min: -1, max: i64::MAX, supported: Some("-1") },
-    },
-    Attribute {
-        name: DEDUP_WINDOW_MS,
-        is_changeable: true,
-        values: AllowedValues::Number { min: 0, max: u32::MAX as i64, supported: None },
-    },
-    Attribute {
-        name: RETENTION_MS,
-        is_changeable: true,
-        values: AllowedValues::Number { min: 1, max: i64::MAX, supported: None },
-    },
+    Attribute::changeable(RESERVE_TIME, AllowedValues::Time("hours from 1, or -1 for the broker's time")),
+    Attribute::number(DEDUP_WINDOW_MS, 0, u32::MAX as i64),
+    Attribute::changeable(RETENTION_MS, AllowedValues::Time("milliseconds from 1, or -1 for no limit")),
     Attribute::number(lite_attributes::EXPIRATION, -1, 43_200),
 ];
 
@@ -168,7 +159,7 @@ impl Attribute {
     }
 
     const fn number(name: &'static str, min: i64, max: i64) -> Self {
-        Self::changeable(name, AllowedValues::Number { min, max, supported: None })
+        Self::changeable(name, AllowedValues::Number { min, max })
     }
 
     const fn word(name: &'static str, supported: &'static [&'static str]) -> Self {
@@ -201,12 +192,13 @@ impl Attribute {
                 let remark = format!("attribute {}: value {value:?} is not in set: {supported:?}", self.name);
                 Err(Refusal::error(remark))
             }
-            AllowedValues::Number { min, max, supported } => {
+            AllowedValues::Time(_) if value == "-1" || matches!(value.parse::<i64>(), Ok(1..)) => Ok(()),
+            AllowedValues::Time(rule) => {
+                Err(Refusal::error(format!("attribute {}: {value:?} is not in range: use {rule}", self.name)))
+            }
+            AllowedValues::Number { min, max } => {
                 match value.parse::<i64>().ok().filter(|number| (min..=max).contains(number)) {
-                    Some(_) => match supported.filter(|supported| *supported != value) {
-                        Some(supported) => Err(self.unsupported_value(value, &[supported])),
-                        None => Ok(()),
-                    },
+                    Some(_) => Ok(()),
                     None => {
                         let name = self.name;
                         let remark = format!("attribute {name}: {value:?} is not in range({min}, {max})");
@@ -290,11 +282,9 @@ mod tests {
 
     #[test]
     fn unsupported_attribute_value_is_refused_by_name() {
-        for (known, text) in [
-            (TOPIC_ATTRIBUTES, "+queue.type=BatchCQ"),
-            (TOPIC_ATTRIBUTES, "+cleanup.policy=COMPACTION"),
-            (TOPIC_ATTRIBUTES, "+reserve.time=3600"),
-        ] {
+        for (known, text) in
+            [(TOPIC_ATTRIBUTES, "+queue.type=BatchCQ"), (TOPIC_ATTRIBUTES, "+cleanup.policy=COMPACTION")]
+        {
             let refusal = apply_changes(known, None, &parse(text).unwrap()).unwrap_err();
             let (name, value) = text[1..].split_once('=').unwrap();
             assert_eq!(refusal.code, INVALID_PARAMETER, "{text}");
@@ -302,6 +292,20 @@ mod tests {
         }
         assert!(apply(GROUP_ATTRIBUTES, None, "+priority.factor=50").is_ok());
         assert_eq!(apply(GROUP_ATTRIBUTES, None, "+priority.factor=101"), Err(SYSTEM_ERROR));
+    }
+
+    #[test]
+    fn retention_is_positive_or_minus_one() {
+        for name in [RETENTION_MS, RESERVE_TIME] {
+            for value in ["-1", "1", "8760", "9223372036854775807"] {
+                let attribute = format!("{name}={value}");
+                assert_eq!(new_topic_attributes(&format!("+{attribute}")), Ok(vec![attribute]));
+            }
+            // A topic would not take "-01" for unlimited.
+            for value in ["0", "-2", "-01", "1h", "", "9223372036854775808"] {
+                assert_eq!(new_topic_attributes(&format!("+{name}={value}")), Err(SYSTEM_ERROR), "{value}");
+            }
+        }
     }
 
     #[test]

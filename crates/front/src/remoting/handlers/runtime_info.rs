@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_message::migration::{DISK_FULL_KEY, LIGHT_QUEUES_KEY, OPEN_TRANSACTIONS_KEY};
+use raftmq_message::migration::{
+    ARCHIVE_OBJECTS_KEY, DISK_FULL_KEY, LIGHT_QUEUES_KEY, OPEN_TRANSACTIONS_KEY,
+};
 use raftmq_raft::GroupStatus;
 use raftmq_remoting::body::KvTable;
 use raftmq_store::NO_PARENT;
@@ -63,6 +65,10 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
     let parents = context.replica.store().children().parents();
     let light_queues = parents.iter().find(|(parent, _)| **parent == *NO_PARENT).map_or(0, |own| own.1);
     table.insert(LIGHT_QUEUES_KEY.to_owned(), light_queues.to_string());
+    let archive = context.replica.archive();
+    if archive.is_expected() {
+        table.insert(ARCHIVE_OBJECTS_KEY.to_owned(), archive.catalog().objects().all().count().to_string());
+    }
     table.extend(traffic_table(context));
     // Tools expect statistics about RocketMQ's thread pool queues. This broker has no such queues, so all values are 0.
     for name in ["send", "pull", "query", "ack", "litePull"] {

@@ -92,6 +92,8 @@ impl LocalMember {
                 .unwrap_or_default(),
             ordered: topic.order,
             attributes: topic.attributes.clone(),
+            retention_ms: Some(self.retention_ms(&topic)),
+            archived_messages: Some(self.archived_count(&topic)),
         };
         Ok(Topic {
             summary: self.topic_summary(&topic),
