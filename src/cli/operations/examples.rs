@@ -23,6 +23,11 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("Add queues", "topic change Orders --queues 32", "updateTopic -t Orders -r 32 -w 32"),
     ("Make a topic read-only", "topic change Orders --permission read", "updateTopicPerm -t Orders -p 4"),
     ("Keep a topic's messages for an hour", "topic change Orders --attribute retention.ms=3600000", ""),
+    (
+        "Keep them for a year, with an archive",
+        "topic change Orders --attribute reserve.time=8760",
+        "updateTopic -t Orders -a +reserve.time=8760",
+    ),
     ("List lite topics", "topic children Chats --group agents", "getLiteGroupInfo -p Chats -g agents"),
     ("Delete a topic", "topic delete Orders", "deleteTopic -t Orders"),
     (
@@ -100,6 +105,8 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("List clients", "client list --search billing", "producerConnection -g GROUP -t Orders"),
     ("List changed settings", "settings list --changed", "getBrokerConfig"),
     ("Change a setting", "settings set retention_hours 24", "updateBrokerConfig -k fileReservedTime -v 24"),
+    ("See the size and the lag of the archive", "archive show", ""),
+    ("Let a restored broker delete old objects", "archive take-over --broker broker-a", ""),
     ("List users", "user list", "listUser"),
     ("Show a user", "user show shop", "getAcl -s User:shop"),
     (

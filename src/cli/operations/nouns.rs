@@ -67,6 +67,8 @@ pub(crate) enum Noun {
     Client(With<ClientVerb>),
     /// List or change the settings of a running cluster
     Settings(With<SettingsVerb>),
+    /// Show the archive of old messages, or take it over after a restore
+    Archive(With<ArchiveVerb>),
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -232,6 +234,12 @@ pub(crate) enum SettingsVerb {
     Set(ChangeSetting),
 }
 
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum ArchiveVerb {
+    Show(ListArchives),
+    TakeOver(TakeOverArchive),
+}
+
 // The subcommands of `raftmq cluster` that work on any cluster.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum ClusterVerb {
@@ -345,6 +353,8 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
         ),
         Noun::Delay(With { verb: DelayVerb::List(list), common }) => (common, list.into()),
         Noun::Delay(With { verb: DelayVerb::Cancel(cancel), common }) => (common, cancel.into()),
+        Noun::Archive(With { verb: ArchiveVerb::Show(list), common }) => (common, list.into()),
+        Noun::Archive(With { verb: ArchiveVerb::TakeOver(of), common }) => (common, of.into()),
         Noun::Client(With { verb: ClientVerb::List(list), common }) => (common, list.into()),
         Noun::Settings(With { verb: SettingsVerb::List(list), common }) => (common, list.into()),
         Noun::Settings(With { verb: SettingsVerb::Set(change), common }) => (common, change.into()),

@@ -240,6 +240,16 @@ impl Operator {
                 let own = split_answer::<Group>(&self.fetch(GetGroup { group }).await?)?.0.summary;
                 format!("It has {} and a lag of {}.", counted(own.consumers, "consumer"), own.lag)
             }
+            Request::TakeOverArchive(TakeOverArchive { broker }) => {
+                let page: Page<Archive> = split_answer(&self.fetch(ListArchives { broker }).await?)?.0;
+                let mut archives = page.items;
+                archives.dedup_by(|one, other| one.broker == other.broker);
+                archives.retain(|own| !own.predecessors.is_empty());
+                let describe = |own: &Archive| {
+                    format!("{} has objects of the groups {}.", own.broker, own.predecessors.join(", "))
+                };
+                return Ok(archives.iter().map(describe).reduce(|all, one| format!("{all} {one}")));
+            }
             Request::CancelDelayed(cancel) => {
                 let list = ListDelayed {
                     topic: Some(cancel.topic),

@@ -212,6 +212,8 @@ fn every_operation_answers_as_the_description_says() {
     assert_eq!(partly.status.code(), Some(7), "{partly:?}");
     call("POST /brokers/broker-a/finish-upgrade", json!({}), 200);
     call("GET /audit", none(), 409);
+    assert_eq!(call("GET /archive", none(), 200)["items"], json!([]));
+    call("POST /archive/take-over", json!({}), 404);
 
     call("PUT /brokers/broker-a/members/4", json!({ "role": "learner" }), 200);
     assert!(

@@ -4,6 +4,8 @@ use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::archive::Archive;
+
 /// Show all brokers with their members, the throughput, and what needs attention
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
@@ -131,6 +133,17 @@ pub struct Broker {
     pub pending_changes: Vec<String>,
 }
 
+impl Broker {
+    /// Returns the archive as each member sees it, the leader first.
+    pub fn archives(&self) -> Vec<Archive> {
+        let mut archives: Vec<_> = self.members.iter().filter_map(|member| member.archive.clone()).collect();
+        archives.sort_by_key(|archive| (self.leader != Some(archive.node), archive.node));
+        // A node has two members while its directory is being replaced.
+        archives.dedup_by_key(|archive| archive.node);
+        archives
+    }
+}
+
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Rejection {
     pub reason: String,
@@ -147,6 +160,8 @@ pub struct Member {
     /// How far its clock is ahead of the leader's, at least.
     pub clock_ahead_ms: Option<i64>,
     pub disk: Option<Disk>,
+    /// Null if it has no archive, or does not report.
+    pub archive: Option<Archive>,
     pub version: Option<String>,
     pub client_address: Option<String>,
     pub raft_address: String,

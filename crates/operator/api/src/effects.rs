@@ -153,9 +153,20 @@ impl Request {
                 change.key,
                 change.value,
                 change.broker.as_deref().unwrap_or("all brokers"),
-                if self.is_risky() { " It decides when data is deleted for good." } else { "" }
+                if gives_up_unarchived(change) {
+                    " While the archive is behind, all topics can then lose messages before their time."
+                } else if self.is_risky() {
+                    " It decides when data is deleted for good."
+                } else {
+                    ""
+                }
             ),
             Self::FinishUpgrade(of) => format!("Finish the upgrade of {}. This cannot be undone.", of.broker),
+            Self::TakeOverArchive(of) => format!(
+                "Let {} delete the expired objects that earlier groups have archived. Those groups and their \
+                 other copies then lose messages, so they must never run again. This cannot be undone.",
+                of.broker.as_deref().unwrap_or("all brokers")
+            ),
             Self::PutUser(user) => user_effect(user) + &only_on(&user.broker),
             Self::DeleteUser(old) => {
                 format!("Delete the user {}, and close its connections.{}", old.name, only_on(&old.broker))
@@ -199,6 +210,7 @@ impl Request {
             Self::DeleteUser(old) => format!("The user {} is deleted on {brokers}.", old.name),
             Self::ImportUsers(_) => format!("The users are imported on {brokers}."),
             Self::FinishUpgrade(_) => format!("The upgrade of {brokers} is finished."),
+            Self::TakeOverArchive(_) => format!("The archive is taken over on {brokers}."),
             _ => format!("Done on {brokers}."),
         }
     }
@@ -233,6 +245,7 @@ impl Request {
     pub fn is_risky(&self) -> bool {
         match self {
             Self::ChangeTopic(change) => change.write_queues.is_some() || may_end_lite_topics(change),
+            Self::ChangeSetting(change) if gives_up_unarchived(change) => true,
             Self::ChangeSetting(change) => matches!(
                 &*change.key.trim_start_matches("--").replace('-', "_"),
                 "disk_clean_forcibly"
@@ -251,7 +264,8 @@ impl Request {
             Self::ResetOffsets(_) | Self::CopyOffsets(_) | Self::EndTransaction(_) | Self::EndLease(_) => {
                 true
             }
-            Self::CancelDelayed(_) => true,
+            Self::CancelDelayed(_) | Self::TakeOverArchive(_) => true,
+            Self::ChangeSetting(change) => gives_up_unarchived(change),
             Self::ResendDeadLetters(resend) => resend.all,
             Self::ChangeTopic(change) => change.read_queues.is_some(),
             _ => self.spec().method == "DELETE",
@@ -332,6 +346,11 @@ fn lease_effect(EndLease { group, topic, broker, queue, offset, end }: &EndLease
         LeaseEnd::Acknowledge => ("Acknowledge", "never gets it again, even if its consumer fails"),
     };
     format!("{verb} the message {broker}/{queue}/{offset} of {topic}. The consumer group {group} {result}.")
+}
+
+fn gives_up_unarchived(change: &ChangeSetting) -> bool {
+    let key = change.key.to_lowercase().replace(['-', '_'], "");
+    key.starts_with("deleteunarchived") && change.value != "false"
 }
 
 fn may_end_lite_topics(change: &ChangeTopic) -> bool {

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `operations` | the table of all operations: method, path, permission and result |
 //! | `cluster`, `topics`, `messages`, `groups`, `leases`, `pending`, `clients`, `settings`, `users` | parameters and results |
-//! | `lite_topics` | the same for lite topics and light queues |
+//! | `lite_topics`, `archive` | the same for lite topics and light queues, and for the archive |
 //! | `timeline` | the messages of one timeline |
 //! | `effects` | the sentence that says what an action does |
 //! | `fields` | conversions between operations and paths, query strings and forms |
@@ -17,6 +17,7 @@
 //! | [`table`], `rows`, [`sorting`], `listing` | results as tables, for terminals, pages and CSV |
 //! | [`text`], [`time`] | users' text, sizes and times for people |
 
+mod archive;
 mod clients;
 mod cluster;
 mod effects;
@@ -41,6 +42,7 @@ mod timeline;
 mod topics;
 mod users;
 
+pub use archive::*;
 pub use clients::*;
 pub use cluster::*;
 pub use fields::{HttpRequest, percent_encoded};

@@ -3,6 +3,7 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::archive::Archive;
 use crate::clients::Client;
 use crate::cluster::Broker;
 use crate::groups::GroupSummary;
@@ -36,6 +37,7 @@ impl Request {
             Ok(Table::of(&split_answer::<Page<T>>(answer)?.0.items))
         }
         Ok(Some(match self {
+            Self::ListArchives(_) => table::<Archive>(answer)?,
             Self::ListBrokers(_) => table::<Broker>(answer)?,
             Self::ListTopics(_) => table::<TopicSummary>(answer)?,
             Self::ListMessages(_) => table::<Message>(answer)?.without(&["Topic"]),

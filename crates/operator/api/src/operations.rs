@@ -10,6 +10,7 @@ use serde_json::Value;
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
+use crate::archive::*;
 use crate::clients::*;
 use crate::cluster::*;
 use crate::groups::*;
@@ -165,6 +166,8 @@ operations! {
     ListSettings: GET "/settings", VIEW => Page<Setting>;
     ChangeSetting: PUT "/settings/{key}", OPERATE => Done;
     PreviewSetting: GET "/settings/{key}", OPERATE => Expiry;
+    ListArchives: GET "/archive", VIEW => Page<Archive>;
+    TakeOverArchive: POST "/archive/take-over", OWN => Done;
     ListUsers: GET "/users", OWN => Page<User>;
     ImportUsers: POST "/users", OWN => Done;
     GetBrokerUsers: GET "/brokers/{broker}/users", OWN => BrokerUsers;

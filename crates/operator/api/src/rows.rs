@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use raftmq_message::child::{LIGHT_QUEUE_PREFIX, is_light_queue};
 use raftmq_message::properties::names;
 
+use crate::archive::Archive;
 use crate::clients::Client;
 use crate::cluster::{Broker, Disk, Member, MemberState, Rejection, Severity};
 use crate::groups::{Group, GroupSummary, QueueProgress, QueueReset, Subscription};
@@ -82,6 +83,18 @@ rows! {
         "Version": Cell::of(member.version.as_ref(), Cell::text),
         "Clients": Cell::of(member.client_address.as_ref(), Cell::text),
         "HTTP": Cell::of(member.http_address.as_ref(), Cell::text),
+    }
+    Archive, archive {
+        "Broker": link(&archive.broker, Link::Broker),
+        "Node": Id(archive.node),
+        "State": archive_state(archive),
+        "Location": Cell::of(archive.location.as_ref(), Cell::text),
+        "Objects": Count(archive.objects),
+        "Size": Bytes(archive.bytes),
+        "Oldest message": Cell::of(archive.oldest_ms, Time),
+        "To upload": Bytes(archive.lag_bytes),
+        "Upload lag": archive.lag_ms.map_or(unknown(), Duration),
+        "Predecessors": joined(&archive.predecessors),
     }
     Rejection, rejection {
         "Reason": Cell::phrase(rejection.reason.replace('_', " ")),
@@ -316,6 +329,16 @@ impl QueueProgress {
     /// Returns BROKER/QUEUE, with the name of a lite topic in place of a number.
     pub fn name(&self) -> String {
         queue_name(&self.broker, self.queue, self.lite_topic.as_deref())
+    }
+}
+
+fn archive_state(archive: &Archive) -> Cell {
+    if !archive.cache.damages.is_empty() {
+        state("damaged", Some(Severity::Critical))
+    } else if archive.location.is_none() || !archive.problems.is_empty() {
+        state("failing", Some(Severity::Warning))
+    } else {
+        state("working", None)
     }
 }
 

@@ -1,7 +1,9 @@
 //! The requests and answers by which a node has a member execute its part of an operation. Both are JSON.
 
 use bytes::Bytes;
-use raftmq_api::{Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput};
+use raftmq_api::{
+    Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
+};
 use raftmq_broker::tasks::Stall;
 use raftmq_front::Refusal;
 use raftmq_remoting::codes::{request, response};
@@ -138,6 +140,17 @@ pub(crate) struct MemberReport {
     #[serde(default)]
     pub(crate) stalls: Vec<Stall>,
     pub(crate) history: Vec<Throughput>,
+    pub(crate) archive: Option<Archive>,
+    #[serde(default)]
+    pub(crate) archive_settings: ArchiveSettings,
+}
+
+/// The settings that findings about the archive depend on.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct ArchiveSettings {
+    pub(crate) segment_bytes: u64,
+    pub(crate) has_local_limits: bool,
+    pub(crate) deletes_unarchived: bool,
 }
 
 #[cfg(test)]

@@ -113,6 +113,9 @@ impl Admin {
             }
             Request::ListBrokers(_) => json!(Page::whole(self.reports.brokers(&fan_out, None).await?)),
             Request::GetBroker(get) => json!(self.reports.brokers(&fan_out, Some(&get.broker)).await?.pop()),
+            Request::ListArchives(_) => {
+                json!(Page::whole(self.reports.archives(&fan_out, broker.as_deref()).await?))
+            }
             Request::ListAudit(list) => json!(self.reports.audit_log(&fan_out, list).await?),
             Request::ListTopics(list) => operation.page(list.limit, TopicSummary::key, Merge::absorb).await?,
             Request::ListGroups(list) => operation.page(list.limit, GroupSummary::key, Merge::absorb).await?,

@@ -8,10 +8,11 @@ use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::text::{counted, format_number, format_rate};
 use raftmq_api::time::format_duration;
 use raftmq_api::*;
-use raftmq_broker::retention::PAUSED_HOLD;
+use raftmq_broker::retention::{PAUSED_HOLD, UNARCHIVED_HOLD};
 use raftmq_broker::tasks::Stall;
 use raftmq_message::topic::RETRY_PREFIX;
 
+use crate::archive;
 use crate::call::MemberReport;
 use crate::node::NodeParts;
 
@@ -116,7 +117,10 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
             "The broker's page counts them by reason, and the log of its leader has examples.",
         ));
     }
+    found.extend(archive::findings(broker, reports));
     let hold = leader.and_then(|leader| leader.retention_hold.as_deref());
+    // Every segment waits a moment for its upload, and a long wait has a finding of its own.
+    let hold = hold.filter(|hold| *hold != UNARCHIVED_HOLD);
     if hold == Some(PAUSED_HOLD) {
         found.push(finding(
             Warning,
@@ -138,7 +142,7 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
             None => format!("{messages} expired in lite topics that no consumer group had begun."),
         };
         let remedy = "Raise retention_hours or retain_unconsumed_hours, or consume faster. Lite topics also \
-                      expire by lite.topic.expiration.";
+                      expire by lite.topic.expiration. A topic may have a retention time of its own.";
         let loss = finding(Warning, text, remedy);
         found.push(Finding { group, ..loss });
     }
@@ -162,6 +166,10 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
     let (node, mut found) = (member.node, Vec::new());
     let more_space = match report.and_then(|report| report.retention_hold.as_deref()) {
         Some(PAUSED_HOLD) => "Free or add disk space, or run `raftmq settings set expiry_paused false`.",
+        _ if member.archive.as_ref().is_some_and(|archive| archive.lag_bytes > 0) => {
+            "Free or add disk space, and let the archive catch up: see `raftmq archive show`."
+        }
+        _ if member.archive.is_some() => "Free or add disk space, or lower local_retention_bytes.",
         _ => "Free or add disk space, or shorten retention_hours.",
     };
     match &member.disk {
@@ -468,6 +476,16 @@ mod tests {
         let found = of_member(&Broker::default(), &member, Some(&Arc::new(report)));
         assert_eq!(found[0].text, "The task timers of node 3 makes no progress, so all is late: no space");
         assert_eq!(found[0].remedy, "Free it.");
+    }
+
+    #[test]
+    fn segment_that_waits_for_its_upload_is_no_finding() {
+        let member = Member { state: MemberState::Leader, ..Member::default() };
+        let broker = Broker { leader: Some(0), members: vec![member], ..Broker::default() };
+        for (hold, count) in [(UNARCHIVED_HOLD, 0), ("an open transaction", 1)] {
+            let report = MemberReport { retention_hold: Some(hold.to_owned()), ..Default::default() };
+            assert_eq!(of_broker(&broker, &[Arc::new(report)]).len(), count, "{hold}");
+        }
     }
 
     #[test]

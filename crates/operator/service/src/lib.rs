@@ -15,11 +15,13 @@
 //! | `call` | the requests and answers between nodes |
 //! | `merge`, `cursor` | combine the brokers' parts; positions in lists that span brokers |
 //! | `overview`, `findings` | the state of the cluster; what needs attention, and its remedy |
+//! | `archive` | the same for the archive |
 //! | `consumption` | the consumers and the pace of a consumer group |
 //! | `member` | one member's part of each operation |
 //! | `attributes` | the attributes that an operation sets |
 //! | `history` | lag and throughput of the last hour |
 
+mod archive;
 mod attributes;
 mod brokers;
 mod call;

@@ -12,11 +12,11 @@ use tokio::time::timeout;
 use crate::brokers::RemoteMember;
 use crate::call::{Call, MemberReport};
 use crate::fan_out::FanOut;
-use crate::findings;
 use crate::merge::{Merge, combined};
 use crate::node::reachable_address;
 use crate::polling::{Polled, Poller};
 use crate::routes::{missing_routes, routed_brokers};
+use crate::{archive, findings};
 
 /// The time for which an answer waits for the other members.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -77,6 +77,27 @@ impl Reports {
             .iter()
             .map(BrokerReports::broker)
             .collect())
+    }
+
+    /// The findings about the archives become warnings, as a table has no room for their causes.
+    pub(crate) async fn archives(
+        &self,
+        fan_out: &FanOut<'_>,
+        only: Option<&str>,
+    ) -> Result<Vec<Archive>, Problem> {
+        let mut archives = Vec::new();
+        for all in self.of_brokers(fan_out, fan_out.directory.select(only)?).await {
+            let broker = all.broker();
+            let name = &all.name;
+            if all.reports.is_empty() || broker.members.iter().any(|member| member.version.is_none()) {
+                fan_out.warn(format!("{name}: Members that do not report are missing."));
+            }
+            for Finding { text, remedy, .. } in archive::findings(&broker, &all.reports) {
+                fan_out.warn(format!("{name}: {text} {remedy}"));
+            }
+            archives.extend(broker.archives());
+        }
+        Ok(archives)
     }
 
     pub(crate) async fn overview(&self, fan_out: &FanOut<'_>) -> Overview {
@@ -216,6 +237,7 @@ impl BrokerReports {
                 }
                 _ => member.state,
             };
+            member.archive = own.and_then(|own| own.archive.clone());
             (member.disk, member.version) =
                 own.map_or((None, None), |own| (own.disk.clone(), Some(own.version.clone())));
         }

@@ -10,9 +10,11 @@
 //! | `lite_topics` | lite topics and light queues |
 //! | `pending` | delayed messages and transactions |
 //! | `retention` | the consequences of a retention time |
+//! | `archive` | the state of the archive; its predecessors |
 //! | `report` | the member's state |
 //! | `settings`, `membership` | replicated settings; changes of members and leadership |
 
+mod archive;
 mod backlog;
 mod clients;
 mod dead_letters;
@@ -101,6 +103,7 @@ impl LocalMember {
             Request::SetMember(change) => json_of(self.set_member(&change).await),
             Request::TransferLeadership(to) => json_of(self.transfer_leadership(to.node).await),
             Request::FinishUpgrade(_) => json_of(self.finish_upgrade().await),
+            Request::TakeOverArchive(_) => json_of(self.take_over_archive().await),
             Request::StepDown(from) => json_of(self.step_down(from.node).await),
             Request::CreateTopic(new) => json_of(self.create_topic(new).await),
             Request::ChangeTopic(change) => json_of(self.change_topic(change).await),

@@ -54,6 +54,8 @@ impl LocalMember {
             retention_hold: retention.hold().map(|hold| hold.by.to_string()),
             losses: losses.map(|loss| (loss.group, loss.messages)).collect(),
             stalls: self.broker().replica.tasks().stalls(),
+            archive: self.archive_report(),
+            archive_settings: self.archive_settings(),
             history: self.history.lock().throughput(),
         }
     }

@@ -7,7 +7,7 @@ use raftmq_api::table::{Cell, Table};
 use raftmq_api::text::one_line;
 use raftmq_api::*;
 
-use super::list::List;
+use super::list::{List, live_list};
 use crate::diagram::diagram;
 use crate::forms::{checkbox, input, select};
 use crate::layout::View;
@@ -146,10 +146,34 @@ pub(super) async fn broker(visit: &mut Visit, get: GetBroker) -> Result<View, Pr
                 (checkbox("Even if too few voters answer", "force", false))
             }))
         }
+        (archive_section(visit, &broker))
         section #rejections data-live {
             h2 { "Rejected sends since the start" }
             (visit.table("rejected sends", &Table::of(&broker.rejections)))
         }
     };
     Ok(View::new("Brokers", format!("Broker {}", broker.name), content))
+}
+
+fn archive_section(visit: &Visit, broker: &Broker) -> Markup {
+    let archives = broker.archives();
+    let name = || Some(broker.name.clone());
+    html! {
+        @if let Some(first) = archives.first() {
+            section #archive data-live {
+                h2 { "Archive" }
+                (visit.table("archives", &Table::of(&archives).without(&["Broker"])))
+                div.controls {
+                    a href=(url_of(ListArchives { broker: name() })) { "Details" }
+                    @if !first.predecessors.is_empty() {
+                        (visit.button("Take over the archive", "", TakeOverArchive { broker: name() }))
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(super) async fn archives(visit: &mut Visit, list: ListArchives) -> Result<View, Problem> {
+    Ok(View::new("Brokers", "Archive", live_list(visit, "archives", list).await?))
 }

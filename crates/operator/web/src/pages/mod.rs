@@ -18,6 +18,7 @@ pub(crate) async fn view(visit: &mut Visit, query: Request) -> Result<View, Prob
         Request::GetOverview(_) => cluster::overview(visit).await,
         Request::ListBrokers(_) => cluster::brokers(visit).await,
         Request::GetBroker(get) => cluster::broker(visit, get).await,
+        Request::ListArchives(list) => cluster::archives(visit, list).await,
         Request::ListTopics(list) => topics::topics(visit, list).await,
         Request::GetTopic(get) => topics::topic(visit, get).await,
         Request::ListLiteTopics(list) => topics::lite_topics(visit, list).await,

@@ -1,0 +1,58 @@
+//! The archive, which keeps old messages on object storage.
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Show the archive as each member sees it, each broker's leader first
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ListArchives {
+    /// Only this broker
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+/// Let a restored or recovered broker delete the expired objects of its predecessors
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct TakeOverArchive {
+    /// Only on this broker. Default: on all that have an archive
+    #[arg(long)]
+    pub broker: Option<String>,
+}
+
+/// The archive of a broker, as one member sees it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Archive {
+    pub broker: String,
+    pub node: u64,
+    /// The URL, or null if the node was started without one.
+    pub location: Option<String>,
+    pub objects: u64,
+    pub bytes: u64,
+    /// The store time of the oldest message in these objects.
+    pub oldest_ms: Option<i64>,
+    /// The size of the complete segments that wait for their upload.
+    pub lag_bytes: u64,
+    /// The age of the last message in the first of them, or null if that is not known yet.
+    pub lag_ms: Option<u64>,
+    /// The reasons why the member cannot use the archive now.
+    pub problems: Vec<String>,
+    /// The ids of the earlier groups whose objects the broker reads, but does not delete.
+    pub predecessors: Vec<String>,
+    /// The objects that the member has uploaded since its start.
+    pub uploads: u64,
+    pub failed_uploads: u64,
+    pub cache: ArchiveCache,
+}
+
+/// One member's reads from the archive since its start.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct ArchiveCache {
+    pub cached_bytes: u64,
+    pub reads: u64,
+    pub failed_reads: u64,
+    /// A sentence for each object that it has found corrupt or missing.
+    pub damages: Vec<String>,
+}

@@ -1,0 +1,137 @@
+//! Says what needs attention in a broker's archive, and what to do about it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raftmq_api::Severity::{Critical, Info, Warning};
+use raftmq_api::text::format_bytes;
+use raftmq_api::time::format_duration;
+use raftmq_api::{Broker, Finding, Severity};
+
+use crate::call::MemberReport;
+
+/// Uploads are behind if a segment of this age still waits.
+const LAG_MS_MIN: u64 = 600_000;
+const NAMED_DAMAGES_MAX: usize = 3;
+
+fn finding(severity: Severity, text: impl ToString, remedy: &str) -> Finding {
+    Finding { severity, text: text.to_string(), remedy: remedy.to_owned(), ..Finding::default() }
+}
+
+pub(crate) fn findings(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
+    let archives = || reports.iter().filter_map(|report| report.archive.as_ref());
+    let leader = reports.iter().find(|report| broker.leader == Some(report.node));
+    if archives().next().is_none() {
+        let text = "Its local retention has no effect, as it has no archive.";
+        let remedy = "Start its nodes with --archive, or limit the log with retention_hours and \
+                      retention_bytes.";
+        let has_limits = leader.is_some_and(|leader| leader.archive_settings.has_local_limits);
+        return Vec::from_iter(has_limits.then(|| finding(Warning, text, remedy)));
+    }
+    let mut found: Vec<_> = reports.iter().filter_map(|report| of_member(report)).collect();
+    let damages: BTreeSet<_> = archives().flat_map(|archive| &archive.cache.damages).collect();
+    for damage in damages.into_iter().take(NAMED_DAMAGES_MAX) {
+        let remedy = "Consumers wait at its messages until then. Find out what has changed the object.";
+        found.push(finding(Critical, format!("The archive is damaged: {damage}."), remedy));
+    }
+    found.extend(leader.into_iter().flat_map(|leader| of_leader(leader)));
+    found
+}
+
+fn of_member(report: &MemberReport) -> Option<Finding> {
+    let node = report.node;
+    let Some(archive) = report.archive.as_ref().filter(|archive| archive.location.is_some()) else {
+        let text = format!("Node {node} runs without the archive, so it neither uploads nor reads there.");
+        return Some(finding(Warning, text, "Start every member with the same --archive."));
+    };
+    let text = format!("Node {node} cannot use the archive: {}.", archive.problems.first()?);
+    let remedy = "Remove the cause that is named. Until then, old reads may fail and the disks may fill.";
+    Some(finding(Warning, text, remedy))
+}
+
+fn of_leader(leader: &MemberReport) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let Some(archive) = &leader.archive else { return found };
+    // On a quiet broker, the last message of a segment can be old at the moment when that is completed.
+    let has_backlog = archive.lag_bytes > leader.archive_settings.segment_bytes;
+    if let Some(lag_ms) = archive.lag_ms.filter(|ms| has_backlog && *ms >= LAG_MS_MIN) {
+        let bytes = format_bytes(archive.lag_bytes);
+        let text = format!("The archive is {} behind, with {bytes} to upload.", format_duration(lag_ms));
+        let remedy = "If this does not shrink, check the store and the leader's network, or send less.";
+        found.push(finding(Warning, text, remedy));
+    }
+    if leader.archive_settings.deletes_unarchived {
+        found.push(finding(
+            Warning,
+            "Messages may be deleted before they are archived.",
+            "Unless sends matter more than old messages, run `raftmq settings set delete_unarchived false`.",
+        ));
+    }
+    if !archive.predecessors.is_empty() {
+        found.push(finding(
+            Info,
+            "Objects that were archived before a restore or recovery are not deleted when they expire.",
+            "Once the earlier group and its other copies are gone for good, run `raftmq archive take-over`.",
+        ));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_api::Archive;
+
+    use super::*;
+    use crate::call::ArchiveSettings;
+
+    /// Returns the findings about the leader 1 and the follower 2, after `change` was applied to both.
+    fn texts(change: impl Fn(&mut MemberReport)) -> Vec<String> {
+        let reports = [1, 2].map(|node| {
+            let archive = Some(Archive { location: Some("s3://b".into()), ..Default::default() });
+            let archive_settings = ArchiveSettings { segment_bytes: 100, ..Default::default() };
+            let mut report = MemberReport { node, archive, archive_settings, ..Default::default() };
+            change(&mut report);
+            Arc::new(report)
+        });
+        let broker = Broker { leader: Some(1), ..Default::default() };
+        findings(&broker, &reports).into_iter().map(|found| found.text).collect()
+    }
+
+    fn archive(report: &mut MemberReport) -> &mut Archive {
+        report.archive.as_mut().unwrap()
+    }
+
+    #[test]
+    fn only_an_old_backlog_counts_as_lag() {
+        let with_lag = |bytes: u64, ms: u64| {
+            texts(|report| {
+                archive(report).lag_bytes = bytes;
+                archive(report).lag_ms = Some(ms);
+            })
+        };
+        assert!(with_lag(100, LAG_MS_MIN).is_empty() && with_lag(900, 5000).is_empty());
+        assert_eq!(with_lag(200, LAG_MS_MIN), ["The archive is 10m behind, with 200 B to upload."]);
+    }
+
+    #[test]
+    fn each_fault_is_named() {
+        assert!(texts(|report| report.archive = None).is_empty());
+        assert!(texts(|report| report.archive_settings.has_local_limits = true).is_empty());
+        let only_limits = texts(|report| {
+            report.archive = None;
+            report.archive_settings.has_local_limits = true;
+        });
+        let only_leader = texts(|report| report.archive = report.archive.take().filter(|_| report.node == 1));
+        for (found, count, last) in [
+            (only_limits, 1, "has no effect"),
+            (only_leader, 1, "Node 2 runs without"),
+            (texts(|report| archive(report).location = None), 2, "Node 2 runs without"),
+            (texts(|report| archive(report).problems.push("away".into())), 2, "use the archive: away"),
+            (texts(|report| archive(report).cache.damages.push("key".into())), 1, "damaged: key"),
+            (texts(|report| archive(report).predecessors.push("g".into())), 1, "restore or recovery"),
+            (texts(|report| report.archive_settings.deletes_unarchived = true), 1, "may be deleted"),
+        ] {
+            assert!(found.len() == count && found[count - 1].contains(last), "{found:?}");
+        }
+    }
+}

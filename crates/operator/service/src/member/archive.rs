@@ -1,0 +1,51 @@
+//! The state of the archive, and the taking over of a predecessor's objects.
+
+use raftmq_api::{Archive, ArchiveCache, Problem, ProblemKind};
+
+use super::local::{LocalMember, problem_of};
+use crate::call::ArchiveSettings;
+
+impl LocalMember {
+    pub(super) fn archive_report(&self) -> Option<Archive> {
+        let status = self.broker().archiver.status()?;
+        Some(Archive {
+            broker: self.name().to_owned(),
+            node: self.node.node_id,
+            location: status.location,
+            objects: status.objects,
+            bytes: status.bytes,
+            oldest_ms: status.oldest_ms,
+            lag_bytes: status.lag_bytes,
+            lag_ms: status.lag.map(|lag| lag.as_millis() as u64),
+            problems: status.problems,
+            predecessors: status.predecessors,
+            uploads: status.uploads,
+            failed_uploads: status.failed_uploads,
+            cache: ArchiveCache {
+                cached_bytes: status.cache.cached_bytes,
+                reads: status.cache.reads,
+                failed_reads: status.cache.failed_reads,
+                damages: status.cache.damages,
+            },
+        })
+    }
+
+    pub(super) fn archive_settings(&self) -> ArchiveSettings {
+        let settings = self.server.settings();
+        let retention = &settings.retention;
+        ArchiveSettings {
+            segment_bytes: self.broker().replica.store().log().segment_bytes(),
+            has_local_limits: retention.local_time.is_some() || retention.local_bytes.is_some(),
+            deletes_unarchived: retention.deletes_unarchived,
+        }
+    }
+
+    pub(super) async fn take_over_archive(&self) -> Result<Vec<String>, Problem> {
+        let missing = || ProblemKind::NotFound.with("there is no archive: start the nodes with --archive");
+        if self.archive_report().ok_or_else(missing)?.predecessors.is_empty() {
+            return Ok(vec![format!("{} had nothing to take over.", self.name())]);
+        }
+        self.broker().archiver.take_over().await.map_err(problem_of)?;
+        Ok(Vec::new())
+    }
+}
