@@ -438,3 +438,59 @@ tests:
             exp_annotations:
               summary: "Only 8% of the inodes of n1 are free"
               runbook: docs/operate/monitoring.md#disk-full
+
+  - name: archive fails for a moment, and then for long
+    interval: 1m
+    input_series:
+      - {series: 'raftmq_leader{broker_name="a", instance="n1"}', values: '1x50'}
+      - {series: 'raftmq_leader{broker_name="a", instance="n2"}', values: '0x50'}
+      - {series: 'raftmq_archive_failing{broker_name="a", instance="n1"}', values: '0 1 0x7 1x30 0x9'}
+      - series: 'raftmq_archive_lag_seconds{broker_name="a", instance="n1"}'
+        values: '0 9000 0x7 0+60x30 0x9'
+      - {series: 'raftmq_archive_lag_seconds{broker_name="a", instance="n2"}', values: '9000x50'}
+      - {series: 'raftmq_archive_damaged_objects{broker_name="a", instance="n2"}', values: '0x44 1x5'}
+      - {series: 'raftmq_log_events_total{event="archive-failing", instance="n1"}', values: '0 1x49'}
+    alert_rule_test:
+      - {alertname: RaftMQArchiveFailing, eval_time: 1m, exp_alerts: []}
+      - {alertname: RaftMQArchiveBehind, eval_time: 1m, exp_alerts: []}
+      - {alertname: RaftMQEvent, eval_time: 3m, exp_alerts: []}
+      - alertname: RaftMQArchiveFailing
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, broker_name: a, instance: n1}
+            exp_annotations:
+              summary: "n1 cannot use the archive of a"
+              runbook: docs/operate/monitoring.md#archive-failing
+      - alertname: RaftMQArchiveBehind
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, broker_name: a}
+            exp_annotations:
+              summary: "The archive of a is 25m 0s behind"
+              runbook: docs/operate/monitoring.md#archive-failing
+      - {alertname: RaftMQArchiveBehind, eval_time: 42m, exp_alerts: []}
+      - {alertname: RaftMQArchiveDamaged, eval_time: 42m, exp_alerts: []}
+      - alertname: RaftMQArchiveDamaged
+        eval_time: 46m
+        exp_alerts:
+          - exp_labels: {severity: critical, broker_name: a}
+            exp_annotations:
+              summary: "The archive of a has corrupt or missing objects"
+              runbook: docs/operate/monitoring.md#archive-damaged
+
+  - name: trend of a disk counts only once its archive is behind
+    interval: 1m
+    input_series:
+      - {series: 'raftmq_disk_size_bytes{instance="n1"}', values: '1000x50'}
+      - {series: 'raftmq_disk_reserve_bytes{instance="n1"}', values: '10x50'}
+      - {series: 'raftmq_disk_free_bytes{instance="n1"}', values: '290-1x50'}
+      - {series: 'raftmq_archive_lag_seconds{instance="n1"}', values: '0x29 900x20'}
+    alert_rule_test:
+      - {alertname: RaftMQDiskFilling, eval_time: 29m, exp_alerts: []}
+      - alertname: RaftMQDiskFilling
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "The disk of n1 is filling: 24% is free"
+              runbook: docs/operate/monitoring.md#disk-full

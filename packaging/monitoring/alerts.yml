@@ -101,11 +101,13 @@ groups:
   - name: raftmq-storage
     rules:
       # Retention deletes whole segments, so free space rises and falls. A trend counts only on a disk that is 70 % full.
+      # It does not count while an archive keeps up, as archived segments leave a disk that needs space.
       - alert: RaftMQDiskFilling
         expr: |
           raftmq_disk_free_bytes / raftmq_disk_size_bytes < 0.1
           or raftmq_disk_free_bytes / raftmq_disk_size_bytes < 0.3
             and predict_linear(raftmq_disk_free_bytes[1h], 6 * 3600) < raftmq_disk_reserve_bytes
+            unless raftmq_archive_lag_seconds < 600
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -144,6 +146,30 @@ groups:
         annotations:
           summary: "The log of {{ $labels.broker_name }} on {{ $labels.instance }} has corrupt entries that are not repaired"
           runbook: docs/operate/monitoring.md#corrupt-data
+
+      - alert: RaftMQArchiveFailing
+        expr: raftmq_archive_failing == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the archive of {{ $labels.broker_name }}"
+          runbook: docs/operate/monitoring.md#archive-failing
+
+      # A member that is behind knows neither the latest segments nor the latest uploads.
+      - alert: RaftMQArchiveBehind
+        expr: max by (cluster, broker_name) (raftmq_archive_lag_seconds and raftmq_leader == 1) > 600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.broker_name }} is {{ $value | humanizeDuration }} behind"
+          runbook: docs/operate/monitoring.md#archive-failing
+
+      - alert: RaftMQArchiveDamaged
+        expr: max by (cluster, broker_name) (raftmq_archive_damaged_objects) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The archive of {{ $labels.broker_name }} has corrupt or missing objects"
+          runbook: docs/operate/monitoring.md#archive-damaged
 
       - alert: RaftMQSlowSyncs
         expr: histogram_quantile(0.99, rate(raftmq_sync_seconds_bucket[5m])) > 0.25
@@ -231,7 +257,7 @@ groups:
       - alert: RaftMQEvent
         expr: |
           raftmq:log_events:recent{
-            event!~"two-groups|disk-failure|task-stalled",
+            event!~"two-groups|disk-failure|task-stalled|archive-failing|archive-damaged",
             event!~"no-leader|member-unreachable|clock-skew|disk-full|overload|upgrade-unfinished|name-server-unreachable"
           }
         labels: {severity: warning}

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
+use raftmq_broker::archiving::ArchiveStatus;
 use raftmq_broker::lag::TopicLag;
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_broker::traffic::{TopicTraffic, TopicTrafficKind};
@@ -209,6 +210,29 @@ pub(super) static FAMILIES: &[Family] = &[
     member(("raftmq_disk_full", Gauge, &[]), "1 if this member stores nothing because its disk is full, or those of too many members",
         |m, out| write_disk(m, out, |disk| disk.full.is_some().into())),
 
+    member(("raftmq_archive_objects", Gauge, &[]), "Objects in the archive, if there is one",
+        |m, out| write_archive(m, out, |a| Some(a.objects))),
+    member(("raftmq_archive_bytes", Gauge, &[]), "Size of these objects",
+        |m, out| write_archive(m, out, |a| Some(a.bytes))),
+    member(("raftmq_archive_lag_bytes", Gauge, &[]), "Size of the complete segments that are not archived",
+        |m, out| write_archive(m, out, |a| Some(a.lag_bytes))),
+    member(("raftmq_archive_lag_seconds", Gauge, &[]), "Age of the last message in the first of them",
+        |m, out| write_archive(m, out, |a| a.lag.map(|lag| lag.as_secs()))),
+    member(("raftmq_archive_failing", Gauge, &[]), "1 if this member cannot use the archive, or lacks it",
+        |m, out| write_archive(m, out, |a| Some((a.location.is_none() || !a.problems.is_empty()).into()))),
+    member(("raftmq_archive_damaged_objects", Gauge, &[]), "Objects that it has found corrupt or missing",
+        |m, out| write_archive(m, out, |a| Some(a.cache.damages.len() as u64))),
+    member(("raftmq_archive_cache_bytes", Gauge, &[]), "Memory of its cache of the archive",
+        |m, out| write_archive(m, out, |a| Some(a.cache.cached_bytes))),
+    member(("raftmq_archive_uploads", Counter, &[]), "Objects that this member has uploaded",
+        |m, out| write_archive(m, out, |a| Some(a.uploads))),
+    member(("raftmq_archive_failed_uploads", Counter, &[]), "Its failed attempts to archive a segment",
+        |m, out| write_archive(m, out, |a| Some(a.failed_uploads))),
+    member(("raftmq_archive_reads", Counter, &[]), "Its reads of blocks and indexes from the archive",
+        |m, out| write_archive(m, out, |a| Some(a.cache.reads))),
+    member(("raftmq_archive_failed_reads", Counter, &[]), "Failures among these reads",
+        |m, out| write_archive(m, out, |a| Some(a.cache.failed_reads))),
+
     node(("raftmq_log_events", Counter, &["event"]), "Events in the process's log that need an operator",
         |n, out| n.log_events.iter().try_for_each(|(event, count)| out.number(&[event], *count))),
     node(("raftmq_budget_used", Gauge, &["budget"]), "Use of a budget that all clients share",
@@ -315,6 +339,14 @@ fn write_tables(out: &mut Samples<'_, '_>, counts: [usize; 5]) -> fmt::Result {
         .into_iter()
         .zip(counts)
         .try_for_each(|(table, count)| out.number(&[table], count as u64))
+}
+
+fn write_archive(
+    member: &MemberFigures,
+    out: &mut Samples<'_, '_>,
+    value: fn(&ArchiveStatus) -> Option<u64>,
+) -> fmt::Result {
+    member.archive.as_ref().and_then(value).map_or(Ok(()), |value| out.number(&[], value))
 }
 
 fn write_disk(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use prometheus_client::encoding::{EncodeLabel, EncodeLabelSet, LabelSetEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
+use raftmq_broker::archiving::ArchiveStatus;
 use raftmq_front::BrokerMetrics;
 use raftmq_raft::{GroupStatus, RaftCounters};
 use raftmq_world::{HistogramCounts, ProcessUsage, World};
@@ -31,6 +32,7 @@ pub(super) struct MemberFigures {
     pub(super) status: GroupStatus,
     pub(super) raft: RaftCounters,
     pub(super) broker: BrokerMetrics,
+    pub(super) archive: Option<ArchiveStatus>,
 }
 
 impl NodeFigures {
@@ -47,6 +49,7 @@ impl NodeFigures {
                     status,
                     raft: running.group.counters(),
                     broker: running.server.metrics(),
+                    archive: running.server.broker().archiver.status(),
                 }
             });
             (names, figures)
