@@ -13,6 +13,7 @@ use crate::cluster::{body_of, command};
 use crate::findings::Findings;
 use crate::migration::{Migration, listed};
 use crate::profile::{BIND_TOPIC, Profile, QUEUES_MAX, has_priorities, is_parent};
+use crate::retention::compare_retention;
 use crate::topic_kind::TopicKind;
 
 /// Settings, each with the value that clients may rely on and the effect of losing it.
@@ -134,7 +135,13 @@ impl Migration<'_> {
                 findings.refuse(format!("{broker} refuses consumers; set its brokerPermission to 6"));
             }
             for old in &self.record.from {
-                compare_settings(&self.cluster.profile(old).await?, &new, findings);
+                let profile = self.cluster.profile(old).await?;
+                compare_settings(&profile, &new, findings);
+                for name in &topics {
+                    let Some(before) = self.topic_on(old, name) else { continue };
+                    let after = self.topic_on(broker, name).cloned().unwrap_or_else(|| self.new_topic(name));
+                    compare_retention((&profile, before), (&new, &after), findings);
+                }
                 self.compare_groups(old, broker, findings).await?;
                 self.check_features(old, &topics, findings).await?;
             }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `plan` | chooses the brokers, and says what will be done |
 //! | `fit` | finds the names, limits and features that the new broker would refuse |
+//! | `retention` | finds the topics whose messages it would keep for a shorter time |
 //! | `prepare` | creates groups, read-only topics and offsets on the new broker |
 //! | `users` | copies users and their permissions |
 //! | `order` | keeps orderly consumers from the new queues until they have read the old ones |
@@ -36,6 +37,7 @@ mod prepare;
 mod profile;
 mod queues;
 mod record;
+mod retention;
 mod status;
 mod switch;
 mod topic_kind;

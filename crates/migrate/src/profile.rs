@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::Context;
 use raftmq_message::duration::parse_ms;
-use raftmq_message::migration::{DISK_FULL_KEY, LIGHT_QUEUES_KEY};
+use raftmq_message::migration::{ARCHIVE_OBJECTS_KEY, DISK_FULL_KEY, LIGHT_QUEUES_KEY};
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, validate_group};
 use raftmq_remoting::body::{SubscriptionGroupConfig, TopicConfig};
 
@@ -71,6 +71,10 @@ impl Profile {
         self.counters.contains_key("raftRole")
     }
 
+    pub(crate) fn has_archive(&self) -> bool {
+        self.counters.contains_key(ARCHIVE_OBJECTS_KEY)
+    }
+
     pub(crate) fn is_on(&self, setting: &str) -> bool {
         self.settings.get(setting).is_some_and(|value| !matches!(value.as_str(), "" | "false"))
     }
@@ -107,7 +111,9 @@ impl Profile {
 
     /// Returns true if the broker takes this attribute of a topic or group.
     pub(crate) fn takes_attribute(&self, name: &str, value: &str) -> bool {
+        let knows_archives = self.settings.contains_key("deleteUnarchivedEnable");
         match name {
+            "retention.ms" if value == "-1" => knows_archives,
             "dedup.window.ms" | "retention.ms" => self.is_raftmq(),
             _ if !self.is_raftmq() => true,
             _ if LITE_ATTRIBUTES.contains(&name) || (name, value) == ("message.type", "LITE") => {
@@ -117,7 +123,7 @@ impl Profile {
                 .contains(&value),
             "queue.type" => value == "SimpleCQ",
             "cleanup.policy" => value == "DELETE",
-            "reserve.time" => value == "-1",
+            "reserve.time" => value == "-1" || knows_archives && matches!(value.parse::<i64>(), Ok(1..)),
             "priority.factor" => value.parse::<u8>().is_ok_and(|percent| percent <= 100),
             _ => false,
         }
@@ -142,14 +148,20 @@ impl Profile {
     /// Returns the reasons why the broker may have messages that cannot be counted, each with its name.
     pub(crate) fn blind_spots(&self) -> Vec<(&'static str, String)> {
         if self.is_raftmq() {
-            if !self.is_on("enableLmq") || self.counter(LIGHT_QUEUES_KEY).is_ok_and(|count| count == 0) {
-                return Vec::new();
+            let broker = &self.name;
+            let may_have = |key| !self.counter(key).is_ok_and(|count| count == 0);
+            let mut spots = Vec::new();
+            if self.is_on("enableLmq") && may_have(LIGHT_QUEUES_KEY) {
+                let remedy = "check that the metrics show no lag for the topic %LMQ%";
+                let text = format!("{broker} has light queues, which are not moved; {remedy}");
+                spots.push(("enableLmq", text));
             }
-            let remedy = "check that the metrics show no lag for the topic %LMQ%";
-            return vec![(
-                "enableLmq",
-                format!("{} has light queues, which are not moved; {remedy}", self.name),
-            )];
+            if self.has_archive() && may_have(ARCHIVE_OBJECTS_KEY) {
+                let remedy = "keep it running or back it up, unless nobody will read them again";
+                let text = format!("{broker} has archived messages, which are not moved; {remedy}");
+                spots.push(("archive", text));
+            }
+            return spots;
         }
         let mut settings: Vec<_> = HIDING_SETTINGS.into_iter().filter(|(name, _)| self.is_on(name)).collect();
         settings.dedup_by_key(|(_, effect)| *effect);

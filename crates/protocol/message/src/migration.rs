@@ -10,3 +10,5 @@ pub const OPEN_TRANSACTIONS_KEY: &str = "raftOpenTransactions";
 pub const DISK_FULL_KEY: &str = "raftDiskFull";
 /// The key of a broker's runtime information that has its number of light queues.
 pub const LIGHT_QUEUES_KEY: &str = "raftLightQueues";
+/// The key of a broker's runtime information that has the number of objects in its archive, if it has one.
+pub const ARCHIVE_OBJECTS_KEY: &str = "raftArchiveObjects";
