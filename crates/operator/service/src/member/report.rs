@@ -74,16 +74,17 @@ impl LocalMember {
         if (time_ms / interval_ms).rem_euclid(ticks_per_sample as i64) != 0 {
             return;
         }
-        let sampled = self.on_thread(move |member| {
+        // The query may run several times, so it changes nothing.
+        let sampled = self.on_thread(|member| {
             let groups = member.all_group_summaries()?;
-            let troubled = member.most_troubled(&groups).into_iter().map(|group| group.name).collect();
-            let mut history = member.history.lock();
-            history.troubled_groups = troubled;
-            history.add_lags(time_ms, groups);
-            Ok(())
+            let troubled = member.most_troubled(&groups);
+            Ok((groups, troubled))
         });
         // A missing sample is only a gap in a plot.
-        let _ = sampled.await;
+        let Ok((groups, troubled)) = sampled.await else { return };
+        let mut history = self.history.lock();
+        history.troubled_groups = troubled.into_iter().map(|group| group.name).collect();
+        history.add_lags(time_ms, groups);
     }
 }
 
