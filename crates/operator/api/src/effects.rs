@@ -349,8 +349,7 @@ fn lease_effect(EndLease { group, topic, broker, queue, offset, end }: &EndLease
 }
 
 fn gives_up_unarchived(change: &ChangeSetting) -> bool {
-    let key = change.key.to_lowercase().replace(['-', '_'], "");
-    key.starts_with("deleteunarchived") && change.value != "false"
+    change.key.trim_start_matches("--").replace('-', "_") == "delete_unarchived" && change.value != "false"
 }
 
 fn may_end_lite_topics(change: &ChangeTopic) -> bool {
