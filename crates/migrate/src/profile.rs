@@ -157,7 +157,7 @@ impl Profile {
                 spots.push(("enableLmq", text));
             }
             if self.has_archive() && may_have(ARCHIVE_OBJECTS_KEY) {
-                let remedy = "keep it running or back it up, unless nobody will read them again";
+                let remedy = "keep it running, unless nobody will read them again";
                 let text = format!("{broker} has archived messages, which are not moved; {remedy}");
                 spots.push(("archive", text));
             }
