@@ -68,7 +68,9 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     },
     CrateRule {
         name: "sim",
-        may_use: &["src", "api", "checks", "client", "grpc", "message", "remoting", "tls", "world"],
+        may_use: &[
+            "archive", "src", "api", "checks", "client", "grpc", "message", "remoting", "tls", "world",
+        ],
         tests_may_use: &[],
     },
     CrateRule {

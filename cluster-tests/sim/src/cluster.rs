@@ -15,6 +15,7 @@ use raftmq::{BrokerArgs, Cli, MemberEnd, Role, RoleState};
 use raftmq_world::{Clock, Random, World};
 use tokio::sync::Notify;
 
+use crate::bucket::SimulatedBucket;
 use crate::disk::{DiskCopy, Machine, ProcessEnd};
 use crate::lease_check::LeaseCheck;
 use crate::network::{HostId, SimulatedNetwork, host_ip};
@@ -219,6 +220,9 @@ pub struct Cluster {
     clock: SimulationClock,
     /// The simulated network.
     pub fabric: SimulatedNetwork,
+    pub(crate) bucket: SimulatedBucket,
+    /// If this is set, nodes start with the bucket as their archive.
+    pub(crate) archive_cache_bytes: Option<usize>,
     nodes: Vec<Node>,
     /// Programs that use the cluster.
     programs: Vec<Program>,
@@ -281,6 +285,8 @@ impl Cluster {
             now: Duration::ZERO,
             clock: SimulationClock::default(),
             fabric,
+            bucket: SimulatedBucket::new(seed),
+            archive_cache_bytes: None,
             nodes,
             programs: Vec::new(),
             trace: Trace::default(),
@@ -676,6 +682,7 @@ impl Cluster {
         self.now += time;
         self.clock.0.store(self.now.as_nanos() as u64, Ordering::Relaxed);
         self.fabric.advance(self.now);
+        self.bucket.advance(self.now);
         for member in 0..self.nodes.len() {
             if is_scheduled(self, member) {
                 self.supervise_node(member);
@@ -864,7 +871,12 @@ impl Cluster {
             );
         }
         line.extend(self.options.flags.iter().cloned());
-        Cli::try_parse_from(line)?.into_broker()
+        let mut args = Cli::try_parse_from(line)?.into_broker()?;
+        if let Some(bytes) = self.archive_cache_bytes {
+            args.archive_bucket = Some(self.bucket.connect_host(member));
+            args.archive_cache_bytes = bytes;
+        }
+        Ok(args)
     }
 
     /// Ends all processes and returns the events.

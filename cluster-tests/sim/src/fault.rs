@@ -107,10 +107,12 @@ pub enum FaultKind {
     FarClock,
     /// Timers wait for many times the retention time.
     LongDelays,
+    /// The store of an archive fails, hangs and completes requests late, while members fail too.
+    Archive,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 48] = [
         Self::Kill,
         Self::PowerLoss,
         Self::PowerLossBehind,
@@ -158,13 +160,19 @@ impl FaultKind {
         Self::FewInodes,
         Self::FarClock,
         Self::LongDelays,
+        Self::Archive,
     ];
 
     /// Returns true if this kind has a run of its own, in which one program makes all requests and faults.
     pub(crate) fn has_script(self) -> bool {
         matches!(
             self,
-            Self::ManyMessages | Self::ManyQueues | Self::FewInodes | Self::FarClock | Self::LongDelays
+            Self::ManyMessages
+                | Self::ManyQueues
+                | Self::FewInodes
+                | Self::FarClock
+                | Self::LongDelays
+                | Self::Archive
         )
     }
 
@@ -239,6 +247,10 @@ impl FaultKind {
             Mutation::ForgetReplacement => &[Self::ReplacedNode],
             Mutation::AcceptClonedDirectory => &[Self::ClonedDirectory],
             Mutation::LeadAfterRemoval => &[Self::RemovedLeader],
+            Mutation::ShareObjectKeys
+            | Mutation::DeleteRepeatedObject
+            | Mutation::DeleteUnconfirmedObject
+            | Mutation::CountArchiveTwice => &[Self::Archive],
             _ => &[],
         }
     }

@@ -6,6 +6,7 @@
 //! | `time` | simulated time, and the clocks of machines and processes |
 //! | `network` | connections between hosts, with delays, partitions and resets |
 //! | `disk` | machines with a disk that knows which data is durable, and that can fail |
+//! | `bucket` | an object store that fails, hangs and completes requests late |
 //! | `space` | the blocks and inodes that files take |
 //! | `background` | tells whether code belongs to a background thread |
 //! | `threads` | simulated background threads |
@@ -32,6 +33,7 @@
 //! | `logging` | the log of the simulated processes |
 
 mod background;
+mod bucket;
 mod cluster;
 mod conditions;
 mod corruption;

@@ -198,7 +198,11 @@ pub(crate) fn test_mutations(args: &MutationArgs) -> anyhow::Result<bool> {
         let kinds = FaultKind::kinds_that_reveal(mutation).to_vec();
         // A mutation that needs no particular kind of fault is tested without membership faults, because runs with such faults do
         // not include all client programs.
-        let without = if kinds.is_empty() { FaultKind::membership_kinds().collect() } else { Vec::new() };
+        let without = if kinds.is_empty() {
+            FaultKind::membership_kinds().chain([FaultKind::Archive]).collect()
+        } else {
+            Vec::new()
+        };
         let secure = mutation == raftmq_world::Mutation::AcceptAnySignature;
         let faults =
             FaultArgs { kinds, without, leave: vec![Promise::SlowDisks], secure, ..FaultArgs::default() };

@@ -26,7 +26,7 @@ pub enum Promise {
     Recalled,
     /// Committed offsets never decrease.
     Offsets,
-    /// A deleted topic loses its messages, and is empty when it is recreated.
+    /// A deleted topic loses its messages, and is empty when it is recreated. Expired messages stay away.
     Deleted,
     /// A leader's answers include all messages that were acknowledged before the request.
     FreshReads,
@@ -58,6 +58,8 @@ pub enum Promise {
     IdleLog,
     /// A member's files take little more space than the messages that are retained or pending.
     DiskUse,
+    /// Some time after the faults, the store of an archive has only the objects that topics need.
+    NoGarbage,
     /// A run ends within its limit of real time, so no code loops or blocks for ever.
     Ends,
     /// No code panics.
@@ -65,7 +67,7 @@ pub enum Promise {
 }
 
 impl Promise {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Stored,
         Self::Retained,
         Self::Delayed,
@@ -91,6 +93,7 @@ impl Promise {
         Self::FreesItself,
         Self::IdleLog,
         Self::DiskUse,
+        Self::NoGarbage,
         Self::Ends,
         Self::NoPanic,
     ];

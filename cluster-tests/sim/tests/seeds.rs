@@ -25,7 +25,8 @@ fn run_simulator(args: &[&str]) {
 fn every_promise_is_kept() {
     // `--leave slowdisks` skips the final check that a group works on slow disks, which would dominate the running time.
     let leave = ["--leave", "slowdisks"];
-    run_simulator(&[&leave[..], &["--from", "1", "--count", "2", "--without", MEMBERSHIP_FAULTS]].concat());
+    let without = format!("{MEMBERSHIP_FAULTS},archive");
+    run_simulator(&[&leave[..], &["--from", "1", "--count", "2", "--without", without.as_str()]].concat());
     run_simulator(
         &[&leave[..], &["--count", "1000", "--for-seconds", "10", "--kinds", NEW_SEED_FAULTS]].concat(),
     );
@@ -163,6 +164,11 @@ fn far_clock_ends_nothing_early() {
 #[test]
 fn long_delays_are_kept_without_their_segments() {
     run_seeds_with_faults("longdelays", 1, 1);
+}
+
+#[test]
+fn archive_loses_nothing_while_store_and_members_fail() {
+    run_seeds_with_faults("archive", 1, 1);
 }
 
 #[test]

@@ -160,6 +160,7 @@ impl Actors {
             | Step::Lite(_)
             | Step::ExpireLog
             | Step::ExpireLogBefore(_)
+            | Step::Archive
             | Step::Sleep { .. }
             | Step::Restart { .. }
             | Step::ChangeLeader { .. } => {

@@ -138,6 +138,18 @@ impl Sequence {
         self
     }
 
+    /// Moves the log to an archive after some sends and deliveries, and before the healthy consumers come.
+    pub fn with_archive(mut self) -> Self {
+        let random = Random::seeded(self.seed);
+        for step in std::mem::take(&mut self.steps) {
+            let may_store = matches!(step, Step::Send { .. } | Step::Consume { .. } | Step::Wait { .. });
+            self.steps.push(step);
+            self.steps.extend((may_store && random.below(3) == 0).then_some(Step::Archive));
+        }
+        self.steps.push(Step::Archive);
+        self
+    }
+
     /// Draws a sequence that can run beside other programs.
     pub(super) fn local(seed: u64, length: usize) -> Self {
         Self::draw(seed, LOCAL_GENERATORS, length)

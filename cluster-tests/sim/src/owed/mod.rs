@@ -9,7 +9,7 @@
 //! | `reports`, `comparison`, `violation` | the broker's reports, and their comparison with the model |
 //! | `run`, `controller` | one sequence with a broker of its own, whose simulation it controls |
 //! | `lite` | the steps, the clients and the model for lite topics |
-//! | `scripts` | the same clients with full disks, wrong clocks and long delays |
+//! | `scripts` | the same clients with full disks, wrong clocks, long delays and an archive |
 //! | `under_faults` | the same steps in a run of the cluster simulator |
 //! | `outliving_timers` | timers whose segments expire in such a run |
 //! | `arrivals` | checks without the model that delayed messages arrive once, and not early |
@@ -37,7 +37,7 @@ mod under_faults;
 mod violation;
 
 pub(crate) use outliving_timers::OutlivingTimers;
-pub use run::{Outcome, run};
+pub use run::{ARCHIVE_READS, Outcome, run};
 pub(crate) use scripts::run_script;
 pub use step::Sequence;
 pub(crate) use under_faults::OperatedPrograms;

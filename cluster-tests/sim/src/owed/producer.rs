@@ -44,7 +44,7 @@ pub(super) struct Producer {
     timers: Vec<(Draft, Receipt)>,
 }
 
-fn send_request(
+pub(super) fn send_request(
     session: &Session,
     code: i32,
     (topic, queue): (&str, u32),

@@ -35,6 +35,9 @@ const EXPIRY_TIMEOUT_S: u32 = 60;
 const LITE_SCAN_S: u32 = 35;
 /// All members know the leader after this time, so that no call for lite topics may fail.
 const LITE_RECOVERY_S: u32 = 2;
+const ARCHIVE_CACHE_BYTES: usize = 4 << 20;
+/// [`Outcome::used`] has this entry if the broker has read from its archive.
+pub const ARCHIVE_READS: &str = "reads from the archive";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
@@ -65,6 +68,7 @@ pub fn run(sequence: Sequence, ignored: Vec<Rule>) -> Outcome {
     let changes_leader = sequence.steps.iter().any(|step| matches!(step, Step::ChangeLeader { .. }));
     let members = if changes_leader { MEMBER_COUNT } else { 1 };
     let mut cluster = Cluster::new(sequence.seed, one_group(members, SEGMENT_BYTES));
+    cluster.archive_cache_bytes = sequence.steps.contains(&Step::Archive).then_some(ARCHIVE_CACHE_BYTES);
     let mut outcome = Controller::run(&mut cluster, |world, controller| async move {
         let mut run = Run {
             actors: Actors::new(Session::new(world, sequence.names, members)),
@@ -86,6 +90,7 @@ pub fn run(sequence: Sequence, ignored: Vec<Rule>) -> Outcome {
     });
     outcome.violation =
         cluster.member_failures().first().map(|own| Rule::Service.broken(own)).or(outcome.violation);
+    outcome.used.extend(cluster.bucket.has_served_readers().then(|| ARCHIVE_READS.to_owned()));
     cluster.end();
     outcome
 }
@@ -192,6 +197,11 @@ impl Run {
                 Box::pin(self.lite.execute(&mut self.actors.session, step)).await?;
                 self.expire_log(end).await
             }
+            Step::Archive => {
+                let end = read_log_extent(&self.actors.session).await?.ends_at;
+                self.set("local_retention_bytes", &SEGMENT_BYTES.to_string()).await?;
+                Box::pin(self.push_out_log(end)).await.map(drop)
+            }
             Step::Restart { loses_power } => {
                 let end = if loses_power { ProcessEnd::PowerLost } else { ProcessEnd::Killed };
                 self.kill(0..self.members, end).await?;
@@ -236,17 +246,25 @@ impl Run {
     async fn expire_log(&mut self, end: u64) -> Result<()> {
         self.set("retain_unconsumed_hours", "0").await?;
         self.set("retention_ms", "4000").await?;
+        if Box::pin(self.push_out_log(end)).await? {
+            self.set("retention_hours", "72").await?;
+        }
+        Ok(())
+    }
+
+    /// Fills segments, and returns true once the log below `end` has left the disk.
+    async fn push_out_log(&mut self, end: u64) -> Result<bool> {
         for _ in 0..EXPIRY_TIMEOUT_S / 2 {
             let log = read_log_extent(&self.actors.session).await?;
             if log.begins_at >= end {
-                return self.set("retention_hours", "72").await;
+                return Ok(true);
             }
             self.await_near_deliveries().await?;
             if log.ends_at < end + 2 * SEGMENT_BYTES {
                 self.actors.execute(Step::FillSegment).await?;
                 // A setting may refuse the messages.
                 if read_log_extent(&self.actors.session).await?.ends_at < log.ends_at + SEGMENT_BYTES {
-                    return Ok(());
+                    return Ok(false);
                 }
             }
             self.actors.execute(Step::Clean { code: request::DELETE_EXPIRED_COMMITLOG }).await?;
@@ -255,7 +273,7 @@ impl Run {
         }
         let log = read_log_extent(&self.actors.session).await?;
         self.model.violations.push(Rule::Held.broken(format!("the log below {end} stays: {log:?}")));
-        Ok(())
+        Ok(false)
     }
 
     async fn change_leader(&mut self, how: LeaderChange) -> Result<()> {

@@ -184,6 +184,8 @@ pub enum Step {
     ExpireLog,
     /// Does the same, but first makes a step in a later segment.
     ExpireLogBefore(LiteStep),
+    /// Moves all segments so far to the archive. Only a sequence with this step has one.
+    Archive,
     Restart {
         loses_power: bool,
     },

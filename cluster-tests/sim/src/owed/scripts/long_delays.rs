@@ -4,15 +4,11 @@
 //! A day's traffic comes within seconds. The clocks leap from there to each due time, and to the next day.
 
 use anyhow::{Context, Result, ensure};
-use raftmq_api::TransferLeadership;
 
 use super::script::{DAY_S, Script};
 use crate::cluster::MEMBER_COUNT;
-use crate::corruption::Corruption;
-use crate::disk::{DiskCopy, ProcessEnd};
 use crate::fault::FaultKind;
 use crate::owed::producer::FILLER_TOPIC;
-use crate::owed::session::BROKER;
 use crate::owed::step::SendKind;
 use crate::promise::Promise;
 use crate::space::Space;
@@ -35,8 +31,8 @@ pub(super) async fn run(script: &mut Script, days: u32) -> Result<()> {
     for day in 0..=days {
         match script.random.below(12) {
             0..3 => script.fail_over().await?,
-            3 => lose_files(script, FaultKind::LostViews).await?,
-            4 if script.actors.session.absent.is_none() => lose_files(script, FaultKind::EmptiedDisk).await?,
+            3 => script.lose_files(FaultKind::LostViews).await?,
+            4 if script.actors.session.absent.is_none() => script.lose_files(FaultKind::EmptiedDisk).await?,
             _ => {}
         }
         script.wait(EXPIRY_S).await?;
@@ -58,26 +54,6 @@ pub(super) async fn run(script: &mut Script, days: u32) -> Result<()> {
         .trace(format!("{timers} timers have arrived, and the disk use was up to {peak_percent} %"))
         .await?;
     script.require_idle_log().await
-}
-
-/// Lets a member start again without views or with an empty disk, and makes it the leader.
-async fn lose_files(script: &mut Script, kind: FaultKind) -> Result<()> {
-    let member = script.actors.session.any_member();
-    script.count_fault(kind);
-    script.actors.disconnect_all();
-    let losing = script.controller.control(move |cluster| {
-        cluster.kill(member, ProcessEnd::Killed, true);
-        match kind {
-            FaultKind::LostViews => {
-                Corruption::new(cluster, &cluster.random, member, false).remove_views(member)
-            }
-            _ => cluster.machine(member).replace_files(&DiskCopy::default()),
-        }
-    });
-    losing.await?;
-    script.trace(format!("member {member}: {kind}")).await?;
-    script.wait(10).await?;
-    script.insist(TransferLeadership { broker: BROKER.to_owned(), node: member as u64 + 1 }).await
 }
 
 /// Sends the messages of a day. Among them are timers with these delays in days.

@@ -7,9 +7,12 @@
 //! | `full_disks` | the group's own traffic takes all blocks or inodes |
 //! | `far_clock` | one clock is off by any amount, while members are down or not |
 //! | `long_delays` | timers wait for up to a year, beside steady traffic |
+//! | `archive`, `ledger` | the archive's store and the members fail; the check of each pull in that run |
 
+mod archive;
 mod far_clock;
 mod full_disks;
+mod ledger;
 mod long_delays;
 mod script;
 
@@ -26,12 +29,13 @@ use script::Script;
 pub(crate) fn run_script(seed: u64, options: &ScenarioOptions, kind: FaultKind) -> Report {
     let random = Random::seeded(seed ^ 0x7363_7269_7074);
     let segment_bytes = match kind {
-        FaultKind::FarClock => super::producer::SEGMENT_BYTES,
+        FaultKind::FarClock | FaultKind::Archive => super::producer::SEGMENT_BYTES,
         FaultKind::LongDelays => long_delays::SEGMENT_BYTES,
         _ => full_disks::SEGMENT_BYTES,
     };
     let group = ClusterOptions { is_secure: options.is_secure, ..one_group(MEMBER_COUNT, segment_bytes) };
     let mut cluster = Cluster::new(seed, group);
+    cluster.archive_cache_bytes = (kind == FaultKind::Archive).then_some(archive::CACHE_BYTES);
     let capacities = match kind {
         FaultKind::FarClock | FaultKind::LongDelays => [long_delays::CAPACITY; MEMBER_COUNT],
         _ => full_disks::draw_capacities(&random, kind),
@@ -45,6 +49,7 @@ pub(crate) fn run_script(seed: u64, options: &ScenarioOptions, kind: FaultKind) 
             match kind {
                 FaultKind::FarClock => Box::pin(far_clock::run(&mut script)).await,
                 FaultKind::LongDelays => Box::pin(long_delays::run(&mut script, days)).await,
+                FaultKind::Archive => Box::pin(archive::run(&mut script)).await,
                 _ => Box::pin(full_disks::run(&mut script, kind)).await,
             }
         };

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use raftmq_api::{ChangeSetting, StepDown};
+use raftmq_api::{ChangeSetting, StepDown, TransferLeadership};
 use raftmq_world::{Random, World};
 
 use crate::cluster::MEMBER_COUNT;
-use crate::disk::ProcessEnd;
+use crate::corruption::Corruption;
+use crate::disk::{DiskCopy, ProcessEnd};
 use crate::fault::FaultKind;
 use crate::network::HostId;
 use crate::owed::actors::{Actors, READ_WRITE};
@@ -17,7 +18,7 @@ use crate::owed::event::Event;
 use crate::owed::operator::put_topic;
 use crate::owed::producer::{FILLER_TOPIC, send_filler};
 use crate::owed::reports::{LogExtent, read_log_extent};
-use crate::owed::session::Session;
+use crate::owed::session::{BROKER, Session};
 use crate::owed::step::{Names, SendKind, Step, Verdict, Via};
 use crate::promise::Promise;
 use crate::report::Report;
@@ -186,6 +187,26 @@ impl Script {
                 .await?;
         }
         self.find_leader().await.map(drop)
+    }
+
+    /// Lets a member start again without views or with an empty disk, and makes it the leader.
+    pub(super) async fn lose_files(&mut self, kind: FaultKind) -> Result<()> {
+        let member = self.actors.session.any_member();
+        self.count_fault(kind);
+        self.actors.disconnect_all();
+        let losing = self.controller.control(move |cluster| {
+            cluster.kill(member, ProcessEnd::Killed, true);
+            match kind {
+                FaultKind::LostViews => {
+                    Corruption::new(cluster, &cluster.random, member, false).remove_views(member)
+                }
+                _ => cluster.machine(member).replace_files(&DiskCopy::default()),
+            }
+        });
+        losing.await?;
+        self.trace(format!("member {member}: {kind}")).await?;
+        self.wait(10).await?;
+        self.insist(TransferLeadership { broker: BROKER.to_owned(), node: member as u64 + 1 }).await
     }
 
     /// Starts the member that is down, or else ends any member and keeps it down.
