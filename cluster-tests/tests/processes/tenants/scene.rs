@@ -71,7 +71,8 @@ fn holds_popped_retries(topic: &str) -> bool {
 
 /// Removes the parts of an answer that change with time alone.
 fn remove_volatile(value: &mut Value) {
-    const VOLATILE: [&str; 7] = [
+    const VOLATILE: [&str; 8] = [
+        "archived_messages",
         "lag_ms",
         "history",
         "findings",
