@@ -7,14 +7,18 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO
+from typing import IO, TypeVar
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
+POLL_SECONDS = 0.1
+
+T = TypeVar("T")
 
 
 class Failure(Exception):
@@ -85,6 +89,23 @@ def run_afterwards(*command: object) -> Iterator[None]:
             run(*command)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def exit_on_signals() -> None:
+    """Turns signals into exceptions, so that blocks stop their programs."""
+    for stop in STOP_SIGNALS:
+        if signal.getsignal(stop) != signal.SIG_IGN:
+            signal.signal(stop, lambda number, _: sys.exit(128 + number))
+
+
+def wait_until(condition: Callable[[], T], goal: str, seconds: float = 120) -> T:
+    """Returns the first true value of the condition."""
+    deadline = time.monotonic() + seconds
+    while not (value := condition()):
+        if time.monotonic() > deadline:
+            raise Failure(f"waited {seconds:g} s in vain until {goal}")
+        time.sleep(POLL_SECONDS)
+    return value
 
 
 def note(*words: object) -> None:
