@@ -16,14 +16,14 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from bench.nodes import NODES, log_start
 from bench.rounds import Results, in_turn, with_range
 from bench.systems import PORT_OFFSET, System, admin_address, client_port, from_status, new_folder, raftmq
 from bench.usage import CpuMeter, measure_sends, memory_mib
-from lib.commands import Failure, find_raftmq, note, run
+from lib.commands import Failure, find_raftmq, note, run, wait_until
 from lib.reports import publish, table
 
 OPTIONS = {"--children": 1_000_000, "--rounds": 5, "--write": False}
-NODES = (1, 2, 3)
 SECOND_OFFSET = PORT_OFFSET + 400
 PARENT = "chats"
 ORDINARY = "ordinary"
@@ -36,6 +36,8 @@ ALONE = "--connections 1 --in-flight 1"
 BUSY = "--connections 4 --in-flight 64"
 WAIT_SECONDS = 120
 POLL_SECONDS = 0.01
+SEGMENT_BYTES = 1 << 30
+LARGE_BODY_BYTES = 64 << 10
 MEMORY_MIB_MAX = 300
 
 
@@ -103,6 +105,13 @@ class Group:
         if not sizes:
             raise Failure(f"no node in {self.folder} runs; see their logs")
         return max(sizes)
+
+    def purge_segment(self) -> None:
+        """Lets the log roll and delete a segment, which takes a snapshot of all lite topics."""
+        sends = f"--topic {ORDINARY} --body-size {LARGE_BODY_BYTES} --in-flight 8 --seconds 1"
+        self.system.fill(sends, SEGMENT_BYTES // LARGE_BODY_BYTES)
+        self.command(f"settings set retention_bytes {SEGMENT_BYTES} --yes")
+        wait_until(lambda: log_start(self.folder) > 0, "every node has deleted a segment")
 
     def measure_receives(self) -> dict[str, float]:
         self.lite(f"send {BUSY}", ACTIVE_CHILDREN, RECEIVES)
@@ -197,6 +206,8 @@ def main(args: Namespace) -> bool:
         full.fill(args.children)
         consumed = full.memory_mib()
         results = compare(full, args.children, args.rounds)
+        note(f"the peak before a segment is deleted: {max(samples):,.0f} MiB")
+        full.purge_segment()
     rows = [
         [f"memory {when}, in MiB", f"{mib:,.0f}", f"empty group: {samples[0]:,.0f}", "–",
          f"under {MEMORY_MIB_MAX} MiB" + ", missed" * (mib >= MEMORY_MIB_MAX)]
