@@ -76,6 +76,12 @@ struct Entry {
     is_unread: bool,
 }
 
+impl Entry {
+    fn is_valid(&self) -> bool {
+        self.content.as_ref().err().is_none_or(|(_, until)| Instant::now() < *until)
+    }
+}
+
 /// Entries in the order of their last use.
 #[derive(Default)]
 struct Pool {
@@ -91,10 +97,7 @@ impl Pool {
         if std::mem::take(&mut entry.is_unread) {
             self.unread_bytes -= entry.bytes;
         }
-        match &entry.content {
-            Ok(content) => Some(Ok(content.clone())),
-            Err((error, until)) => (Instant::now() < *until).then(|| Err(error.clone())),
-        }
+        entry.is_valid().then(|| entry.content.clone().map_err(|(error, _)| error))
     }
 
     fn insert(&mut self, key: Key, entry: Entry) {
@@ -183,7 +186,7 @@ impl Cache {
         let loads = state.loads.len();
         let pool = state.pool(name.kind);
         let has_room = pool.unread_bytes + loads * (name.extent.plain_bytes as usize) < pool.bytes_max / 2;
-        pool.entries.to_back(&name.key()).is_some()
+        pool.entries.to_back(&name.key()).is_some_and(|entry| entry.is_valid())
             || has_room && loads < LOADS_AHEAD_MAX && self.start_load(&mut state, list, name).is_ok()
     }
 

@@ -33,6 +33,9 @@ pub enum CatalogCommand {
     TakeOver(String),
     /// Ends the use of an archive that has no objects.
     Close,
+    /// Keeps the objects that only deleted topics have needed, so that a backup can bring such a topic back.
+    /// Those that are kept since `cutoff_ms` or longer are given up.
+    Spare { now_ms: i64, cutoff_ms: i64 },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +86,15 @@ impl Progress {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Spared {
+    /// True from the deletion of a topic until [`CatalogCommand::Spare`]. No object is released meanwhile.
+    is_due: bool,
+    since_ms: BTreeMap<ObjectId, i64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogImage {
+    spared: Spared,
     progress: Progress,
     objects: ObjectList,
     topics: Vec<(String, TopicEntry)>,
@@ -91,6 +102,7 @@ pub struct CatalogImage {
 
 #[derive(Clone, Debug, Default)]
 struct Content {
+    spared: Arc<Spared>,
     progress: Progress,
     objects: Arc<ObjectList>,
     topics: Arc<BTreeMap<String, Arc<TopicEntry>>>,
@@ -131,7 +143,16 @@ impl Content {
                 covered = end.max(covered);
             }
         }
+        unneeded.retain(|id| !self.spared.is_due && !self.spared.since_ms.contains_key(id));
         unneeded
+    }
+
+    fn spare(&mut self, now_ms: i64, cutoff_ms: i64) {
+        let is_due = std::mem::take(&mut Arc::make_mut(&mut self.spared).is_due);
+        let orphans = if is_due { self.unneeded() } else { Vec::new() };
+        let since_ms = &mut Arc::make_mut(&mut self.spared).since_ms;
+        since_ms.retain(|_, since_ms| *since_ms > cutoff_ms);
+        since_ms.extend(orphans.into_iter().map(|id| (id, now_ms)));
     }
 
     fn release(&mut self) {
@@ -175,6 +196,7 @@ impl Catalog {
                 let Some(entry) = entry.filter(|entry| entry.joined == joined) else { return false };
                 Arc::make_mut(entry).expire(start.min(progress.end), first_offsets);
             }
+            CatalogCommand::Spare { now_ms, cutoff_ms } => content.spare(now_ms, cutoff_ms),
             CatalogCommand::Release => content.release(),
             CatalogCommand::TakeOver(group) => Arc::make_mut(&mut content.objects).heir = Some(group),
             CatalogCommand::Close if content.objects.classes.is_empty() => {
@@ -189,7 +211,9 @@ impl Catalog {
     /// Applies the deletion of a topic.
     pub fn forget_topic(&self, topic: &str) {
         let mut content = self.0.write();
-        Arc::make_mut(&mut content.topics).remove(topic);
+        if Arc::make_mut(&mut content.topics).remove(topic).is_some() {
+            Arc::make_mut(&mut content.spared).is_due = true;
+        }
         if let Some(deleted) = &mut content.progress.deleted {
             deleted.insert(topic.to_owned());
         }
@@ -240,6 +264,12 @@ impl Catalog {
         content.unneeded()
     }
 
+    /// Returns true if [`CatalogCommand::Spare`] would have an effect.
+    pub fn has_to_spare(&self, cutoff_ms: i64) -> bool {
+        let spared = self.0.read().spared.clone();
+        spared.is_due || spared.since_ms.values().any(|since_ms| *since_ms <= cutoff_ms)
+    }
+
     /// Returns true if an object is not in the list, and never will be.
     pub(crate) fn is_garbage(&self, id: ObjectId) -> bool {
         let Content { progress, objects, .. } = &*self.0.read();
@@ -252,16 +282,22 @@ impl Catalog {
     }
 
     pub fn capture_image(&self) -> impl FnOnce() -> CatalogImage + Send + Sync + use<> {
-        let Content { progress, objects, topics } = self.0.read().clone();
+        let Content { spared, progress, objects, topics } = self.0.read().clone();
         move || CatalogImage {
+            spared: Arc::unwrap_or_clone(spared),
             progress,
             objects: Arc::unwrap_or_clone(objects),
             topics: topics.iter().map(|(name, entry)| (name.clone(), TopicEntry::clone(entry))).collect(),
         }
     }
 
-    pub fn restore(&self, CatalogImage { progress, objects, topics }: CatalogImage) {
+    pub fn restore(&self, CatalogImage { spared, progress, objects, topics }: CatalogImage) {
         let topics = topics.into_iter().map(|(name, entry)| (name, Arc::new(entry))).collect();
-        *self.0.write() = Content { progress, objects: Arc::new(objects), topics: Arc::new(topics) };
+        *self.0.write() = Content {
+            spared: Arc::new(spared),
+            progress,
+            objects: Arc::new(objects),
+            topics: Arc::new(topics),
+        };
     }
 }

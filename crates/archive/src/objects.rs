@@ -21,7 +21,7 @@ impl Class {
 }
 
 /// The parts of an object's key. No two uploads share one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ObjectId {
     /// The physical offset of the segment.
     pub start: u64,

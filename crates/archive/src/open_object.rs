@@ -8,12 +8,7 @@ use bytes::Bytes;
 use crate::cache::{Cache, Content, Kind, PieceName};
 use crate::format::{ArchivedUnit, Directory, Piece, UNIT_BYTES, pieces_of};
 use crate::objects::{Object, ObjectId, ObjectList};
-use crate::reading::ReadError;
-
-/// Runs all reads before it returns the first error, so that their loads run side by side.
-pub(crate) fn read_all<T>(reads: impl Iterator<Item = Result<T, ReadError>>) -> Result<Vec<T>, ReadError> {
-    reads.collect::<Vec<_>>().into_iter().collect()
-}
+use crate::reading::{ReadError, read_all};
 
 fn contradiction(list: &ObjectList, id: ObjectId) -> ReadError {
     ReadError::Damaged(format!("the archived object {} contradicts its own index", list.key(id)))

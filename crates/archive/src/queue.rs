@@ -41,6 +41,11 @@ impl<'a> ArchivedQueue<'a> {
         self.topic.first_offset(self.queue_id)
     }
 
+    /// Returns the physical offset of the topic's first archived segment.
+    pub fn first_segment(&self) -> Option<u64> {
+        Some(self.topic.object(0)?.id.start)
+    }
+
     /// Returns a time after which none of these messages was stored. It needs no object.
     pub fn latest_ms(&self) -> Option<i64> {
         Some(self.topic.object(self.topic.count_while(|_| true).checked_sub(1)?)?.last_ms)

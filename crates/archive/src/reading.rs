@@ -76,6 +76,11 @@ pub fn optional<T>(read: impl FnOnce() -> T) -> T {
     outcome
 }
 
+/// Runs all reads before it returns the first error, so that their loads run side by side.
+pub fn read_all<T, E>(reads: impl Iterator<Item = Result<T, E>>) -> Result<Vec<T>, E> {
+    reads.collect::<Vec<_>>().into_iter().collect()
+}
+
 /// Calls `attempt` until it lacks no piece, for at most `patience`. It has to pass its operation to
 /// [`Reading::run`], on any thread. That operation must change nothing before its last read.
 ///

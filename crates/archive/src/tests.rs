@@ -262,6 +262,13 @@ async fn topic_that_is_deleted_during_an_upload_leaves_nothing_to_its_successor(
     }));
     let new = Ok(Some(record(2 * SEGMENT, 1, 2)));
     assert_eq!(read_in_all_ways(&fixture.member(), 1).await, [new.clone(), Ok(None), new]);
+    for cutoff_ms in [0, 4, 5] {
+        assert_eq!(
+            (fixture.catalog.unneeded(), fixture.catalog.has_to_spare(cutoff_ms)),
+            (vec![], cutoff_ms != 4)
+        );
+        fixture.catalog.apply(CatalogCommand::Spare { now_ms: cutoff_ms + 5, cutoff_ms });
+    }
     assert_eq!(Vec::from_iter(fixture.catalog.unneeded().iter().map(|id| id.attempt)), [1, 2]);
 }
 

@@ -11,8 +11,8 @@ use crate::cache::Cache;
 use crate::catalog::{FirstOffsets, TopicEntry};
 use crate::format::{ArchivedUnit, key_hash, topic_hash};
 use crate::objects::{Object, ObjectId, ObjectList};
-use crate::open_object::{OpenObject, read_all};
-use crate::reading::{ReadError, note_failure};
+use crate::open_object::OpenObject;
+use crate::reading::{ReadError, note_failure, read_all};
 
 /// A search for a key covers at most this many objects, and only as many as the cache has indexes for.
 const SEARCHED_OBJECTS_MAX: usize = 1024;

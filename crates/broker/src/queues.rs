@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+pub use raftmq_archive::read_all;
 use raftmq_message::record::store_timestamp_ms;
 use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
 
@@ -103,18 +104,20 @@ impl QueueLookup {
     pub fn new_group_queue(&self, topic: &str, queue_id: i32) -> Option<NewGroupQueue> {
         let queue_id = self.existing_queue_id(topic, queue_id)?;
         let end = self.store().dispatched_physical_offset();
-        let Some(queue) = self.store().queue(topic, queue_id) else {
-            let (min_offset, max_offset) = self.offset_bounds(topic, queue_id);
-            let first =
-                self.whole(topic, queue_id).child().and_then(|child| child.units(0..1, false).ok()?.pop());
-            let bytes_behind = first.map_or(u64::MAX, |unit| end.saturating_sub(unit.physical_offset));
-            return Some(NewGroupQueue { min_offset, max_offset, bytes_behind });
+        let queue = self.whole(topic, queue_id);
+        let offsets = queue.unexpired();
+        let first = match (self.store().queue(topic, queue_id), queue.archived()) {
+            // A new group begins where it would without an archive.
+            (_, Some((archived, _))) => archived.first_segment(),
+            (Some(local), None) => local.get(0).map(|unit| unit.physical_offset),
+            (None, None) => {
+                queue.child().and_then(|child| Some(child.units(0..1, false).ok()?.pop()?.physical_offset))
+            }
         };
-        let first = queue.get(0);
         Some(NewGroupQueue {
-            min_offset: queue.min_offset(),
-            max_offset: queue.max_offset(),
-            bytes_behind: first.map_or(u64::MAX, |unit| end.saturating_sub(unit.physical_offset)),
+            min_offset: offsets.start,
+            max_offset: offsets.end,
+            bytes_behind: first.map_or(u64::MAX, |first| end.saturating_sub(first)),
         })
     }
 
@@ -154,11 +157,6 @@ pub(crate) fn offset_to_commit(replica: &Replica, topic: &str, queue_id: u32, of
     }
     let stored = WholeQueue::new(replica, topic, queue_id).unexpired();
     if offset > stored.end { stored.start } else { offset }
-}
-
-/// Runs all reads before it returns the first error, so that their loads from the archive run side by side.
-pub fn read_all<T, E>(reads: impl Iterator<Item = Result<T, E>>) -> Result<Vec<T>, E> {
-    reads.collect::<Vec<_>>().into_iter().collect()
 }
 
 /// Returns the units of the unexpired messages in a range, each with its offset.

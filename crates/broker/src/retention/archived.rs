@@ -88,6 +88,10 @@ impl ArchiveScan<'_> {
         let replica = self.replica;
         let archive = replica.archive();
         let mut expiry = ArchiveExpiry::default();
+        let cutoff_ms = self.time.cutoff_ms(self.settings.time);
+        if archive.catalog().has_to_spare(cutoff_ms) {
+            expiry.commands.push(CatalogCommand::Spare { now_ms: self.time.now_ms(), cutoff_ms });
+        }
         let names = archive.catalog().topic_names();
         let mut due = BTreeMap::new();
         for name in &names {

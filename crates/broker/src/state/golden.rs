@@ -252,6 +252,7 @@ fn changes() -> Vec<(&'static str, Change)> {
             }),
         ),
         ("objects released", change::<Archived>(CatalogCommand::Release)),
+        ("objects spared", change::<Archived>(CatalogCommand::Spare { now_ms: 2, cutoff_ms: 1 })),
         ("archive taken over", change::<Archived>(CatalogCommand::TakeOver("h".into()))),
     ]
 }

@@ -421,10 +421,12 @@ impl Run<'_> {
             joining.await?;
         }
         self.pause(SCAN_S).await?;
+        Box::pin(self.script.set("expiry_paused", "false")).await?;
         self.heal_and_check().await?;
         for (topic, _) in TOPICS {
             self.delete_topic(topic).await?;
         }
+        self.pause(SCAN_S).await?;
         self.script.leap(SWEEP_S).await?;
         self.pause(2 * SCAN_S).await?;
         let lost = &inherited - &self.bucket.object_keys();
