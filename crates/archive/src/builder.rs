@@ -1,6 +1,7 @@
 //! Writes an object in one pass. Its memory does not grow with the number of messages.
 
 use bytes::Bytes;
+use lz4::block::{CompressionMode, compress_bound, compress_to_buffer};
 use raftmq_message::RecordView;
 use raftmq_message::properties::{get_each, names, split_keys};
 
@@ -10,6 +11,8 @@ use crate::objects::{Object, ObjectId};
 
 /// Only a block with a single message is larger.
 const BLOCK_BYTES: usize = 1 << 20;
+/// This saves a sixth of the time for JSON, whose objects grow by 7 %. Faster modes cost much more space.
+const COMPRESSION: CompressionMode = CompressionMode::FAST(8);
 const UNITS_PER_PAGE: usize = 2048;
 const ENTRIES_PER_PAGE: usize = 4096;
 /// An index sorts this many entries at a time. A search reads one page for each such batch.
@@ -25,9 +28,10 @@ struct Output {
 
 impl Output {
     fn add(&mut self, plain: &[u8]) -> Extent {
-        let needed = lz4_flex::block::get_maximum_output_size(plain.len());
+        let needed = compress_bound(plain.len()).expect("a piece is far below 2 GB");
         self.scratch.resize(needed.max(self.scratch.len()), 0);
-        let len = lz4_flex::block::compress_into(plain, &mut self.scratch).expect("the worst case fits");
+        let len = compress_to_buffer(plain, Some(COMPRESSION), false, &mut self.scratch)
+            .expect("the worst case fits");
         let stored = &self.scratch[..len];
         self.untaken.extend_from_slice(stored);
         let at = self.len;

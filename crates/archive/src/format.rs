@@ -42,7 +42,7 @@ impl Extent {
         if stored.len() != self.stored_bytes as usize || crc32c::crc32c(stored) != self.checksum {
             return Err(format!("the bytes {:?} have a wrong checksum", self.range()));
         }
-        let plain = lz4_flex::block::decompress(stored, self.plain_bytes as usize);
+        let plain = lz4::block::decompress(stored, Some(self.plain_bytes.cast_signed()));
         plain.map(Bytes::from).map_err(|error| error.to_string())
     }
 
