@@ -55,6 +55,11 @@ impl Archive {
         self.cache.status(&self.catalog.objects())
     }
 
+    /// Forgets the result of the last listing, which only a leader repeats.
+    pub fn forget_missing(&self) {
+        self.cache.set_missing(Vec::new());
+    }
+
     /// Returns the folder of the group with this id. A new archive is named after the broker.
     pub fn folder(&self, broker_name: &str, group: String) -> Result<Folder<'_>, BucketError> {
         let bucket = self.bucket.as_ref().ok_or_else(|| BucketError::Refused(NO_BUCKET.to_owned()))?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chrono::{DateTime, SecondsFormat};
 use hashlink::LinkedHashMap;
 use parking_lot::Mutex;
 use raftmq_world::hash::{HashMap, SeededState};
@@ -15,8 +16,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::bucket::{Bucket, BucketError, timed_out, within};
 use crate::format::{Directory, Extent};
-use crate::objects::{ObjectId, ObjectList};
-use crate::reading::{Load, ReadError, note_load};
+use crate::objects::{Object, ObjectId, ObjectList};
+use crate::reading::{Load, ReadError, may_load, note_load};
 
 const REQUESTS_MAX: usize = 48;
 /// Reading ahead leaves the other requests to readers that wait.
@@ -32,6 +33,15 @@ const ENTRY_BYTES: usize = 512;
 
 pub(crate) const NO_BUCKET: &str =
     "the group has an archive, and this node was started without one: give every member the same --archive";
+
+fn describe_damage(bucket: &dyn Bucket, key: &str, last_ms: i64, how: &str) -> String {
+    let after = DateTime::from_timestamp_millis(last_ms + 1).unwrap_or_default();
+    format!(
+        "the archived object {}/{key} is {how}: put an intact copy there, or reset its consumers to {}",
+        bucket.name(),
+        after.to_rfc3339_opts(SecondsFormat::Millis, true)
+    )
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -126,6 +136,8 @@ struct State {
     outage: Option<String>,
     /// By key, a damaged piece of the object and its error.
     damages: BTreeMap<String, (Key, String)>,
+    /// The listed objects that the last listing of the store has lacked.
+    missing: Vec<Object>,
     reads: u64,
     failed_reads: u64,
 }
@@ -172,7 +184,7 @@ impl Cache {
         if let Some(found) = state.pool(name.kind).get(&name.key()) {
             return found;
         }
-        let load = self.start_load(&mut state, list, name);
+        let load = if may_load() { self.start_load(&mut state, list, name) } else { Err(ReadError::Loading) };
         if let Some(cause) = &state.outage {
             return Err(ReadError::Unavailable(cause.clone()));
         }
@@ -207,20 +219,24 @@ impl Cache {
         state.loads.insert(name.key(), load.clone());
         let cache = self.clone();
         let key = list.key(name.object);
+        let last_ms = list.get(name.object).map_or(0, |object| object.last_ms);
         self.runtime.spawn(in_current_scope(async move {
-            let content = cache.load(&*bucket, &key, name).await;
+            let content = cache.load(&*bucket, &key, last_ms, name).await;
             cache.end_load(key, name, content);
             drop(running);
         }));
         Ok(load)
     }
 
-    async fn load(&self, bucket: &dyn Bucket, key: &str, name: PieceName) -> Result<Content, ReadError> {
+    async fn load(
+        &self,
+        bucket: &dyn Bucket,
+        key: &str,
+        last_ms: i64,
+        name: PieceName,
+    ) -> Result<Content, ReadError> {
         let unavailable = |error: BucketError| ReadError::Unavailable(error.to_string());
-        let damaged = |how: &str| {
-            let remedy = "put an intact copy there, or reset its consumers to a later time";
-            ReadError::Damaged(format!("the archived object {}/{key} is {how}: {remedy}", bucket.name()))
-        };
+        let damaged = |how: &str| ReadError::Damaged(describe_damage(bucket, key, last_ms, how));
         let turn = timeout(REQUEST_TIME_MAX, self.requests.acquire()).await;
         let _turn = turn.map_err(|_| unavailable(timed_out(bucket, REQUEST_TIME_MAX)))?;
         let stored = within(bucket, REQUEST_TIME_MAX, bucket.read(key, name.extent.range())).await;
@@ -251,6 +267,7 @@ impl Cache {
             }
         } else if content.is_ok() {
             state.damages.retain(|_, (piece, _)| *piece != name.key());
+            state.missing.retain(|object| object.id != name.object);
         }
         let content = content.map_err(|error| (error, Instant::now() + lasts));
         state
@@ -264,14 +281,26 @@ impl Cache {
         self.state.lock().outage = outage.map(BucketError::to_string);
     }
 
+    pub(crate) fn set_missing(&self, mut missing: Vec<Object>) {
+        // The newest ones tell the time from which consumers can go on.
+        missing.sort_by_key(|object| std::cmp::Reverse(object.last_ms));
+        missing.truncate(NAMED_DAMAGES_MAX);
+        self.state.lock().missing = missing;
+    }
+
     pub(crate) fn status(&self, list: &ObjectList) -> CacheStatus {
         let mut state = self.state.lock();
         state.damages.retain(|_, ((object, _), _)| list.has(*object));
+        state.missing.retain(|object| list.has(object.id));
+        let missing = state.missing.iter().filter_map(|object| {
+            let key = Some(list.key(object.id)).filter(|key| !state.damages.contains_key(key))?;
+            Some(describe_damage(self.bucket.as_deref()?, &key, object.last_ms, "missing"))
+        });
         CacheStatus {
             cached_bytes: (state.blocks.bytes + state.indexes.bytes) as u64,
             reads: state.reads,
             failed_reads: state.failed_reads,
-            damages: state.damages.values().map(|(_, damage)| damage.clone()).collect(),
+            damages: state.damages.values().map(|(_, damage)| damage.clone()).chain(missing).collect(),
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! The file `owner` only reveals a wrong URL. Safety does not rest on it, as no two groups share a key.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,22 +51,32 @@ impl Folder<'_> {
     /// Checks that the store answers, and that this is the group's folder. With `may_claim`, a group without
     /// objects becomes the owner of a folder that has none.
     pub async fn check_owner(&self, may_claim: bool) -> Result<(), BucketError> {
+        let has_objects = self.catalog.objects().all().next().is_some();
+        self.check_or_claim(has_objects, may_claim).await
+    }
+
+    /// Becomes the owner of a folder that has none, although the group's objects may be elsewhere.
+    pub async fn claim(&self) -> Result<(), BucketError> {
+        self.check_or_claim(false, true).await
+    }
+
+    async fn check_or_claim(&self, needs_owner: bool, may_claim: bool) -> Result<(), BucketError> {
         let bucket = &**self.bucket;
         let key = format!("{}/owner", self.name);
         let place = format!("{}/{}", bucket.name(), self.name);
-        let has_objects = self.catalog.objects().all().next().is_some();
         let owner = within(bucket, SMALL_REQUEST_TIME_MAX, bucket.read(&key, 0..OWNER_BYTES_MAX)).await;
         self.cache.record_request(owner.as_ref().err());
         match owner {
             Ok(owner) if owner.get(..ORIGIN_DIGITS) == self.group.as_bytes().get(..ORIGIN_DIGITS) => Ok(()),
             Ok(owner) => Err(BucketError::Refused(format!(
-                "{place} is the archive of another group, {}: give --archive another path, or delete that \
-                 folder if its group is gone for good",
+                "{place} is the archive of another group, {}: give --archive another path. If that group \
+                 is lost, restore it from a backup; the folder has the only copy of its old messages",
                 owner.trim_ascii().escape_ascii()
             ))),
-            Err(BucketError::Missing(_)) if has_objects => Err(BucketError::Refused(format!(
+            Err(BucketError::Missing(_)) if needs_owner => Err(BucketError::Refused(format!(
                 "{place} is not this group's archive, as it lacks the file `owner`: give every member the \
-                 same --archive, and make sure that they share it if it is a directory"
+                 same --archive, and let them share it. If that file or the whole archive is lost, run \
+                 `raftmq archive take-over`"
             ))),
             Err(BucketError::Missing(_)) if may_claim => {
                 let content = stream::iter([Bytes::from(format!("{}\n", self.group))]).boxed();
@@ -123,18 +134,22 @@ impl Folder<'_> {
 
     /// Lists the garbage that failed uploads and interrupted deletions have left. The objects that a
     /// predecessor has written after this group's backup are none, as they may be the only copy.
+    /// The listing also reports objects that are missing.
     pub async fn find_garbage(&self) -> Result<Vec<ObjectId>, BucketError> {
         let list = self.catalog.objects();
-        let mut garbage = Vec::new();
+        let mut stored = BTreeSet::new();
         for (writer, _) in &list.writers {
-            if list.may_delete(&self.group, writer) {
-                let folder = format!("{}/{writer}", self.name);
-                let names = within(&**self.bucket, LARGE_REQUEST_TIME_MAX, self.bucket.list(&folder)).await?;
-                let ids = names.iter().filter_map(|name| ObjectId::parse(name));
-                garbage
-                    .extend(ids.filter(|id| list.writer_of(*id) == writer && self.catalog.is_garbage(*id)));
-            }
+            let folder = format!("{}/{writer}", self.name);
+            let names = within(&**self.bucket, LARGE_REQUEST_TIME_MAX, self.bucket.list(&folder)).await?;
+            stored.extend(
+                names
+                    .iter()
+                    .filter_map(|name| ObjectId::parse(name))
+                    .filter(|id| list.writer_of(*id) == writer),
+            );
         }
-        Ok(garbage)
+        self.cache.set_missing(list.all().filter(|object| !stored.contains(&object.id)).copied().collect());
+        stored.retain(|id| list.may_delete(&self.group, list.writer_of(*id)) && self.catalog.is_garbage(*id));
+        Ok(stored.into_iter().collect())
     }
 }

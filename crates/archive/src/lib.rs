@@ -38,5 +38,5 @@ pub use folder::{Folder, PartSender};
 pub use format::{ArchivedUnit, Extent};
 pub use objects::{Class, Object, ObjectId, ObjectList};
 pub use queue::{ArchivedQueue, ArchivedUnits};
-pub use reading::{ReadError, Reading, optional, read_all, with_loads};
+pub use reading::{ReadError, Reading, cached_only, optional, read_all, with_loads};
 pub use topic::{ArchivedTopic, KeyMatches};

@@ -14,6 +14,9 @@ use crate::format::{Extent, FOOTER_BYTES};
 pub struct Class(u8);
 
 impl Class {
+    /// An absent group can keep its retries for as long as its topics, which must not keep other messages.
+    pub const RETRIES: Self = Self(100);
+
     /// Topics without a time of their own have one class, and the others one for each power of two.
     pub fn of(retention: Option<Duration>) -> Self {
         Self(retention.map_or(0, |time| time.as_secs().max(1).ilog2() as u8 + 1))
@@ -88,8 +91,12 @@ impl ObjectList {
         &objects[objects.partition_point(|object| object.id.start < starts.start)..]
     }
 
+    pub(crate) fn get(&self, id: ObjectId) -> Option<&Object> {
+        self.within(id.class, id.start..id.start.saturating_add(1)).iter().find(|object| object.id == id)
+    }
+
     pub(crate) fn has(&self, id: ObjectId) -> bool {
-        self.within(id.class, id.start..id.start.saturating_add(1)).iter().any(|object| object.id == id)
+        self.get(id).is_some()
     }
 
     pub(crate) fn writer_of(&self, id: ObjectId) -> &str {

@@ -61,30 +61,25 @@ impl<'a> ArchivedQueue<'a> {
     fn first_run_after(&self, offset: u64) -> Result<Option<Located<'_>>, ReadError> {
         let mut open = 0..self.topic.count_while(|_| true);
         let mut later = Ok(None);
-        'search: while !open.is_empty() {
+        let mut passed = 0;
+        loop {
             let middle = open.start.midpoint(open.end);
-            let mut at_middle = None;
-            for (index, object) in
-                (middle..open.end).map_while(|index| Some((index, self.topic.object(index)?)))
-            {
-                match self.open(object) {
-                    Ok((_, run)) if run.end() <= offset => {
-                        open.start = index + 1;
-                        continue 'search;
-                    }
-                    Ok(found) if found.1.first_offset <= offset => return Ok(Some(found)),
-                    Ok(found) => {
-                        at_middle.get_or_insert(Ok(found));
-                        break;
-                    }
-                    Err(damage @ ReadError::Damaged(_)) => _ = at_middle.get_or_insert(Err(damage)),
-                    Err(error) => return Err(error),
+            let index = (middle + passed).min(open.end.saturating_sub(1));
+            let Some(object) = self.topic.object(index).filter(|_| !open.is_empty()) else { return later };
+            match self.open(object) {
+                Ok((_, run)) if run.end() <= offset => open.start = index + 1,
+                Ok(found) if found.1.first_offset <= offset => return Ok(Some(found)),
+                Ok(found) => (open.end, later) = (index, Ok(Some(found))),
+                // The steps double, as a lost bucket leaves thousands of damaged objects in a row.
+                Err(ReadError::Damaged(_)) if index + 1 < open.end => {
+                    passed = 2 * passed + 1;
+                    continue;
                 }
+                Err(damage @ ReadError::Damaged(_)) => (open.end, later) = (middle, Err(damage)),
+                Err(error) => return Err(error),
             }
-            open.end = middle;
-            later = at_middle.transpose();
+            passed = 0;
         }
-        later
     }
 
     /// Returns the run with the first message from an offset on.

@@ -29,6 +29,7 @@ pub(crate) type Load = watch::Receiver<()>;
 struct Notes {
     loads: Vec<Load>,
     failure: Option<ReadError>,
+    is_cached_only: bool,
 }
 
 thread_local! {
@@ -57,6 +58,15 @@ impl Reading {
 
 fn with_notes<T>(change: impl FnOnce(&mut Notes) -> T) -> Option<T> {
     CURRENT.with_borrow(|current| current.as_ref().map(|reading| change(&mut reading.0.lock())))
+}
+
+/// Runs reads that start no load, for a caller that can choose among many queues.
+pub fn cached_only<T>(read: impl FnOnce() -> T) -> T {
+    Reading(Arc::new(Mutex::new(Notes { is_cached_only: true, ..Notes::default() }))).run(read)
+}
+
+pub(crate) fn may_load() -> bool {
+    with_notes(|notes| notes.is_cached_only) != Some(true)
 }
 
 pub(crate) fn note_load(load: &Load) {
@@ -94,7 +104,7 @@ pub async fn with_loads<T, F: Future<Output = T>>(
     loop {
         let reading = Reading::default();
         let outcome = attempt(reading.clone()).await;
-        let Notes { loads, failure } = std::mem::take(&mut *reading.0.lock());
+        let Notes { loads, failure, .. } = std::mem::take(&mut *reading.0.lock());
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + patience);
         if loads.is_empty() || deadline <= Instant::now() {
             return failure.map_or(Ok(outcome), Err);

@@ -331,3 +331,28 @@ fn list_for_100_tb_in_three_classes_takes_under_64_mib() {
     println!("{memory} bytes of memory, and {} in a checkpoint", image.len());
     assert!(memory + image.len() < 64 << 20);
 }
+
+#[tokio::test]
+async fn group_goes_on_after_the_loss_of_its_bucket() {
+    let fixture = Fixture::default();
+    for offset in 0..300 {
+        fixture.archive(offset..offset + 1, 0).await;
+    }
+    fixture.bucket.0.lock().clear();
+    let member = fixture.member();
+    let folder = member.folder("b", GROUP.into()).unwrap();
+    assert!(folder.check_owner(true).await.is_err());
+    folder.claim().await.unwrap();
+    folder.check_owner(false).await.unwrap();
+    for offset in 300..305 {
+        fixture.archive(offset..offset + 1, 0).await;
+    }
+    folder.find_garbage().await.unwrap();
+    assert!(member.cache_status().damages[0].ends_with("reset its consumers to 1970-01-01T00:00:03.000Z"));
+    let first = record(300 * SEGMENT, 300, 0);
+    assert_eq!(message_from(&member, 300).await, Ok(Some(first.clone())));
+    assert!(member.cache_status().reads < 60);
+    assert!(message_from(&member, 299).await.is_err());
+    let found = read(|| topic(&member).find_key("k300", 0..=i64::MAX, 9, |_| true)).await.unwrap();
+    assert_eq!((found.records, found.is_partial), (vec![first], true));
+}

@@ -30,7 +30,7 @@ const SEARCHED_RECORDS_MAX: usize = 128;
 pub struct KeyMatches {
     /// The newest is first.
     pub records: Vec<Bytes>,
-    /// True if the search has left out objects or hits, because they were too many.
+    /// True if the search has left out objects or hits, because they were too many or damaged.
     pub is_partial: bool,
 }
 
@@ -100,9 +100,17 @@ impl ArchivedTopic<'_> {
         let objects = self.searched_objects(indexes.clone());
         let mut matches = KeyMatches { records: Vec::new(), is_partial: objects.len() < indexes.len() };
         let mut reads_left = SEARCHED_RECORDS_MAX;
+        let mut damage = None;
         for objects in objects.chunks(SEARCHED_OBJECTS_PER_STEP) {
-            let hits =
-                read_all(objects.iter().map(|object| self.hits(object, key))).inspect_err(note_failure)?;
+            let hits = objects.iter().map(|object| match self.hits(object, key) {
+                Err(error @ ReadError::Damaged(_)) => {
+                    damage = Some(error);
+                    Ok(Vec::new())
+                }
+                other => other,
+            });
+            let hits = read_all(hits).inspect_err(note_failure)?;
+            matches.is_partial |= damage.is_some();
             matches.is_partial |= hits.iter().any(|units| units.len() == HITS_PER_OBJECT_MAX);
             let hits =
                 objects.iter().zip(&hits).flat_map(|(object, units)| std::iter::repeat(*object).zip(units));
@@ -125,7 +133,7 @@ impl ArchivedTopic<'_> {
                 }
             }
         }
-        Ok(matches)
+        damage.filter(|_| matches.records.is_empty()).map_or(Ok(matches), Err).inspect_err(note_failure)
     }
 
     /// Returns the objects for a search, newest first. If they are too many, it takes those at both ends,

@@ -125,15 +125,16 @@ impl Archiver {
     }
 
     /// Lets a restored or recovered group delete the expired objects of its predecessors. The operator knows
-    /// that neither they nor a copy of them will run again.
+    /// that neither they nor a copy of them will run again. It also replaces a lost file `owner`.
     pub async fn take_over(&self) -> Result<(), Error> {
         let term = self.replica.leader_term()?;
-        let group = self.folder()?.group;
-        if group.parse().is_ok_and(GroupId::is_copy) {
+        let folder = self.folder()?;
+        if folder.group.parse().is_ok_and(GroupId::is_copy) {
             let why = "this group is a copy, and its original needs the objects: restore without --as-copy";
             return Err(Error::ChangeRejected(why.to_owned()));
         }
-        self.change(term, &CatalogCommand::TakeOver(group)).await
+        folder.claim().await?;
+        self.change(term, &CatalogCommand::TakeOver(folder.group)).await
     }
 
     fn folder(&self) -> Result<Folder<'_>, Error> {
@@ -170,7 +171,7 @@ impl Archiver {
         loop {
             let check = async {
                 if self.replica.archive().is_expected() {
-                    self.folder()?.check_owner(self.replica.is_serving_leader()).await?;
+                    self.folder()?.check_owner(false).await?;
                 }
                 Ok(())
             };
@@ -200,27 +201,19 @@ impl Archiver {
 
     /// Archives the next segment. Returns false if there is none, or this member does not lead.
     async fn archive_next(&self) -> Result<bool, Error> {
+        // From the first attempt on, even a leader without an archive deletes nothing unarchived.
+        if let Some(term) =
+            self.replica.leader_term().ok().filter(|_| !self.replica.archive().catalog().is_in_use())
+        {
+            self.begin(term, Segment::next_start(&self.replica)).await?;
+        }
         if self.lag_bytes() == 0 {
             return Ok(false);
         }
         let waiting = self.replica.read(Segment::next).await?;
         self.outcomes.lock().waiting = waiting;
         let (Some(segment), Ok(term)) = (waiting, self.replica.leader_term()) else { return Ok(false) };
-        self.replica.require_feature_level(ARCHIVE_FEATURE_LEVEL, "an archive").await?;
-        let folder = self.folder()?;
-        folder.check_owner(true).await?;
-        let attempt = self.replica.archive().catalog().next_attempt();
-        let start = segment.start;
-        self.change(
-            term,
-            &CatalogCommand::Begin {
-                attempt,
-                start,
-                folder: folder.name.clone(),
-                group: folder.group.clone(),
-            },
-        )
-        .await?;
+        let (folder, attempt) = self.begin(term, segment.start).await?;
         let plan = self.replica.read(move |replica| segment.plan(replica, term, attempt)).await??;
         let joins = plan.joins.into_iter().flat_map(|(topic, class, first_offsets)| {
             split(first_offsets).map(move |first_offsets| CatalogCommand::Join {
@@ -254,6 +247,18 @@ impl Archiver {
         added.map(|()| true)
     }
 
+    /// Opens an attempt to archive the segment at `start`, and returns its number.
+    async fn begin(&self, term: u64, start: u64) -> Result<(Folder<'_>, u64), Error> {
+        self.replica.require_feature_level(ARCHIVE_FEATURE_LEVEL, "an archive").await?;
+        let folder = self.folder()?;
+        folder.check_owner(true).await?;
+        let attempt = self.replica.archive().catalog().next_attempt();
+        let group = folder.group.clone();
+        self.change(term, &CatalogCommand::Begin { attempt, start, folder: folder.name.clone(), group })
+            .await?;
+        Ok((folder, attempt))
+    }
+
     async fn pack(&self, mut packer: Box<Packer>, parts: PartSender) -> Result<Object, Error> {
         loop {
             let store = self.replica.store().clone();
@@ -282,6 +287,8 @@ impl Archiver {
             sleep(self.clock.until_next_tick(CHECK_INTERVAL)).await;
             let (Ok(term), Ok(folder)) = (self.replica.leader_term(), self.folder()) else {
                 self.record(Job::Deletion, Ok(()));
+                self.replica.archive().forget_missing();
+                swept = None;
                 continue;
             };
             // Each of these events may leave garbage.
@@ -289,8 +296,8 @@ impl Archiver {
             let events = Some((term, self.outcomes.lock().failed_uploads, predecessors));
             let sweeps = swept != events || next_sweep <= self.clock.monotonic();
             if sweeps {
-                interval =
-                    if swept == events { (2 * interval).min(SWEEP_INTERVALS[1]) } else { SWEEP_INTERVALS[0] };
+                let is_quiet = swept == events && self.replica.archive().cache_status().damages.is_empty();
+                interval = if is_quiet { (2 * interval).min(SWEEP_INTERVALS[1]) } else { SWEEP_INTERVALS[0] };
                 next_sweep = self.clock.monotonic() + interval;
             }
             let outcome = Box::pin(self.delete_unneeded(term, &folder, sweeps)).await;

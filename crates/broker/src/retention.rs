@@ -65,7 +65,7 @@ use needed_messages::count_unconsumed;
 use scan::{ExpiryDecision, ExpiryStep, RetentionScan};
 
 pub use needed_messages::{RetentionHold, UnconsumedLoss};
-pub use scan::UNARCHIVED_HOLD;
+pub use scan::{CHILDREN_HOLD, UNARCHIVED_HOLD};
 
 /// The reason of the hold while expiry is paused.
 pub const PAUSED_HOLD: &str = "messages that stay until `raftmq settings set expiry_paused false`";
@@ -342,7 +342,8 @@ impl Retention {
             if decision.forced_by.is_some_and(|full| !full.is_still_full(&group.disks())) {
                 break;
             }
-            let is_archived = step.end <= self.replica.archive().catalog().end();
+            let has_children = self.replica.store().children().totals().0 > 0;
+            let is_archived = step.end <= self.replica.archive().catalog().end() && !has_children;
             outcome = self.expire_segments(mandate, step, open).await;
             task.advance();
             if self.dynamic_config.version() != mandate.version {

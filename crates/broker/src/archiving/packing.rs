@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftmq_archive::{Class, FirstOffsets, Object, ObjectBuilder, ObjectId};
-use raftmq_message::topic::{PARCEL_TOPIC, TRANS_OP_HALF_TOPIC, WAITING_TOPICS};
+use raftmq_message::topic::{PARCEL_TOPIC, RETRY_PREFIX, TRANS_OP_HALF_TOPIC, WAITING_TOPICS};
 use raftmq_store::{ConsumeQueue, Store};
 
 use crate::error::Error;
@@ -69,7 +69,8 @@ impl Segment {
         let mut joins = Vec::new();
         let mut classes: BTreeMap<Class, VecDeque<QueuePart>> = BTreeMap::new();
         for topic in store.topics().into_iter().filter(|topic| is_archived(topic)) {
-            let class = Class::of(replica.state().topics.get(&topic).and_then(|own| own.retention()));
+            let retention = replica.state().topics.get(&topic).and_then(|own| own.retention());
+            let class = if topic.starts_with(RETRY_PREFIX) { Class::RETRIES } else { Class::of(retention) };
             let joined = replica.archive().catalog().class_of(&topic);
             let queues = store.queues_of(&topic);
             let has_to_join = joined != Some(class) && !queues.is_empty();

@@ -7,6 +7,7 @@ mod children;
 
 use std::sync::Arc;
 
+use raftmq_archive::cached_only;
 use raftmq_message::RecordIter;
 use raftmq_store::{LogSlice, StoreError};
 use raftmq_world::Mutation;
@@ -544,7 +545,10 @@ impl<'a> SubscriptionPlan<'a> {
             max_bytes,
             filter,
         };
-        let found = match find(&self.sources.replica, &search, is_loaded) {
+        let replica = &self.sources.replica;
+        let look = || find(replica, &search, is_loaded);
+        // Loads for all queues at once would push each other out of the cache.
+        let found = match if replica.archive().is_expected() { cached_only(look) } else { look() } {
             Ok(found) => found,
             Err(reason) => {
                 if matches!(reason, UnreadableReason::NotInMemory) && self.cold.is_none() {

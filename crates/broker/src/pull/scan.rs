@@ -387,7 +387,7 @@ pub(crate) fn find(
     scan_offsets(search.offset, first..whole.unexpired().end, |found| {
         let mut records = Vec::new();
         let collected = collect_archived(&archived, search, found, &mut records);
-        if search.max_messages > 1 {
+        if found.next_offset > search.offset && search.max_bytes > 1 {
             archived.0.load_ahead(found.next_offset.cast_unsigned());
         }
         found.messages = records.len() as u64;
@@ -404,7 +404,7 @@ pub(crate) async fn load_archived(
     replica: &Weak<Replica>,
     search: &QueueSearch<'_>,
 ) -> Result<(), ReadError> {
-    let search = QueueSearch { max_messages: 1, filter: &Filter::All, ..*search };
+    let search = QueueSearch { max_messages: 1, max_bytes: 1, filter: &Filter::All, ..*search };
     let look = || drop(replica.upgrade().map(|replica| find(&replica, &search, false)));
     with_loads(ARCHIVE_PULL_WAIT_MAX, |reading| async { reading.run(look) }).await
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raftmq_archive::{ArchivedTopic, CatalogCommand, FirstOffsets, Object, ReadError, optional};
+use raftmq_message::topic::retry_topic;
 use raftmq_raft::GroupTime;
 use raftmq_world::Mutation;
 
@@ -13,6 +14,7 @@ use crate::archiving::split;
 use crate::dynamic_config::RetentionSettings;
 use crate::owed::{self, Backlog};
 use crate::replica::Replica;
+use crate::retry_queues::Pair;
 
 /// The backlogs in one topic, by group.
 type Backlogs = BTreeMap<String, Vec<Backlog>>;
@@ -143,6 +145,18 @@ impl ArchiveScan<'_> {
         topic.count_while(|object| object.last_ms <= cutoff_ms || size_from(object) > bytes_max)
     }
 
+    /// Returns the longest own time of the topics whose retries a group gets from the queue `name`.
+    fn retry_retention(&self, group: &str, name: &str) -> Option<Duration> {
+        let retention = |topic: &str| self.replica.state().topics.get(topic)?.retention();
+        match Pair::of_queue(group, name) {
+            Some(pair) => retention(pair.topic),
+            None if name == retry_topic(group) => {
+                owed::topics_of(self.replica, group).iter().filter_map(|topic| retention(topic)).max()
+            }
+            None => None,
+        }
+    }
+
     /// Lets the expired objects of a topic go. If consumers keep some, it tries half as many.
     fn expire_topic(
         &self,
@@ -151,7 +165,11 @@ impl ArchiveScan<'_> {
         backlogs: &Backlogs,
         expiry: &mut ArchiveExpiry,
     ) -> Result<(), ReadError> {
-        let overdue = self.expired_count(name, topic, self.settings.unconsumed);
+        let mut overdue = self.expired_count(name, topic, self.settings.unconsumed);
+        if let Some(time) = backlogs.keys().filter_map(|group| self.retry_retention(group, name)).max() {
+            let cutoff_ms = self.time.cutoff_ms(time);
+            overdue = overdue.min(topic.count_while(|object| object.last_ms <= cutoff_ms));
+        }
         let mut count = self.expired_count(name, topic, Duration::ZERO);
         while count > 0 {
             // No expired object is read, so a damaged one expires like any other.

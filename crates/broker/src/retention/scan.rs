@@ -20,6 +20,17 @@ use crate::whole_queue::store_time;
 
 /// The reason of the hold of segments that wait for their upload.
 pub const UNARCHIVED_HOLD: &str = "messages that are not archived yet";
+/// The reason of the hold against the local limits while children have messages.
+pub const CHILDREN_HOLD: &str = "messages of lite topics or light queues, which are read only from the log";
+
+/// Returns true if some child may have a message that has not expired.
+fn children_have_messages(store: &Store) -> bool {
+    let children = store.children();
+    children
+        .parents()
+        .iter()
+        .any(|(parent, _)| children.of_parent(parent, 0).any(|child| !child.offsets().is_empty()))
+}
 
 /// One scan for expired messages. It runs on a thread that may wait for the disk.
 pub(super) struct RetentionScan {
@@ -167,10 +178,14 @@ impl RetentionScan {
         ) {
             let is_archived = segment.end <= archive.catalog().end();
             let is_local = matches!(segment.reason, ExpiryReason::Local);
+            let hold = |by: &str| {
+                Some(RetentionHold { physical_offset: start, by: by.to_owned(), until_leader_acts: false })
+            };
             if archive.is_expected() && !is_archived && (is_local || !self.settings.deletes_unarchived) {
-                let by = UNARCHIVED_HOLD.to_owned();
-                decision.hold = Some(RetentionHold { physical_offset: start, by, until_leader_acts: false });
-            } else if is_local || self.waits_for_consumers(&segment) {
+                decision.hold = hold(UNARCHIVED_HOLD);
+            } else if is_local && children_have_messages(self.replica.store()) {
+                decision.hold = hold(CHILDREN_HOLD);
+            } else if self.waits_for_consumers(&segment) {
                 let unconsumed = first_unconsumed(&self.replica, is_archived)?;
                 decision.hold = unconsumed.filter(|hold| hold.physical_offset < segment.end);
             }

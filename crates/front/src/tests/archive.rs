@@ -199,6 +199,22 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
     for gone in [first, short] {
         assert_eq!(client.call(view(gone)).await.code, response::SYSTEM_ERROR);
     }
+
+    // A light queue that no group has begun keeps the log beyond the local limit.
+    for _ in 0..4 {
+        let header =
+            SendHeader { properties: "INNER_MULTI_DISPATCH\u{1}%LMQ%q".into(), ..send_header("Large") };
+        client
+            .call_ok(
+                Command::request(request::SEND_MESSAGE_V2, header.to_ext())
+                    .with_body(vec![b'x'; LARGE_BYTES]),
+            )
+            .await;
+    }
+    let is_held =
+        || broker.retention.hold().is_some_and(|hold| hold.by == raftmq_broker::retention::CHILDREN_HOLD);
+    wait_until(|| broker.retention.request_scan().is_ok() && is_held()).await;
+    assert_eq!(read(client, pull("%LMQ%q", 0, 0, "*")).await.len(), LARGE_BYTES);
     cluster.stop().await;
 }
 
@@ -221,12 +237,17 @@ async fn faulty_store_fails_only_old_reads() {
     for _ in 0..2 {
         assert_eq!(client.read_answer().await.code, response::SERVICE_NOT_AVAILABLE);
     }
-    for refused in [view(old), send_back(old, 0), search("T", "old", "U"), search("T", "old", "T")] {
+    for refused in [
+        view(old),
+        send_back(old, 0),
+        search("T", "old", "U"),
+        search("T", "old", "T"),
+        search("T", "all", "K"),
+    ] {
         let answer = client.call(refused).await;
         assert_eq!(answer.code, response::SERVICE_NOT_AVAILABLE);
         assert!(answer.remark.unwrap().contains("the store is away"));
     }
-    assert_eq!(read(client, search("T", "all", "K")).await, "new");
     client.call_ok(ask(request::UPDATE_CONSUMER_OFFSET, &[("commitOffset", 0)])).await;
     client.call_ok(ask(request::GET_CONSUME_STATS, &[])).await;
     let lag = consumer_lags(&f.broker.context.replica).remove(0);
@@ -250,5 +271,31 @@ async fn faulty_store_fails_only_old_reads() {
         }
     };
     timeout(TEST_TIMEOUT, names_damage).await.unwrap();
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unconsumed_retry_lives_as_long_as_its_topic() {
+    let bucket = Arc::new(MemoryBucket::default());
+    let f = Fixture::start_configured(|config| bucket.configure(config)).await;
+    let broker = &f.broker.context.broker;
+    let client = &mut f.client().await;
+    let attributes = [("retention.ms".to_owned(), "-1".to_owned())].into();
+    broker
+        .replica
+        .change_table::<Topics>(&TopicCommand::Put(Topic { attributes, ..Topic::new("T", 4, 6) }))
+        .await
+        .unwrap();
+    client.call_ok(put_group_with_reader("G", 0)).await;
+    let failed = store(client, "T", "a").await;
+    client.call_ok(ask(request::UPDATE_CONSUMER_OFFSET, &[("commitOffset", 1)])).await;
+    client.call_ok(send_back(failed, 1)).await;
+    wait_until(|| broker.queues.offset_bounds("%RETRY%G", 0).1 == 1).await;
+    archive_all(&f.broker, client).await;
+    archive_all(&f.broker, client).await;
+    broker.dynamic_config.change_settings(&broker.replica, &[("commitLogMaxBytes", "1")]).await.unwrap();
+    wait_until(|| broker.retention.request_scan().is_ok() && broker.queues.offset_bounds("Large", 0).0 >= 4)
+        .await;
+    assert_eq!(read(client, pull("%RETRY%G", 0, 0, "*")).await, "a");
     f.stop().await;
 }

@@ -102,10 +102,11 @@ fn find_messages(
         KeyKind::Unique if !found.is_empty() => {}
         KeyKind::Unique | KeyKind::Key => archive.add_by_key(&context.replica, query, &mut found),
     }
+    // The answer has no way to say that it lacks some messages.
+    if let Some(gap) = archive.gap().filter(|_| archive.has_failed() || found.is_empty()) {
+        return Err(if archive.has_failed() { Refusal::unavailable(gap) } else { Refusal::error(gap) });
+    }
     if found.is_empty() {
-        if let Some(gap) = archive.gap() {
-            return Err(if archive.has_failed() { Refusal::unavailable(gap) } else { Refusal::error(gap) });
-        }
         let remark = "can not find message, maybe time range not correct";
         return Err(Refusal::new(response::QUERY_NOT_FOUND, remark));
     }
