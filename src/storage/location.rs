@@ -58,11 +58,11 @@ impl Location {
     /// Returns the folder of a broker group.
     pub(crate) fn of_broker(&self, broker_name: &str) -> anyhow::Result<Self> {
         ensure!(is_plain_name(broker_name), "{} is no broker name", quoted(broker_name));
-        Ok(Self {
-            store: self.store.clone(),
-            prefix: self.path_of(broker_name),
-            name: self.name_of(broker_name),
-        })
+        Ok(self.folder(broker_name))
+    }
+
+    pub(crate) fn folder(&self, name: &str) -> Self {
+        Self { store: self.store.clone(), prefix: self.path_of(name), name: self.name_of(name) }
     }
 
     /// Closes this folder to the other users of the host, if it is a directory.

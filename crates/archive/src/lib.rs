@@ -9,6 +9,7 @@
 //! | `folder` | a group's files in the bucket: their owner, uploads and deletions |
 //! | `cache`, `reading` | pieces of objects in memory, and the wait for those that are missing |
 //! | `open_object`, `topic`, `queue` | reads in one object, one topic and one queue |
+//! | `salvage` | reads objects without their group |
 //! | `archive` | [`Archive`], which holds these parts for one member |
 //!
 //! *Invariant*: no read blocks. One that lacks a piece starts to load it and fails, and [`with_loads`]
@@ -25,6 +26,7 @@ mod objects;
 mod open_object;
 mod queue;
 mod reading;
+mod salvage;
 #[cfg(test)]
 mod tests;
 mod topic;
@@ -39,4 +41,5 @@ pub use format::{ArchivedUnit, Extent};
 pub use objects::{Class, Object, ObjectId, ObjectList};
 pub use queue::{ArchivedQueue, ArchivedUnits};
 pub use reading::{ReadError, Reading, cached_only, optional, read_all, with_loads};
+pub use salvage::{Salvage, objects_among};
 pub use topic::{ArchivedTopic, KeyMatches};

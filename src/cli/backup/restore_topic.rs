@@ -85,9 +85,7 @@ pub(super) async fn run(
     let name = args.topic.as_deref().context("name --dir or --topic")?;
     let target = Target::connect(args, name, &backup.manifest.broker_name, world).await?;
     if backup.manifest.has_archive {
-        print_line(
-            "messages that are only in the archive are left out: a restore with --as-copy reads them",
-        )?;
+        print_line("messages that are only in the archive are left out: `raftmq log archived` reads them")?;
     }
     let finding = Box::pin(topic_history::find(backup, name, before_entry));
     let incarnation = with_progress(finding, || "Reading the backup".to_owned()).await?;

@@ -1,5 +1,6 @@
 //! `raftmq log`: verifies and prints the log of a stopped member, of a running one, or of a backup. It changes nothing.
 
+mod archived;
 mod print;
 mod verify;
 
@@ -17,6 +18,7 @@ use crate::cli::log_reader::{Extent, Frames, LogSource};
 use crate::cli::operations::terminal::note;
 use crate::cli::receive::is_output_closed;
 use crate::cli::target::TargetArgs;
+use archived::ArchivedArgs;
 use print::{EntriesArgs, MessagesArgs};
 use verify::LogFacts;
 
@@ -24,14 +26,14 @@ const DIRECTORY_REMEDY: &str = "If the group has other members, start this node:
     A node that is alone cannot repair its log. Restore a backup with `raftmq restore`; without one, save the readable messages with `raftmq log messages --json`.";
 const MEMBER_REMEDY: &str = "The member replaces a corrupt entry with another member's when it reads that entry, and checks its whole log after each start. \
     Restart it, and verify again. A member that is alone needs a backup.";
-const ARCHIVE_NOTE: &str = "This reads the local log, and not the older messages in the archive.";
+const ARCHIVE_NOTE: &str = "This reads the local log. `raftmq log archived` reads the older messages.";
 const BACKUP_REMEDY: &str = "Keep this backup, as it may have messages that the group has deleted, and make \
     a new one in another place. `raftmq restore --before-entry` restores up to the first corrupt entry.";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LogArgs {
     #[command(subcommand)]
-    action: LogAction,
+    verb: LogVerb,
     /// The data directory of a stopped member. For additional groups of a node it is groups/NAME in the node's directory
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
@@ -46,6 +48,14 @@ pub(crate) struct LogArgs {
 }
 
 #[derive(Subcommand, Clone, Debug)]
+enum LogVerb {
+    #[command(flatten)]
+    OfLog(LogAction),
+    /// Print a topic's messages straight from an archive, even if the topic or its group is gone
+    Archived(ArchivedArgs),
+}
+
+#[derive(Subcommand, Clone, Debug)]
 enum LogAction {
     /// Check every entry, and explain what is corrupt. The exit status is 1 if anything is
     Verify,
@@ -57,6 +67,13 @@ enum LogAction {
 
 pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
     let sources = [args.dir.is_some(), args.target.is_named(), args.backup.is_some()];
+    let action = match &args.verb {
+        LogVerb::OfLog(action) => action,
+        LogVerb::Archived(of) => {
+            ensure!(!sources.contains(&true), "an archive is read without --dir, --addr and --backup");
+            return Box::pin(archived::print(of, args.broker.as_deref())).await.or_else(unless_closed);
+        }
+    };
     ensure!(
         sources.iter().filter(|is_given| **is_given).count() <= 1,
         "name only one of --dir, --addr and --backup"
@@ -75,7 +92,7 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
             corrupt_files: log.0.corrupt_small_files().iter().map(ToString::to_string).collect(),
             remedy: DIRECTORY_REMEDY,
         };
-        return act(&args.action, log, extent, facts).await;
+        return act(action, log, extent, facts).await;
     }
     if let Some(place) = &args.backup {
         let log = BackupLog::open(place, args.broker.as_deref()).await?;
@@ -89,7 +106,7 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
         let corrupt_files = log.snapshot().await.err().iter().map(|error| format!("{error:#}")).collect();
         let facts =
             LogFacts { corrupt_files, ..LogFacts::of_committed(title, &manifest.broker_name, BACKUP_REMEDY) };
-        return act(&args.action, log, extent, facts).await;
+        return act(action, log, extent, facts).await;
     }
     let target = args.target.resolve(world)?;
     let client = target.node(args.broker.clone()).await?;
@@ -101,7 +118,7 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
     let facts =
         LogFacts::of_committed(format!("{} at {addr}", view.broker_name), &view.broker_name, MEMBER_REMEDY);
     let extent = Extent::exact(view.segment_bytes, view.begins_at..view.committed_end);
-    act(&args.action, MembersLog::new(&client, vec![addr], None), extent, facts).await
+    act(action, MembersLog::new(&client, vec![addr], None), extent, facts).await
 }
 
 async fn act(
@@ -116,5 +133,9 @@ async fn act(
         LogAction::Entries(args) => print::entries(frames, args, &facts).await,
         LogAction::Messages(args) => print::messages(frames, args, &facts).await,
     };
-    printed.or_else(|error| if is_output_closed(&error) { Ok(()) } else { Err(error) })
+    printed.or_else(unless_closed)
+}
+
+fn unless_closed(error: anyhow::Error) -> anyhow::Result<()> {
+    if is_output_closed(&error) { Ok(()) } else { Err(error) }
 }

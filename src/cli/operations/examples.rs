@@ -131,6 +131,7 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("Back up a node's broker groups", "backup /var/backups/raftmq", ""),
     ("Restore a broker group", "restore s3://backups/raftmq --dir /var/lib/raftmq --id 1", ""),
     ("Verify a backup", "log verify --backup /var/backups/raftmq", ""),
+    ("Read a deleted topic from the archive", "log archived /mnt/archive --topic Orders --json", ""),
     ("List the entries of a member's log", "log entries --from 1000 --limit 20", ""),
     ("Save the messages of a stopped member", "log messages --dir /var/lib/raftmq --topic Orders --json", ""),
     ("Name a cluster", "context add prod --addr mq1:8081,mq2:8081,mq3:8081", ""),

@@ -44,6 +44,17 @@ fn archived_messages_outlive_their_leader_and_their_group() {
         assert!(sorted_lines(&site.client("receive Orders --json", "")) == sorted_lines(&received));
     };
 
+    // The objects are readable without the group, and a repeated upload counts once.
+    let salvage = format!("log archived {} --topic Orders --json", archive.display());
+    let first = objects(&archive).pop_first().unwrap();
+    let repeated = format!("{}999", first.display());
+    fs::copy(&first, &repeated).unwrap();
+    let salvaged = site.folder.expect(&salvage, 0, "");
+    fs::remove_file(repeated).unwrap();
+    let mut unseen: BTreeSet<_> = received.lines().collect();
+    assert!(salvaged.lines().all(|line| unseen.remove(line)) && unseen.len() < 50);
+    site.folder.expect(&format!("{salvage} --until 2020-01-01T00:00:00Z"), 1, "no such messages");
+
     // A new group ends if its archive is wrong.
     let ports = PortBlock::reserve().unwrap();
     let stranger = format!("{} --found {flag}", lone_node(&ports, "stranger"));
@@ -95,8 +106,14 @@ fn archived_messages_outlive_their_leader_and_their_group() {
     site.manage("topic delete Orders --yes", "");
     wait_until("deletions", || objects(&archive).is_subset(&inherited));
     assert_eq!(objects(&archive), inherited);
+    site.folder.expect(&salvage, 1, "with --group-id");
+    let group_id = damaged.parent().unwrap().file_name().unwrap().to_str().unwrap();
+    let rest = site.folder.expect(&format!("{salvage} --group-id {group_id}"), 1, "it has no footer");
+    assert!(rest.contains(salvaged.lines().last().unwrap()));
     site.manage("archive take-over --yes", "");
     wait_until("the last deletions", || objects(&archive).is_empty());
+    fs::write(site.folder.path("salvaged"), salvaged).unwrap();
+    site.client("send Other --file salvaged --format json", "");
 }
 
 fn receive(site: &Site) -> String {

@@ -1,0 +1,95 @@
+//! `raftmq log archived`: prints a topic's messages from the objects of an archive, without their group.
+
+use anyhow::{anyhow, bail, ensure};
+use clap::Args;
+use raftmq_api::text::{counted, one_line, quoted};
+use raftmq_api::time::parse_time;
+use raftmq_broker::archive::{Salvage, objects_among};
+use raftmq_client::MessageExt;
+
+use crate::cli::operations::terminal::note;
+use crate::cli::receive::print::MessagePrinter;
+use crate::storage::archive_bucket;
+use crate::storage::location::Location;
+use crate::storage::place::Place;
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct ArchivedArgs {
+    /// The nodes' --archive: a directory, or s3://BUCKET/PREFIX
+    #[arg(value_name = "URL")]
+    archive: String,
+    /// The topic, which may be deleted
+    #[arg(long)]
+    topic: String,
+    /// The folder of one group, if the broker has several after a restore or a recovery
+    #[arg(long, value_name = "ID")]
+    group_id: Option<String>,
+    /// Only messages stored from this time on, such as 2026-03-01T14:30:00Z
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    since: Option<i64>,
+    /// Only messages stored up to this time
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    until: Option<i64>,
+    /// Print each line as JSON, which `raftmq send --format json` takes
+    #[arg(long)]
+    json: bool,
+}
+
+fn time_ms(text: &str) -> Result<i64, &'static str> {
+    parse_time(text).map_err(|_| "expected a time with its zone, such as 2026-03-01T14:30:00Z")
+}
+
+/// Unreadable parts are reported and skipped, and the command fails at its end.
+pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>) -> anyhow::Result<()> {
+    let times = args.since.unwrap_or(i64::MIN)..=args.until.unwrap_or(i64::MAX);
+    ensure!(!times.is_empty(), "--since has to be before --until");
+    let place = Place::parse(&args.archive)
+        .map_err(|expected| anyhow!("{} is no archive: name {expected}", quoted(&args.archive)))?;
+    let bucket = archive_bucket::open(&place)?;
+    let root = Location::open(&args.archive, false)?;
+    let broker = choose_folder(&root, broker, "--broker").await?;
+    let groups = root.folder(&broker);
+    let group = choose_folder(&groups, args.group_id.as_deref(), "--group-id").await?;
+    let folder = groups.folder(&group);
+    let files = folder.files().await?;
+    let printer = MessagePrinter::new(None, args.json, None);
+    let mut has_printed = false;
+    let mut skipped = 0;
+    let mut last_segment = None;
+    for (id, name) in objects_among(files.keys().map(String::as_str)) {
+        if last_segment == Some(id.start) {
+            continue;
+        }
+        let mut skip = |reason: String| {
+            note(&format!("{} is unreadable: {reason}", folder.name_of(name)));
+            skipped += 1;
+        };
+        let key = format!("{broker}/{group}/{name}");
+        let opened = Salvage::open(&*bucket, &key, files[name], &args.topic).await;
+        let Ok(Some(mut object)) = opened.map_err(&mut skip) else { continue };
+        last_segment = Some(id.start);
+        while let Some(block) = object.next_block().await {
+            for record in block.map_err(&mut skip).unwrap_or_default() {
+                let decoded = MessageExt::decode_records(&record, &broker)?.pop();
+                if let Some(message) = decoded.filter(|own| times.contains(&own.store_timestamp_ms)) {
+                    printer.print(&message)?;
+                    has_printed = true;
+                }
+            }
+        }
+    }
+    ensure!(skipped == 0, "messages may be missing, as {} could not be read", counted(skipped, "part"));
+    ensure!(has_printed, "{} has no such messages: check --topic and the times", folder.name());
+    Ok(())
+}
+
+/// Returns the folder that `flag` has named, or the only one.
+async fn choose_folder(parent: &Location, named: Option<&str>, flag: &str) -> anyhow::Result<String> {
+    let folders = parent.folders().await?;
+    match (named, folders.as_slice()) {
+        (_, []) => bail!("{} has no folder of objects: name the nodes' --archive", parent.name()),
+        (None, [only]) => Ok(only.clone()),
+        (Some(name), _) if folders.iter().any(|own| own == name) => Ok(name.to_owned()),
+        _ => bail!("choose a folder of {} with {flag}: {}", parent.name(), one_line(folders.join(", "))),
+    }
+}
