@@ -261,9 +261,11 @@ fn document_lists_every_setting() {
 
 #[test]
 fn archive_is_a_bucket_or_a_directory_outside_the_data() {
-    let args = resolve(REQUIRED, &[], "--archive s3://old/mq/ --group b=127.0.0.1:1").unwrap().args;
+    let args = resolve(REQUIRED, &[], "--archive /old/mq/ --group b=127.0.0.1:1").unwrap().args;
     assert_eq!(args.archive_cache_share(), raftmq_broker::archive::DEFAULT_CACHE_BYTES / 2);
-    assert_eq!(args.archive.unwrap().to_string(), "s3://old/mq");
+    assert_eq!(args.archive.unwrap().to_string(), "/old/mq");
+    // A start with a bucket would need a login.
+    assert_eq!(crate::storage::place::Place::parse("s3://old/mq/").unwrap().to_string(), "s3://old/mq");
     for (archive, flags, expected) in [
         ("other/../data/old", "", "inside the data directory"),
         ("", "", "s3://BUCKET/PREFIX"),

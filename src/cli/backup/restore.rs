@@ -104,9 +104,11 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
             )?;
         }
     }
+    let archive = if has_archive { " --archive <URL>" } else { "" };
     print_line(format_args!("node {node} is the only member of the new group {group}. Start it with:"))?;
     Ok(print_line(format_args!(
-        "  --id {node} --dir {dir} --raft {address} --peers {node}={address} --cluster {cluster} --broker-name {name} --segment-size {segment_bytes}"
+        "  --id {node} --dir {dir} --raft {address} --peers {node}={address} --cluster {cluster} \
+         --broker-name {name} --segment-size {segment_bytes}{archive}"
     ))?)
 }
 

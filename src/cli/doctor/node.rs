@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftmq_admin::{reachable_address, routed_brokers};
-use raftmq_broker::archive::BucketError;
+use raftmq_broker::archive::{Bucket, BucketError};
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_world::{Occupant, World};
 use tokio::time::timeout;
@@ -53,6 +53,10 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     findings
 }
 
+async fn is_missing(bucket: &dyn Bucket, key: &str) -> bool {
+    matches!(bucket.read(key, 0..1).await, Err(BucketError::Missing(_)))
+}
+
 /// Tries the archive for each group. Only a running node tells the id that the owner has to have.
 async fn archive(args: &BrokerArgs, states: &[ClusterResponse], world: &World) -> Vec<Finding> {
     let bucket = match args.archive.as_ref().map(archive_bucket::open) {
@@ -69,8 +73,18 @@ async fn archive(args: &BrokerArgs, states: &[ClusterResponse], world: &World) -
         let owner =
             if group_id.is_some() { "no other group owns it" } else { "a running node checks its owner" };
         let success = format!("{}/{broker_name} allows all requests; {owner}", bucket.name());
+        let owner_key = format!("{broker_name}/owner");
+        let is_running = group_id.is_some();
         let probe = Probe { broker_name, group_id, ..Probe::default() };
         findings.push(match probe.run(&bucket, world).await {
+            Ok(()) if is_running && is_missing(&*bucket, &owner_key).await => {
+                let text = format!(
+                    "{}/{owner_key} is missing, so nothing is uploaded: check --archive. If the file is \
+                     lost, run `raftmq archive take-over`",
+                    bucket.name()
+                );
+                Finding::warning("archive", text)
+            }
             Ok(()) => Finding::ok("archive", success),
             Err(BucketError::Unreachable(reason)) => Finding::warning("archive", reason),
             Err(error) => Finding::failure("archive", error),

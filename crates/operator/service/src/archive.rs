@@ -21,14 +21,21 @@ fn finding(severity: Severity, text: impl ToString, remedy: &str) -> Finding {
 pub(crate) fn findings(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let archives = || reports.iter().filter_map(|report| report.archive.as_ref());
     let leader = reports.iter().find(|report| broker.leader == Some(report.node));
+    let mut found = Vec::new();
+    if let Some(count @ 1..) = leader.map(|leader| leader.archive_settings.capped_topics) {
+        let text = format!("Without an archive, {count} of its topics cannot be kept for their own time.");
+        let remedy = "Start its nodes with --archive, raise retention_hours, or shorten those times.";
+        found.push(finding(Warning, text, remedy));
+    }
     if archives().next().is_none() {
         let text = "Its local retention has no effect, as it has no archive.";
         let remedy = "Start its nodes with --archive, or limit the log with retention_hours and \
                       retention_bytes.";
         let has_limits = leader.is_some_and(|leader| leader.archive_settings.has_local_limits);
-        return Vec::from_iter(has_limits.then(|| finding(Warning, text, remedy)));
+        found.extend(has_limits.then(|| finding(Warning, text, remedy)));
+        return found;
     }
-    let mut found: Vec<_> = reports.iter().filter_map(|report| of_member(report)).collect();
+    found.extend(reports.iter().filter_map(|report| of_member(report)));
     let damages: BTreeSet<_> = archives().flat_map(|archive| &archive.cache.damages).collect();
     for damage in damages.into_iter().take(NAMED_DAMAGES_MAX) {
         let remedy = "Consumers wait at its messages until then. Find out what has changed the object.";
@@ -67,7 +74,7 @@ fn of_leader(leader: &MemberReport) -> Vec<Finding> {
             "Unless sends matter more than old messages, run `raftmq settings set delete_unarchived false`.",
         ));
     }
-    if !archive.predecessors.is_empty() {
+    if !archive.predecessors.is_empty() && !leader.archive_settings.is_copy {
         found.push(finding(
             Info,
             "Objects that were archived before a restore or recovery are not deleted when they expire.",
@@ -117,12 +124,18 @@ mod tests {
     fn each_fault_is_named() {
         assert!(texts(|report| report.archive = None).is_empty());
         assert!(texts(|report| report.archive_settings.has_local_limits = true).is_empty());
+        let of_copy = texts(|report| {
+            archive(report).predecessors.push("g".into());
+            report.archive_settings.is_copy = true;
+        });
+        assert!(of_copy.is_empty());
         let only_limits = texts(|report| {
             report.archive = None;
             report.archive_settings.has_local_limits = true;
         });
         let only_leader = texts(|report| report.archive = report.archive.take().filter(|_| report.node == 1));
         for (found, count, last) in [
+            (texts(|report| report.archive_settings.capped_topics = 2), 1, "2 of its topics"),
             (only_limits, 1, "has no effect"),
             (only_leader, 1, "Node 2 runs without"),
             (texts(|report| archive(report).location = None), 2, "Node 2 runs without"),

@@ -106,6 +106,9 @@ pub(crate) struct Found {
     pub(crate) messages: Vec<Message>,
     /// False if a limit may have left older messages out.
     pub(crate) is_complete: bool,
+    /// The reason why the archive could not be searched.
+    #[serde(default)]
+    pub(crate) archive_failure: Option<String>,
 }
 
 /// One broker's part of a resend of dead letters.
@@ -151,6 +154,10 @@ pub(crate) struct ArchiveSettings {
     pub(crate) segment_bytes: u64,
     pub(crate) has_local_limits: bool,
     pub(crate) deletes_unarchived: bool,
+    /// The topics that ask for a longer retention than they get.
+    pub(crate) capped_topics: usize,
+    /// True if the group was restored or recovered as a copy.
+    pub(crate) is_copy: bool,
 }
 
 #[cfg(test)]

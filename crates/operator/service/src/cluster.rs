@@ -236,6 +236,9 @@ impl Execution<'_> {
         let parts =
             self.fan_out.execute::<Found>(None, Call::of(SearchMessages { limit, ..search.clone() })).await?;
         let is_complete = parts.iter().all(|(_, part)| part.is_complete);
+        for failure in parts.iter().filter_map(|(_, part)| part.archive_failure.as_ref()) {
+            self.fan_out.warn(format!("Archived messages may match too: {failure}."));
+        }
         let readable =
             parts.into_iter().flat_map(|(_, part)| part.messages).filter(|message| caller.may_see(message));
         let mut sorted =

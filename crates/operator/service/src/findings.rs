@@ -8,7 +8,7 @@ use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::text::{counted, format_number, format_rate};
 use raftmq_api::time::format_duration;
 use raftmq_api::*;
-use raftmq_broker::retention::{PAUSED_HOLD, UNARCHIVED_HOLD};
+use raftmq_broker::retention::{CHILDREN_HOLD, PAUSED_HOLD, UNARCHIVED_HOLD};
 use raftmq_broker::tasks::Stall;
 use raftmq_message::topic::RETRY_PREFIX;
 
@@ -120,7 +120,8 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     found.extend(archive::findings(broker, reports));
     let hold = leader.and_then(|leader| leader.retention_hold.as_deref());
     // Every segment waits a moment for its upload, and a long wait has a finding of its own.
-    let hold = hold.filter(|hold| *hold != UNARCHIVED_HOLD);
+    // Lite topics and light queues hold the log only within the broker's retention.
+    let hold = hold.filter(|hold| ![UNARCHIVED_HOLD, CHILDREN_HOLD].contains(hold));
     if hold == Some(PAUSED_HOLD) {
         found.push(finding(
             Warning,
@@ -482,7 +483,7 @@ mod tests {
     fn segment_that_waits_for_its_upload_is_no_finding() {
         let member = Member { state: MemberState::Leader, ..Member::default() };
         let broker = Broker { leader: Some(0), members: vec![member], ..Broker::default() };
-        for (hold, count) in [(UNARCHIVED_HOLD, 0), ("an open transaction", 1)] {
+        for (hold, count) in [(UNARCHIVED_HOLD, 0), (CHILDREN_HOLD, 0), ("an open transaction", 1)] {
             let report = MemberReport { retention_hold: Some(hold.to_owned()), ..Default::default() };
             assert_eq!(of_broker(&broker, &[Arc::new(report)]).len(), count, "{hold}");
         }

@@ -1,6 +1,7 @@
 //! The state of the archive, and the taking over of a predecessor's objects.
 
 use raftmq_api::{Archive, ArchiveCache, Problem, ProblemKind};
+use raftmq_raft::GroupId;
 
 use super::local::{LocalMember, problem_of};
 use crate::call::ArchiveSettings;
@@ -33,19 +34,21 @@ impl LocalMember {
     pub(super) fn archive_settings(&self) -> ArchiveSettings {
         let settings = self.server.settings();
         let retention = &settings.retention;
+        let group_id = self.broker().replica.group().status().group_id;
         ArchiveSettings {
             segment_bytes: self.broker().replica.store().log().segment_bytes(),
             has_local_limits: retention.local_time.is_some() || retention.local_bytes.is_some(),
             deletes_unarchived: retention.deletes_unarchived,
+            capped_topics: self.capped_topics(),
+            is_copy: group_id.is_some_and(|id| id.parse().is_ok_and(GroupId::is_copy)),
         }
     }
 
     pub(super) async fn take_over_archive(&self) -> Result<Vec<String>, Problem> {
         let missing = || ProblemKind::NotFound.with("there is no archive: start the nodes with --archive");
-        if self.archive_report().ok_or_else(missing)?.predecessors.is_empty() {
-            return Ok(vec![format!("{} had nothing to take over.", self.name())]);
-        }
+        let predecessors = self.archive_report().ok_or_else(missing)?.predecessors;
         self.broker().archiver.take_over().await.map_err(problem_of)?;
-        Ok(Vec::new())
+        let note = format!("{} owns its folder, and has no objects of earlier groups.", self.name());
+        Ok(Vec::from_iter(predecessors.is_empty().then_some(note)))
     }
 }

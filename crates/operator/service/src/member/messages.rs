@@ -367,18 +367,17 @@ impl LocalMember {
             is_complete &= found.iter().map(|record| record.len()).sum::<usize>() < QUERY_BYTES_MAX / 3;
             records.extend(found);
         }
-        match archive.gap() {
-            Some(gap) if records.is_empty() && archive.has_failed() => {
-                return Err(ProblemKind::Unavailable.with(gap));
-            }
-            gap => is_complete &= gap.is_none(),
+        let archive_failure = archive.gap().filter(|_| archive.has_failed());
+        if let Some(failure) = archive_failure.as_ref().filter(|_| records.is_empty()) {
+            return Err(ProblemKind::Unavailable.with(failure.clone()));
         }
+        is_complete &= archive.has_failed() || archive.gap().is_none();
         records.sort_by_key(|record| Reverse(store_timestamp_ms(record)));
         let (mut messages, mut work, mut bytes) = (Vec::new(), 0, 0);
         let mut work_by_topic = BTreeMap::new();
         for record in &records {
             if messages.len() == size || work >= SEARCH_WORK_MAX || bytes > PAGE_PROPERTY_BYTES_MAX {
-                return Ok(Found { messages, is_complete: false });
+                return Ok(Found { messages, is_complete: false, archive_failure });
             }
             let topic = raftmq_message::RecordView::parse(record).map_or("", |record| record.real_topic());
             let topic_work = work_by_topic.entry(topic).or_default();
@@ -395,7 +394,7 @@ impl LocalMember {
                     .filter(|message| search.topic.as_ref().is_none_or(|topic| *topic == message.topic)),
             );
         }
-        Ok(Found { messages, is_complete })
+        Ok(Found { messages, is_complete, archive_failure })
     }
 
     /// An offset message id names the member that stored the message, so no other broker mistakes it for one of its own.

@@ -116,10 +116,29 @@ impl LocalMember {
         (0..topic.queues()).map(of_queue).sum()
     }
 
+    /// Counts the topics that ask for a longer retention than they get.
+    pub(super) fn capped_topics(&self) -> usize {
+        let topics = self.state().topics.all();
+        topics.iter().filter(|topic| topic.retention().is_some() && self.cap_note(topic).is_some()).count()
+    }
+
+    /// Returns a warning for each way in which a topic's retention differs from what its attributes suggest.
+    pub(super) fn retention_notes(&self, name: &str) -> Vec<String> {
+        let Some(topic) = self.state().topics.get(name) else { return Vec::new() };
+        let mut notes = Vec::from_iter(self.cap_note(&topic));
+        let settings = self.server.settings();
+        if topic.is_parent() && self.limits_of(&topic, &settings.retention).time > settings.retention.time {
+            notes.push("Its lite topics keep their messages only for the broker's time.".to_owned());
+        }
+        if topic.attributes.contains_key(RETENTION_MS) && topic.attributes.contains_key(RESERVE_TIME) {
+            notes.push(format!("Its {RETENTION_MS} overrides its {RESERVE_TIME}: remove one of them."));
+        }
+        notes
+    }
+
     /// Returns a warning if a topic asks for a longer retention than it gets.
-    pub(super) fn retention_note(&self, name: &str) -> Option<String> {
-        let topic = self.state().topics.get(name)?;
-        let limits = self.limits_of(&topic, &self.server.settings().retention);
+    fn cap_note(&self, topic: &Topic) -> Option<String> {
+        let limits = self.limits_of(topic, &self.server.settings().retention);
         let kept = format_duration(limits.time_ms()?.unsigned_abs());
         let attribute = if topic.attributes.contains_key(RETENTION_MS) { RETENTION_MS } else { RESERVE_TIME };
         let note = format!(

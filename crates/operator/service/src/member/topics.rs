@@ -153,7 +153,7 @@ impl LocalMember {
         let unread = (config.write_queue_nums > config.read_queue_nums)
             .then(|| "Nobody reads the write queues beyond its read queues: raise these too.".to_owned());
         self.server.put_topic(config).await.map_err(problem_of_refusal)?;
-        Ok(unread.into_iter().chain(self.retention_note(&change.topic)).collect())
+        Ok(unread.into_iter().chain(self.retention_notes(&change.topic)).collect())
     }
 
     pub(super) async fn delete_topic(&self, name: &str) -> Result<(), Problem> {
