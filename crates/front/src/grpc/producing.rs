@@ -1,6 +1,5 @@
 //! Handles the calls of producers: sends, the ends of transactions, and recalls.
 
-use futures_util::future::join_all;
 use raftmq_broker::Error;
 use raftmq_broker::send::{RecordBuffer, SendError, SendRequest, TopicCache};
 use raftmq_broker::state::{MessageType, Topic};
@@ -37,11 +36,22 @@ pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallR
     context.admit_send(bytes, true)?;
     let shared_queue = (records.len() > 1 && !topic.is_parent())
         .then(|| (context.process.world.random.number() % u64::from(topic.write_queues.max(1))) as u32);
-    let storing = records.iter().zip(&request.messages).map(|(record, message)| {
+    // A message may wait for the search for its earlier attempts, and the next one must not overtake it.
+    let mut submissions = Vec::with_capacity(records.len());
+    for (record, message) in records.iter().zip(&request.messages) {
         let own_queue = record.message_group.map(|group| queue_of_message_group(group, topic.write_queues));
-        store(call, (name, own_queue.or(shared_queue)), record, message)
-    });
-    let results = join_all(storing).await;
+        match submit(call, (name, own_queue.or(shared_queue)), record, message).await {
+            Err(failure) if failure.needs_leader => return Err(failure),
+            submission => submissions.push(submission),
+        }
+    }
+    let mut results = Vec::with_capacity(records.len());
+    for (submission, record) in submissions.into_iter().zip(&records) {
+        results.push(match submission {
+            Ok(submission) => submission.into_entry(context, name, record).await,
+            Err(failure) => Err(failure),
+        });
+    }
     if let Some(failure) = results
         .iter()
         .find_map(|result| result.as_ref().err().filter(|own| own.needs_leader || results.len() == 1))
@@ -93,14 +103,43 @@ fn check<'a>(
     Ok(record)
 }
 
-/// Stores one message. A client gives each message a new id and keeps it for all attempts, so a stored message with the same id and
-/// content is always an earlier attempt.
-async fn store(
+/// A message that has its place in the order of the log.
+struct Submission {
+    outcome: oneshot::Receiver<Result<MessagePosition, Error>>,
+    is_timer: bool,
+}
+
+impl Submission {
+    /// Waits until the message is stored.
+    async fn into_entry(
+        self,
+        context: &GroupContext,
+        topic: &str,
+        record: &SentRecord<'_>,
+    ) -> Result<pb::SendResultEntry, Failure> {
+        let position = self.outcome.await.unwrap_or_else(|_| Err((&ProposeError::OutcomeUnknown).into()))?;
+        let is_half = record.message_type == pb::MessageType::Transaction;
+        Ok(pb::SendResultEntry {
+            status: Some(pb::Status::ok()),
+            message_id: String::new(),
+            transaction_id: if is_half { record.unique_key.to_owned() } else { String::new() },
+            offset: position.queue_offset.cast_signed(),
+            recall_handle: match self.is_timer {
+                true => context.recall_handle(topic, record.unique_key, position.queue_offset),
+                false => String::new(),
+            },
+        })
+    }
+}
+
+/// Submits one message to the log. A client gives each message a new id and keeps it for all attempts, so a
+/// stored message with the same id and content is always an earlier attempt.
+async fn submit(
     call: &Call,
     (topic, queue_id): (&str, Option<u32>),
     record: &SentRecord<'_>,
     message: &pb::Message,
-) -> Result<pb::SendResultEntry, Failure> {
+) -> Result<Submission, Failure> {
     let context = &call.context;
     // These producers have no group, so only the client id tells who can answer a check.
     let with_producer = (record.message_type == pb::MessageType::Transaction)
@@ -125,25 +164,14 @@ async fn store(
         SendError::Refused(error) => Failure::from(error),
         SendError::Missing(_) => Failure::no_topic(topic),
     })?;
-    let entry = |position: &MessagePosition, is_timer: bool| {
-        let is_half = record.message_type == pb::MessageType::Transaction;
-        pb::SendResultEntry {
-            status: Some(pb::Status::ok()),
-            message_id: String::new(),
-            transaction_id: if is_half { record.unique_key.to_owned() } else { String::new() },
-            offset: position.queue_offset.cast_signed(),
-            recall_handle: match is_timer {
-                true => context.recall_handle(topic, record.unique_key, position.queue_offset),
-                false => String::new(),
-            },
-        }
-    };
+    let (reply, outcome) = oneshot::channel();
     let mut key_lock = None;
     if encoded.may_be_duplicate && !Mutation::StoreEveryTry.is_on() {
         drop(in_flight);
         let attempt = Box::pin(context.recognise_attempt(records, |_| true)).await?;
         if let Some(stored) = attempt.stored {
-            return Ok(entry(&stored.positions[0], stored.is_timer));
+            let _ = reply.send(Ok(stored.positions[0]));
+            return Ok(Submission { outcome, is_timer: stored.is_timer });
         }
         records = attempt.records;
         key_lock = Some(attempt.key_lock);
@@ -151,7 +179,6 @@ async fn store(
     }
     // The message itself was counted when its call was admitted.
     context.charge(call.metadata.access_key(), records.bytes.len().saturating_sub(message.encoded_len()));
-    let (reply, outcome) = oneshot::channel();
     context.replica.submit(context.batch_of_sends(records.bytes, (1, 1), 0, move |context, outcome, _| {
         // The message has stayed in flight even if its client has cancelled the call.
         drop(in_flight);
@@ -162,8 +189,7 @@ async fn store(
         });
     }));
     drop(key_lock);
-    let position = outcome.await.unwrap_or_else(|_| Err((&ProposeError::OutcomeUnknown).into()))?;
-    Ok(entry(&position, encoded.is_timer))
+    Ok(Submission { outcome, is_timer: encoded.is_timer })
 }
 
 pub(super) async fn end_transaction(call: &Call, request: &pb::EndTransactionRequest) -> CallResult {

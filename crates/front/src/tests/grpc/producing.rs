@@ -46,6 +46,12 @@ async fn repeated_attempts_are_stored_once() {
     let offsets: Vec<_> =
         futures_util::future::join_all((0..5).map(attempt)).await.iter().map(|entry| entry.offset).collect();
     assert_eq!((offsets, client.send(message("next", |_| ())).await.offset), (vec![0; 5], 1));
+
+    // Only the first message has a known id, so it alone waits for a search.
+    let changed = pb::Message { body: "changed".into(), ..message("next", |_| ()) };
+    let request = pb::SendMessageRequest { messages: vec![changed, message("last", |_| ())] };
+    let sent: pb::SendMessageResponse = client.call(Method::SendMessage, &request).await;
+    assert!(sent.entries.iter().map(|entry| entry.offset).eq(2..4), "{sent:?}");
     fixture.stop().await;
 }
 
