@@ -54,6 +54,8 @@ pub(crate) struct GroupContext {
     pub(crate) refusal_log: RefusalLog,
     pub(crate) registration_status: RegistrationStatus,
     pub(crate) other_groups: OtherGroups,
+    /// Exclusive groups share these locks, by the hash of their names; see `grpc/lite_relay.rs`.
+    pub(crate) lite_relay_turns: [tokio::sync::Mutex<()>; 32],
     pub(crate) contact: tokio::sync::watch::Sender<Contact>,
     pub(crate) stats: Stats,
     /// Sends, and acknowledgements of gRPC clients, that are not answered yet.
@@ -128,6 +130,7 @@ impl GroupContext {
             refusal_log: RefusalLog::default(),
             registration_status: RegistrationStatus::new(&config.namesrv),
             other_groups: OtherGroups::default(),
+            lite_relay_turns: Default::default(),
             contact: tokio::sync::watch::Sender::new(Contact::Starting),
             stats: Stats::default(),
             open_sends: Arc::default(),

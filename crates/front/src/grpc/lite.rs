@@ -9,7 +9,7 @@ use raftmq_grpc::pb::{self, ClientType, Code, LiteSubscriptionAction};
 
 use super::call::{Call, CallResult, answer_ok};
 use super::failure::Failure;
-use super::lite_relay::CHECK_LANGUAGE;
+use super::lite_relay::{CHECK_LANGUAGE, ORDER_LANGUAGE, relay, take_turn};
 
 pub(super) async fn sync_subscription(call: &Call, request: &pb::SyncLiteSubscriptionRequest) -> CallResult {
     let names = request.lite_topic_set.as_slice();
@@ -30,6 +30,10 @@ pub(super) async fn sync_subscription(call: &Call, request: &pb::SyncLiteSubscri
     };
     if call.metadata.language == CHECK_LANGUAGE {
         call.context.broker.check_lite_subscription(&subscriber, change, names)?;
+    } else if call.metadata.language == ORDER_LANGUAGE {
+        let _turn = take_turn(call, &subscriber.group).await;
+        call.context.subscribe_lite(&subscriber, change, names).await?;
+        return Box::pin(relay(call, request, answer_ok())).await;
     } else {
         call.context.subscribe_lite(&subscriber, change, names).await?;
     }

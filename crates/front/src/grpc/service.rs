@@ -15,7 +15,7 @@ use raftmq_remoting::header::RecallHandle;
 use tokio::time::Instant;
 
 use super::authorization::Caller;
-use super::call::{Call, CallResult, Origin, holder_of};
+use super::call::{Call, CallResult, Origin, answer_ok, holder_of};
 use super::clients::OpenReceive;
 use super::failure::Failure;
 use super::health::{HEALTH_REQUEST_BYTES_MAX, HealthMethod};
@@ -258,8 +258,10 @@ impl Service {
         if spec.served_by == ServedBy::Any {
             return methods::handle(call, request).await;
         }
-        if let Request::SyncLiteSubscription(request) = request {
-            Box::pin(lite_relay::check(call, request)).await?;
+        if let Request::SyncLiteSubscription(request) = request
+            && Box::pin(lite_relay::check_and_delegate(call, request)).await?
+        {
+            return answer_ok();
         }
         call.charged_bytes = encoded.len() as u64;
         let at_leader = forwarding::execute_at_leader(call, caller, (method, request, encoded));
@@ -273,7 +275,9 @@ impl Service {
         } else {
             at_leader.await
         };
-        if let Request::SyncLiteSubscription(request) = request {
+        if let Request::SyncLiteSubscription(request) = request
+            && !lite_relay::is_from_broker(call)
+        {
             return Box::pin(lite_relay::relay(call, request, result)).await;
         }
         match (&result, last_receive) {
