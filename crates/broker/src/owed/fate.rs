@@ -130,10 +130,12 @@ pub fn lease_of(
             places.extend(offset_in(&child, message)?.map(|offset| (name, 0, offset)));
         }
     }
-    Ok(places.into_iter().find_map(|(topic, queue_id, offset)| {
+    let leases = places.into_iter().filter_map(|(topic, queue_id, offset)| {
         let terms = replica.state().pops.get(group, topic, queue_id)?.get(offset)?;
         Some((PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id }, offset, terms))
-    }))
+    });
+    // The list of messages in flight shows the same one of several leases.
+    Ok(leases.max_by_key(|(queue, _, terms)| (queue.topic == topic, terms.visible_ms(), queue.topic.clone())))
 }
 
 /// Returns `None` for a message that an earlier child of this name had.

@@ -18,6 +18,11 @@ use super::messages::unreadable;
 use crate::cursor::{Cursor, Direction};
 use crate::merge::Listed;
 
+/// A message with several leases is listed with the highest in this order, which [`lease_of`] finds too.
+fn rank((terms, child): &(LeaseTerms, Option<String>)) -> (bool, i64, Option<&str>) {
+    (child.is_none(), terms.visible_ms(), child.as_deref())
+}
+
 impl LocalMember {
     pub(super) fn list_in_flight(&self, list: &ListInFlight) -> Result<Page<InFlightMessage>, Problem> {
         self.existing_group(&list.group)?;
@@ -25,7 +30,7 @@ impl LocalMember {
         let cursor =
             list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
         // Store times never decrease along the log (invariant 6), so only the messages of the page have to be read.
-        let mut oldest = BTreeMap::new();
+        let mut oldest = BTreeMap::<u64, (LeaseTerms, Option<String>)>::new();
         for (topic, queue_id, leases) in &queues {
             if let Some(child) = self.broker().replica.store().children().get(topic, *queue_id) {
                 for (offset, terms) in leases.messages_from(0) {
@@ -34,7 +39,10 @@ impl LocalMember {
                     let Some(unit) = units.first().filter(|unit| self.is_after(unit, cursor)) else {
                         continue;
                     };
-                    oldest.insert(unit.physical_offset, (terms, Some(child.name.clone())));
+                    let lease = (terms, Some(child.name.clone()));
+                    if oldest.get(&unit.physical_offset).is_none_or(|other| rank(other) < rank(&lease)) {
+                        oldest.insert(unit.physical_offset, lease);
+                    }
                     if oldest.len() > size + 1
                         && oldest.pop_last().is_some_and(|(at, _)| at == unit.physical_offset)
                     {
