@@ -9,7 +9,6 @@
 //! | `broker_properties` | the properties that clients cannot set |
 //! | `dead_letter` | decides which messages are dead letters |
 //! | `dedup` | search for the stored messages that a retried send duplicates |
-//! | `promised_children` | the lite topics and light queues that waiting messages will create |
 //! | `records` | settings, buffers and errors that the other modules share |
 
 mod broker_properties;
@@ -17,7 +16,6 @@ mod dead_letter;
 mod dedup;
 mod failed_delivery;
 mod message;
-mod promised_children;
 mod records;
 mod redirect;
 mod send_back;

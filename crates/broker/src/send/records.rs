@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 use bytes::BytesMut;
-use parking_lot::Mutex;
 use raftmq_message::id::UniqueKeys;
 use raftmq_message::properties::{self, names};
 use raftmq_message::{BuildError, RecordParts};
 use raftmq_world::Clock;
 
-use super::promised_children::PromisedChildren;
 use crate::dynamic_config::DynamicConfigStore;
 use crate::env::BrokerEnv;
 use crate::error::Error;
@@ -43,7 +41,6 @@ pub struct SendSettings {
     /// Limits pending half messages.
     pub(super) half_message_limit: Arc<HalfMessageLimit>,
     pub(super) waiting_room: Arc<WaitingRoom>,
-    pub(super) promised_children: Mutex<PromisedChildren>,
     /// Counts the sizes of messages, and the messages that consumers send back.
     pub(super) traffic: Arc<Traffic>,
     /// The round-robin counter that selects a queue for messages without a queue id.
@@ -79,7 +76,6 @@ impl SendSettings {
             unique_keys: UniqueKeys::new(store_host.ip(), process_id, salt),
             half_message_limit,
             waiting_room,
-            promised_children: Mutex::default(),
             traffic,
             next_queue: AtomicU32::new(salt),
         }

@@ -14,9 +14,6 @@ use crate::replica::Replica;
 use crate::send::records::{SendSettings, illegal_message};
 use crate::state::{CHILDREN_FEATURE_LEVEL, Topic, may_enter_children, short_id};
 
-/// A send reviews this many promises for each child that it names, so they end faster than they are made.
-const REVIEWS_PER_CHILD: usize = 4;
-
 /// Keeps a lite topic in one queue of its parent if the producer names none, for consumers of the whole
 /// parent.
 pub(super) fn queue_of_lite_topic(topic: &Topic, queue_id: i32, list: &str) -> Option<i32> {
@@ -68,20 +65,6 @@ impl ChildCheck<'_> {
         Ok(flags)
     }
 
-    /// Keeps room for the new children of a message that has flags, and waits for a time or a decision.
-    /// `due_ms` is 0 unless it has a timer.
-    pub(super) fn promise(&self, scanned: &PropertyScan<'_>, due_ms: i64) {
-        let Some(replica) = &self.settings.replica else { return };
-        let due_ms = due_ms.max(self.settings.clock.now_ms());
-        let lite = scanned.lite_topic.filter(|_| self.topic.is_parent());
-        let light = scanned.light_queues.into_iter().flat_map(light_queues_in).map(|name| (NO_PARENT, name));
-        for (parent, name) in light.chain(lite.map(|name| (self.topic.name.as_str(), name))) {
-            if replica.store().children().find(parent, name).is_none() {
-                self.settings.promised_children.lock().add(parent, name, due_ms);
-            }
-        }
-    }
-
     /// Messages that are not dispatched yet do not count, so their children may exceed the limits.
     fn check_room<'n>(
         &self,
@@ -89,24 +72,15 @@ impl ChildCheck<'_> {
         named: impl Iterator<Item = (&'n str, &'n str)> + Clone,
     ) -> Result<(), ChildError> {
         let children = replica.store().children();
-        let exists = |parent: &str, name: &str| children.find(parent, name).is_some();
-        let named_count = named.clone().count();
-        let mut promised = self.settings.promised_children.lock();
-        promised.review(REVIEWS_PER_CHILD * named_count, |parent, name, until_ms| {
-            exists(parent, name) || until_ms < self.settings.clock.now_ms()
-        });
-        let (promised_count, promised_bytes) = promised.totals();
         let (count, name_bytes) = children.totals();
         let max = self.config.tables.children;
         let check = |new: usize| match new {
-            1.. if count + promised_count + new > max => Err(ChildError::TooManyChildren(max)),
-            1.. if name_bytes + promised_bytes >= CHILD_NAME_BYTES_MAX => {
-                Err(ChildError::NameBytes(CHILD_NAME_BYTES_MAX))
-            }
+            1.. if count + new > max => Err(ChildError::TooManyChildren(max)),
+            1.. if name_bytes >= CHILD_NAME_BYTES_MAX => Err(ChildError::NameBytes(CHILD_NAME_BYTES_MAX)),
             _ => Ok(()),
         };
         // Names are looked up only near a limit.
-        let new = named.filter(|(parent, name)| !exists(parent, name) && !promised.has(parent, name));
-        check(named_count).or_else(|_| check(new.count()))
+        check(named.clone().count())
+            .or_else(|_| check(named.filter(|(parent, name)| children.find(parent, name).is_none()).count()))
     }
 }

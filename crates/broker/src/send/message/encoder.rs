@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
+use raftmq_message::RecordParts;
 use raftmq_message::batch::BatchIter;
 use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
 use raftmq_message::topic::{RETRY_PREFIX, TIMER_TOPIC};
-use raftmq_message::{RecordParts, timer};
 
 use super::children::ChildCheck;
 use super::property_scan::PropertyScan;
@@ -98,9 +98,6 @@ impl MessageEncoder<'_> {
         let growth = redirect.as_ref().map_or(0, Redirect::delivery_growth_bytes);
         let (broker_properties, is_timer) =
             (self.broker_properties(), redirect.is_some() && target.0 == TIMER_TOPIC);
-        if redirect.is_some() && flags.1 != 0 {
-            self.children.promise(&scanned, if is_timer { timer::due_ms(list) } else { 0 });
-        }
         if let Some(key) = scanned.unique_key {
             out.keys.push_str(key);
             self.append_message(target, flags, body, &[list, broker_properties], &mut out.bytes)?;

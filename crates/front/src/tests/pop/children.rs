@@ -118,17 +118,17 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
         assert_eq!(client.query_queue_field(request::GET_MAX_OFFSET, topic, "offset").await, end);
     }
 
-    // One queue is left. Those of waiting messages count as well, each of them once.
+    // One queue is left. Those of waiting messages do not count.
     client
         .call_ok(request_with(request::UPDATE_BROKER_CONFIG, "").with_body("maxLmqConsumeQueueNum=4"))
         .await;
     let timer = "TIMER_DELAY_SEC=3600;";
     for (delay, queues, fits) in [
         (timer, "%LMQ%a,%LMQ%b,%LMQ%other", true),
-        (timer, "%LMQ%c,%LMQ%d", false),
-        ("", "%LMQ%a", true),
-        ("DELAY=18;", "%LMQ%b,%LMQ%c", true),
-        ("", "%LMQ%d", false),
+        (timer, "%LMQ%c,%LMQ%d,%LMQ%e,%LMQ%f", false),
+        ("", "%LMQ%c,%LMQ%d,%LMQ%e", true),
+        ("DELAY=18;", "%LMQ%c", true),
+        ("", "%LMQ%f", false),
     ] {
         let code = client.call_for_code(send_with(&format!("{delay}{MULTI_DISPATCH}={queues};"), "x")).await;
         assert_eq!(code == response::SUCCESS, fits, "{queues}");
