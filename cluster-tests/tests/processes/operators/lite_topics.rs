@@ -66,6 +66,45 @@ fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
     wait_until("a lite topic without a subscriber", || {
         shop.get("/lite-topics?topic=Chats&name=bob")["items"][0]["subscriber_count"] == 0
     });
+
+    shop.send("Chats", 0, "__LITE_TOPIC=ann;", "hi");
+    run(
+        &shop,
+        "group create sole --attribute lite.bind.topic=Chats --attribute lite.sub.model=Exclusive",
+        "",
+    );
+    run(&shop, "group create far --broker broker-b --attribute lite.bind.topic=Chats", "");
+    let address = shop.group.node(2).addr(PortKind::Client).to_string();
+    let rival = runtime.block_on(Connection::connect(&*World::system().network, &address, "d")).unwrap();
+    let subscribe = async |client: &Connection, group: &str| {
+        let request = pb::SyncLiteSubscriptionRequest {
+            group: Some(pb::Resource::named(group)),
+            lite_topic_set: vec!["ann".into()],
+            ..refused.clone()
+        };
+        client
+            .call::<pb::StatusResponse>(Method::SyncLiteSubscription, &request)
+            .await
+            .unwrap()
+            .status
+            .unwrap()
+    };
+    let race = |group: &str| {
+        let both = async { tokio::join!(subscribe(&client, group), subscribe(&rival, group)) };
+        <[pb::Status; 2]>::from(runtime.block_on(both))
+    };
+    wait_until("routes with broker-a", || {
+        race("far").iter().all(|own| own.message.starts_with("broker-a: "))
+    });
+    for _ in 0..5 {
+        wait_until("both takeovers", || race("sole").iter().all(|own| own.code() == pb::Code::Ok));
+        wait_until("one owner on both brokers", || {
+            let page = shop.get("/lite-topics?topic=Chats&name=ann");
+            ["sole/c", "sole/d"].into_iter().any(|owner| {
+                (0..2).all(|at: usize| page["items"][at]["subscribers"].to_string().contains(owner))
+            })
+        });
+    }
 }
 
 #[test]
