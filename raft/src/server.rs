@@ -208,7 +208,14 @@ impl GroupServer {
             snapshot_buffer: Arc::default(),
         };
         let (replies, remote_member) = (FuturesOrdered::new(), Arc::new(remote_member));
-        let session = MemberSession { stream, received, replies, blocked_append: None, remote_member };
+        let session = MemberSession {
+            stream,
+            received,
+            replies,
+            blocked_append: None,
+            pipelined_bytes: 0,
+            remote_member,
+        };
         tokio::select! {
             ended = Box::pin(session.serve_requests()) => ended,
             _ = self.closed.wait() => Ok(()),
@@ -253,6 +260,8 @@ struct MemberSession {
     replies: FuturesOrdered<PolledReply>,
     /// An append request that waits for disk space, and the time of its arrival.
     blocked_append: Option<(Message, Instant)>,
+    /// The size of the requests that were accepted since none was pending.
+    pipelined_bytes: u64,
     remote_member: Arc<RemoteMember>,
 }
 
@@ -345,10 +354,15 @@ impl MemberSession {
             },
         };
         let group_disk_space = &self.remote_member.request_handler.group_disk_space;
-        if message.kind != MessageKind::Append || group_disk_space.check_own_disk().is_ok() {
+        // With small segments, a disk that is not full may still lack the space for a whole pipeline.
+        let earlier_bytes = if self.replies.is_empty() { 0 } else { self.pipelined_bytes };
+        let bytes = earlier_bytes + message.content_bytes();
+        if message.kind != MessageKind::Append || group_disk_space.has_space_for_pipeline(bytes) {
+            self.pipelined_bytes = bytes;
             return Ok(Some(message));
         }
         if self.replies.is_empty() {
+            self.pipelined_bytes = bytes;
             let request = message.append_request();
             let Some(request) = request.filter(|request| !group_disk_space.has_space_for_entries(request))
             else {

@@ -21,6 +21,8 @@ use serde::{Deserialize, Serialize};
 const VERSION: u32 = 1;
 const MAGIC: &[u8; 4] = b"RMQA";
 pub(crate) const FOOTER_BYTES: u64 = 24;
+/// No checksum covers a footer, so the sizes to which it leads need a bound.
+pub(crate) const PIECE_BYTES_MAX: usize = 256 << 20;
 pub(crate) const UNIT_BYTES: usize = 24;
 
 /// The place of a piece in its object.
@@ -113,7 +115,10 @@ impl Directory {
         if version != VERSION {
             return Err(format!("it has format {version}, and this release reads format {VERSION}"));
         }
-        let decoded = bincode::serde::decode_from_slice(bytes, bincode::config::standard());
+        let decoded = bincode::serde::decode_from_slice(
+            bytes,
+            bincode::config::standard().with_limit::<PIECE_BYTES_MAX>(),
+        );
         decoded.map(|(directory, _)| directory).map_err(|error| error.to_string())
     }
 

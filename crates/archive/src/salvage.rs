@@ -4,16 +4,13 @@ use std::cmp::Reverse;
 use std::ops::Range;
 use std::time::Duration;
 
-use bincode::error::DecodeError;
 use bytes::{Buf, Bytes};
 use raftmq_message::record::RecordIter;
 
 use crate::bucket::{Bucket, within};
-use crate::format::{Directory, Extent, FOOTER_BYTES, Piece, Run};
+use crate::format::{Directory, Extent, FOOTER_BYTES, PIECE_BYTES_MAX, Piece, Run};
 use crate::objects::ObjectId;
 
-/// No checksum covers a footer, so its sizes need a bound.
-const PIECE_BYTES_MAX: usize = 256 << 20;
 const READ_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Returns the files that are objects, in the order of their segments and with the last attempt first.
@@ -43,7 +40,7 @@ impl<'a> Salvage<'a> {
         let mut salvage = Self { bucket, key, runs: Vec::new(), blocks: Vec::new() };
         let footer_at = len.checked_sub(FOOTER_BYTES).ok_or("it has no footer")?;
         let extent = parse_footer(&salvage.read(footer_at..len).await?).ok_or("it has no footer")?;
-        let directory = decode_bounded(&salvage.unpack(extent).await?)?;
+        let directory = Directory::decode(&salvage.unpack(extent).await?)?;
         salvage.runs.extend(directory.runs(topic).iter().filter(|run| run.count > 0));
         let blocks = directory.blocks.into_iter().rev();
         salvage.blocks = blocks.filter(|block| salvage.has_any(block.first, block.last)).collect();
@@ -99,14 +96,4 @@ fn parse_footer(footer: &[u8]) -> Option<Extent> {
     let mut expected = Vec::new();
     extent.write_footer(&mut expected);
     (expected == footer).then_some(extent)
-}
-
-/// [`Directory::decode`] trusts the lengths behind the version, so a trial with a limit comes first.
-fn decode_bounded(plain: &[u8]) -> Result<Directory, String> {
-    let config = bincode::config::standard().with_limit::<PIECE_BYTES_MAX>();
-    let content = plain.get(size_of::<u32>()..).unwrap_or_default();
-    match bincode::serde::decode_from_slice::<Directory, _>(content, config) {
-        Err(DecodeError::LimitExceeded) => Err("its directory has an impossible size".to_owned()),
-        _ => Directory::decode(plain),
-    }
 }

@@ -17,7 +17,7 @@ use crate::whole_queue::{WholeQueue, archived_slice, archived_topic, joined, sto
 /// A search over many topics takes no further one once it has covered this many archived objects.
 const ARCHIVED_OBJECTS_MAX: usize = 1024;
 /// A topic counts as at least this many objects, because its hits need blocks.
-const OBJECTS_PER_TOPIC_MIN: usize = 16;
+const OBJECTS_PER_TOPIC_MIN: usize = 4;
 /// A search by tag reads at most this many archived units.
 const ARCHIVED_UNITS_MAX: u64 = 128 * 1024;
 
@@ -189,6 +189,8 @@ fn limit_reply_bytes(mut newest: Vec<LogSlice>) -> Vec<LogSlice> {
 /// The archive's part of one search, which may cover many topics. It keeps the log's hits whatever happens.
 #[derive(Default)]
 pub struct ArchiveSearch {
+    /// Each topic gets only this many of its newest objects.
+    share: Option<usize>,
     objects: usize,
     is_partial: bool,
     failure: Option<String>,
@@ -198,6 +200,12 @@ pub struct ArchiveSearch {
 type ArchivedHits = Result<(Vec<LogSlice>, bool), StoreError>;
 
 impl ArchiveSearch {
+    /// Begins a search over all topics, in which none uses up the part of the others.
+    pub fn of_all_topics(replica: &Replica) -> Self {
+        let topics = replica.archive().catalog().topic_names().len().max(1);
+        Self { share: Some((ARCHIVED_OBJECTS_MAX / topics).max(OBJECTS_PER_TOPIC_MIN)), ..Self::default() }
+    }
+
     /// Returns the cause and the remedy, if further archived messages may match.
     pub fn gap(&self) -> Option<String> {
         let partial = "only a part of the archive was searched: name one topic and a shorter range of time";
@@ -237,8 +245,12 @@ impl ArchiveSearch {
             self.is_partial = true;
             return;
         }
-        self.objects += objects.max(OBJECTS_PER_TOPIC_MIN);
-        match optional(|| search(&KeyQuery { max: query.max - found.len(), ..query.clone() })) {
+        let left_out = self.share.map_or(0, |share| objects.saturating_sub(share));
+        let first = topic.object(older + left_out).filter(|_| left_out > 0);
+        let stored_ms = (first.map_or(query.stored_ms.0, |object| object.first_ms), query.stored_ms.1);
+        self.is_partial |= left_out > 0;
+        self.objects += (objects - left_out).max(OBJECTS_PER_TOPIC_MIN);
+        match optional(|| search(&KeyQuery { max: query.max - found.len(), stored_ms, ..query.clone() })) {
             Ok((mut archived, is_partial)) => {
                 self.is_partial |= is_partial;
                 // A hit may have left the log since it was found there.

@@ -86,10 +86,10 @@ pub(crate) const TURN_BYTES_MAX: usize = 256 * 1024;
 pub(crate) const UNSHARED_BYTES_MAX: usize = 4096;
 /// One holder has at most this many jobs that run on background threads or wait for one.
 pub(crate) const JOBS_PER_HOLDER_MAX: usize = 16;
-/// A request waits this long for the archive, if the later ones of its connection wait for it in turn.
+/// Requests that hold up their connections wait this long for the archive, together and in each window. So
+/// the delays of the sends behind them do not add up.
 pub(crate) const ORDERED_ARCHIVE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Once such a wait has run out, none begins for this long, so that the delays of sends do not add up.
-pub(crate) const ORDERED_ARCHIVE_WAIT_PAUSE: Duration = Duration::from_secs(10);
+pub(crate) const ORDERED_ARCHIVE_WAIT_WINDOW: Duration = Duration::from_secs(3);
 /// A follower waits this long for a record to reach its own log, before it asks the leader for a copy.
 pub(crate) const OWN_RECORD_WAIT: Duration = Duration::from_millis(20);
 /// A follower gives up an answer if it has not got one of its records after this time, as clients do.

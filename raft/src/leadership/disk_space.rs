@@ -346,6 +346,11 @@ impl GroupDiskSpace {
         }
     }
 
+    /// Returns true if appends of this size fit, without a look at each of them.
+    pub(crate) fn has_space_for_pipeline(&self, bytes: u64) -> bool {
+        self.check_own_disk().is_ok() && self.store.spare_bytes().is_none_or(|spare| bytes <= spare / 2)
+    }
+
     /// Returns the size of the request's entries that this member lacks, as (command bytes, message bytes). Entries for elections
     /// and membership changes are not counted. Nor are entries that are already stored, which a new leader resends while it looks
     /// for the last entry that both logs share.

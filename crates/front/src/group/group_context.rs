@@ -27,7 +27,7 @@ use crate::group::registration_status::{RegistrationStatus, broker_id};
 use crate::group::stats::{BrokerStats, Stats};
 use crate::group::subscription_refreshes::SubscriptionRefreshes;
 use crate::limits::{
-    CONNECTION_IDLE_TIMEOUT, ORDERED_ARCHIVE_WAIT_MAX, ORDERED_ARCHIVE_WAIT_PAUSE, OVERLOAD_LATENCY_MIN,
+    CONNECTION_IDLE_TIMEOUT, ORDERED_ARCHIVE_WAIT_MAX, ORDERED_ARCHIVE_WAIT_WINDOW, OVERLOAD_LATENCY_MIN,
     OVERLOAD_REPORT_TIME, with_reserves,
 };
 use crate::network::channel::Channel;
@@ -63,8 +63,8 @@ pub(crate) struct GroupContext {
     /// The time (process uptime in ms) and the reason of the last send refusal due to overload: too many bytes in flight, or slow
     /// writes.
     last_overload: Mutex<Option<(u64, String)>>,
-    /// The time at which a report or lookup has last given up waiting for the archive.
-    archive_timeout: Mutex<Option<Instant>>,
+    /// The start of a window of time, and how long requests have held up their connections in it.
+    archive_waits: Mutex<(Instant, Duration)>,
     pub(crate) dedup: SendDedup,
     /// True during a leadership transfer. Requests that need a leader then wait for the next one.
     pub(crate) is_transferring: AtomicBool,
@@ -135,7 +135,7 @@ impl GroupContext {
             stats: Stats::default(),
             open_sends: Arc::default(),
             last_overload: Mutex::default(),
-            archive_timeout: Mutex::default(),
+            archive_waits: Mutex::new((Instant::now(), Duration::ZERO)),
             dedup: SendDedup::default(),
             is_transferring: AtomicBool::default(),
             has_closed_connections: SetOnce::new(),
@@ -258,7 +258,7 @@ impl GroupContext {
         self: &Arc<Self>,
         lookup: impl FnOnce(&Self) -> T + Clone + Send + 'static,
     ) -> Result<T, Refusal> {
-        self.run_blocking(&self.process.lookups, ARCHIVE_WAIT_MAX, lookup).await
+        self.run_blocking(&self.process.lookups, ARCHIVE_WAIT_MAX, lookup).await.0
     }
 
     /// Does the same for a report.
@@ -266,7 +266,7 @@ impl GroupContext {
         self: &Arc<Self>,
         operation: impl FnOnce(&Self) -> HandlerResult + Clone + Send + 'static,
     ) -> HandlerResult {
-        self.run_blocking(&self.process.reports, ARCHIVE_WAIT_MAX, operation).await?
+        self.run_blocking(&self.process.reports, ARCHIVE_WAIT_MAX, operation).await.0?
     }
 
     /// Runs an operation behind which the sends of its connection may wait.
@@ -275,25 +275,36 @@ impl GroupContext {
         permits: &Semaphore,
         operation: impl FnOnce(&Self) -> T + Clone + Send + 'static,
     ) -> Result<T, Refusal> {
-        let is_slow = self.archive_timeout.lock().is_some_and(|at| at.elapsed() < ORDERED_ARCHIVE_WAIT_PAUSE);
-        let patience = if is_slow { Duration::ZERO } else { ORDERED_ARCHIVE_WAIT_MAX };
-        self.run_blocking(permits, patience, operation).await
+        let began = Instant::now();
+        let used = |(start, used): (Instant, Duration)| {
+            if start.elapsed() < ORDERED_ARCHIVE_WAIT_WINDOW {
+                (start, used)
+            } else {
+                (Instant::now(), Duration::ZERO)
+            }
+        };
+        let patience = ORDERED_ARCHIVE_WAIT_MAX.saturating_sub(used(*self.archive_waits.lock()).1);
+        let (outcome, runs) = self.run_blocking(permits, patience, operation).await;
+        if runs > 1 {
+            let mut waits = self.archive_waits.lock();
+            *waits = used(*waits);
+            waits.1 += began.elapsed();
+        }
+        outcome
     }
 
     /// Runs `operation` on a thread that may block, and again after each load that it needs from the archive.
-    /// It holds one of the `permits` only while it runs.
+    /// It holds one of the `permits` only while it runs. Also returns the number of runs.
     async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         permits: &Semaphore,
         patience: Duration,
         operation: impl FnOnce(&Self) -> T + Clone + Send + 'static,
-    ) -> Result<T, Refusal> {
-        let mut began = None;
+    ) -> (Result<T, Refusal>, u32) {
+        let mut runs = 0;
+        let count = &mut runs;
         let outcome = with_loads(patience, move |reading| {
-            let waited = began.get_or_insert_with(Instant::now).elapsed();
-            if patience == ORDERED_ARCHIVE_WAIT_MAX && waited >= patience {
-                *self.archive_timeout.lock() = Some(Instant::now());
-            }
+            *count += 1;
             let context = self.clone();
             let operation = operation.clone();
             async move {
@@ -302,8 +313,9 @@ impl GroupContext {
                 self.process.world.threads.run(move || reading.run(|| operation(&context))).await
             }
         });
-        let outcome = Box::pin(outcome).await.map_err(Error::from)?;
-        outcome.ok_or_else(|| Refusal::error("the answer could not be created, as its thread has failed"))
+        let outcome = Box::pin(outcome).await.map_err(|error| Error::from(error).into());
+        let failed = || Refusal::error("the answer could not be created, as its thread has failed");
+        (outcome.and_then(|outcome| outcome.ok_or_else(failed)), runs)
     }
 
     /// Returns the `MessageQueue` that identifies one of this broker's queues in remoting bodies.

@@ -254,7 +254,9 @@ impl RequestDispatcher {
         let is_local = self.is_local_client();
         raftmq_world::spawn(async move {
             let result = match request.code {
-                request::QUERY_MESSAGE => Box::pin(channel.account().run_job(result)).await,
+                request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID => {
+                    Box::pin(channel.account().run_job(result)).await
+                }
                 _ => result.await,
             };
             let result = claim_body(&channel, result);

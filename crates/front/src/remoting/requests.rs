@@ -356,7 +356,12 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         background!(offsets::earliest_store_time),
     ),
     // Queries for messages.
-    RequestSpec::new(VIEW_MESSAGE_BY_ID, Any, (MessageTopic, &[Sub, Get]), ordered!(queries::view_message)),
+    RequestSpec::new(
+        VIEW_MESSAGE_BY_ID,
+        Any,
+        (MessageTopic, &[Sub, Get]),
+        background!(queries::view_message),
+    ),
     RequestSpec::new(QUERY_MESSAGE, Any, (Topic, &[Sub, Get]), background!(queries::query_message, channel)),
     RequestSpec::new(QUERY_CONSUME_QUEUE, Any, (Topic, &[Get]), ordered!(queries::query_consume_queue)),
     // Settings of topics and consumer groups.

@@ -22,10 +22,10 @@ use crate::remoting::handlers::convert::subscription_data;
 use crate::reply::{HandlerResult, Refusal, Reply, json};
 
 /// Handles request 33: returns the message at a physical offset.
-pub(crate) async fn view_message(context: &Arc<GroupContext>, command: &Command) -> HandlerResult {
-    let header = ViewMessageHeader::decode(command)?;
+pub(crate) async fn view_message(context: Arc<GroupContext>, command: Command) -> HandlerResult {
+    let header = ViewMessageHeader::decode(&command)?;
     context.replica.wait_until_visible().await;
-    let lookup = context.run_lookup(move |context| {
+    let lookup = context.run_patient_lookup(move |context| {
         let record = context.broker.queues.record_at(header.offset);
         record.map(|record| Bytes::copy_from_slice(&record))
     });

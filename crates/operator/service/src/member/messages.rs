@@ -358,7 +358,11 @@ impl LocalMember {
             in_log.push((self.broker().message_search.find(&query).map_err(problem_of)?, query));
         }
         let has_hit = !records.is_empty() || in_log.iter().any(|(found, _)| !found.is_empty());
-        let mut archive = ArchiveSearch::default();
+        let mut archive = if search.topic.is_some() {
+            ArchiveSearch::default()
+        } else {
+            ArchiveSearch::of_all_topics(&self.broker().replica)
+        };
         for (mut found, query) in in_log {
             if search.id.is_none() || !has_hit {
                 archive.add_by_key(&self.broker().replica, &query, &mut found);
