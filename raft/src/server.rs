@@ -356,7 +356,7 @@ impl MemberSession {
         let group_disk_space = &self.remote_member.request_handler.group_disk_space;
         // With small segments, a disk that is not full may still lack the space for a whole pipeline.
         let earlier_bytes = if self.replies.is_empty() { 0 } else { self.pipelined_bytes };
-        let bytes = earlier_bytes + message.content_bytes();
+        let bytes = earlier_bytes + message.content().len() as u64;
         if message.kind != MessageKind::Append || group_disk_space.has_space_for_pipeline(bytes) {
             self.pipelined_bytes = bytes;
             return Ok(Some(message));

@@ -96,6 +96,7 @@ impl Folder<'_> {
         let bucket = &**self.bucket;
         let key = self.catalog.objects().key(id);
         let (sender, mut parts) = mpsc::channel(1);
+        let parts = stream::poll_fn(move |context| parts.poll_recv(context)).boxed();
         let mut built = None;
         let building = async {
             built = Some(build(PartSender { parts: sender, bucket: self.bucket.clone() }).await?);
@@ -104,7 +105,7 @@ impl Folder<'_> {
         };
         tokio::select! {
             biased;
-            written = bucket.write(&key, stream::poll_fn(move |context| parts.poll_recv(context)).boxed()) => written?,
+            written = bucket.write(&key, parts) => written?,
             failed = building => failed?,
         }
         let differs = || {

@@ -57,7 +57,7 @@ impl<'a> ArchivedQueue<'a> {
         Ok((object, run))
     }
 
-    /// Returns the first run that ends after an offset. A damaged object matters only if it may have that run.
+    /// Returns the first run that ends after an offset. A damaged object matters only if it may hold that.
     fn first_run_after(&self, offset: u64) -> Result<Option<Located<'_>>, ReadError> {
         let mut open = 0..self.topic.count_while(|_| true);
         let mut later = Ok(None);

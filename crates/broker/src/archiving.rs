@@ -212,7 +212,8 @@ impl Archiver {
         }
         let waiting = self.replica.read(Segment::next).await?;
         self.outcomes.lock().waiting = waiting;
-        let (Some(segment), Ok(term)) = (waiting, self.replica.leader_term()) else { return Ok(false) };
+        let Some(segment) = waiting else { return Ok(false) };
+        let Ok(term) = self.replica.leader_term() else { return Ok(false) };
         let (folder, attempt) = self.begin(term, segment.start).await?;
         let plan = self.replica.read(move |replica| segment.plan(replica, term, attempt)).await??;
         let joins = plan.joins.into_iter().flat_map(|(topic, class, first_offsets)| {
@@ -285,12 +286,13 @@ impl Archiver {
         let mut next_sweep = Duration::ZERO;
         loop {
             sleep(self.clock.until_next_tick(CHECK_INTERVAL)).await;
-            let (Ok(term), Ok(folder)) = (self.replica.leader_term(), self.folder()) else {
+            let Ok(term) = self.replica.leader_term() else {
                 self.record(Job::Deletion, Ok(()));
                 self.replica.archive().forget_missing();
                 swept = None;
                 continue;
             };
+            let Ok(folder) = self.folder() else { continue };
             // Each of these events may leave garbage.
             let predecessors = self.replica.archive().catalog().objects().predecessors(&folder.group).len();
             let events = Some((term, self.outcomes.lock().failed_uploads, predecessors));

@@ -112,10 +112,6 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    pub(crate) fn content_bytes(&self) -> u64 {
-        self.content.len() as u64
-    }
-
     /// Returns the content as it was sent.
     pub(crate) fn content(&self) -> &Bytes {
         &self.content
