@@ -53,6 +53,10 @@ struct Content {
 pub enum NoCommand {}
 
 fn position_in(block: &Block, queue_id: u32) -> Result<usize, usize> {
+    // A search would miss the processor's cache several times.
+    if block.len() == BLOCK_IDS as usize {
+        return Ok((queue_id % BLOCK_IDS) as usize);
+    }
     block.binary_search_by_key(&(queue_id as u8), |(own, _)| *own)
 }
 
@@ -176,6 +180,9 @@ mod tests {
     #[test]
     fn image_has_the_offsets_of_all_blocks_as_of_its_capture() {
         let ids = [FIRST_CHILD_ID, FIRST_CHILD_ID + 255, FIRST_CHILD_ID + 256, u32::MAX];
+        let dense = ChildOffsets::default();
+        (0..300).for_each(|number| dense.set("g", "p", FIRST_CHILD_ID + number, number.into()));
+        assert!((0..300).all(|number| dense.get("g", "p", FIRST_CHILD_ID + number) == Some(number.into())));
         let table = ChildOffsets::default();
         ids.iter().rev().for_each(|id| table.set("g", "p", *id, u64::from(*id) << 32));
         let image = table.capture_image();
