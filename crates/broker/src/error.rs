@@ -334,6 +334,14 @@ pub enum Error {
     Store(String),
 }
 
+impl Error {
+    /// Returns true if a consumer's wait has only ended early, so that it may ask again at once. With data
+    /// that cannot be read, it would then spin and never learn the cause.
+    pub fn is_interruption(&self) -> bool {
+        matches!(self, Self::NotServing(reason) if !matches!(reason, NotServing::Corrupt(_)))
+    }
+}
+
 impl From<UnreadableReason> for Error {
     fn from(reason: UnreadableReason) -> Self {
         NotServing::Corrupt(reason.to_string()).into()

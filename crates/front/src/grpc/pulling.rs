@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftmq_broker::Error;
 use raftmq_broker::offsets::CommitOutcome;
 use raftmq_broker::pull::{PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult};
-use raftmq_broker::{Error, NotServing};
 use raftmq_grpc::pb::pull_message_response::Content;
 use raftmq_grpc::pb::{self, Code, QueryOffsetPolicy};
 use raftmq_grpc::{ProtoMessage, name_of, timestamp_ms};
@@ -84,9 +84,8 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
     let result = match pull_within_share(&call.context, account, pull, || (), responder).await?.0 {
         PullOutcome::Answered(result) => result,
         PullOutcome::Held => match held.await {
-            // After an empty answer, the client would ask again at once and never learn the cause.
-            Ok(Err(error @ Error::NotServing(NotServing::Corrupt(_)))) => return Err(error.into()),
-            Ok(Err(Error::NotServing(_))) | Err(_) => return Err(Failure::interrupted()),
+            Ok(Err(error)) if error.is_interruption() => return Err(Failure::interrupted()),
+            Err(_) => return Err(Failure::interrupted()),
             Ok(result) => result?,
         },
     };

@@ -66,7 +66,7 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
         Box::pin(service.limit_unconfirmed(&receive, &call.answers)).await?;
     }
     let popped = match receive_within_share(context, &call.outlet.account, receive).await {
-        Err(Error::NotServing(_)) => return Err(Failure::interrupted()),
+        Err(error) if error.is_interruption() => return Err(Failure::interrupted()),
         popped => popped?.filter(|popped| !popped.batches.is_empty()),
     };
     let mut responses = match popped {

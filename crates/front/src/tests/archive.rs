@@ -249,6 +249,8 @@ async fn faulty_store_fails_only_old_reads() {
         assert!(answer.remark.unwrap().contains("the store is away"));
     }
     client.call_ok(ask(request::UPDATE_CONSUMER_OFFSET, &[("commitOffset", 0)])).await;
+    let popped = client.call(Command::request(request::POP_MESSAGE, pop_of(1).to_ext())).await;
+    assert_eq!(popped.code, response::SERVICE_NOT_AVAILABLE);
     client.call_ok(ask(request::GET_CONSUME_STATS, &[])).await;
     let lag = consumer_lags(&f.broker.context.replica).remove(0);
     assert_eq!((lag.messages, lag.age_ms.is_some()), (2, true));
@@ -280,6 +282,8 @@ async fn unconsumed_retry_lives_as_long_as_its_topic() {
     let f = Fixture::start_configured(|config| bucket.configure(config)).await;
     let broker = &f.broker.context.broker;
     let client = &mut f.client().await;
+    // The group records its archive before any segment is complete.
+    wait_until(|| broker.replica.archive().catalog().is_in_use()).await;
     let attributes = [("retention.ms".to_owned(), "-1".to_owned())].into();
     broker
         .replica

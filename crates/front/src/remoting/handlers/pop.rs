@@ -119,6 +119,7 @@ pub(super) async fn pop_or_refuse(
 ) -> Result<Popped, Refusal> {
     match receive_within_share(context, channel.account(), receive).await {
         Ok(Some(popped)) => Ok(popped),
+        Err(error @ Error::NotServing(_)) if !error.is_interruption() => Err(error.into()),
         Ok(None) | Err(Error::NotServing(_)) => {
             context.stats.count_missed_get();
             Err(Refusal::no_popped_message())
@@ -322,7 +323,7 @@ pub(crate) async fn notify(
     let (has_message, is_polling_full) = match receive_within_share(&context, channel.account(), probe).await
     {
         Ok(found) => (found.is_some(), false),
-        Err(Error::NotServing(_)) => (false, false),
+        Err(error) if error.is_interruption() => (false, false),
         Err(Error::LimitReached(LimitReached::WaitingReceives(_))) => (false, true),
         Err(error) => return Err(error.into()),
     };
