@@ -45,6 +45,9 @@ fn archived_messages_outlive_their_leader_and_their_group() {
     };
 
     // The objects are readable without the group, and a repeated upload counts once.
+    wait_until("the upload of all complete segments", || {
+        site.group.status(1).is_some_and(|own| own.max_physical_offset - own.min_physical_offset <= 1 << 16)
+    });
     let salvage = format!("log archived {} --topic Orders --json", archive.display());
     let first = objects(&archive).pop_first().unwrap();
     let repeated = format!("{}999", first.display());

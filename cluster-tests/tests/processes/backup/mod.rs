@@ -391,6 +391,7 @@ fn recovery_erases_the_rest_of_a_corrupt_log_only_when_told() {
     let _shared = share_machine();
     let mut site = Site::start();
     site.fill("Orders");
+    wait_until("the files of the queues", || site.group.node(1).dir().join("consumequeue").exists());
     site.group.kill_all().unwrap();
     let dir = site.group.node(1).dir();
     let entries = site.folder.expect(&format!("log entries --json --dir {}", dir.display()), 0, "");
