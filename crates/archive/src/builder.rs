@@ -10,7 +10,7 @@ use crate::format::{ArchivedUnit, Directory, Extent, Piece, Run, UNIT_BYTES, key
 use crate::objects::{Object, ObjectId};
 
 /// Only a block with a single message is larger.
-const BLOCK_BYTES: usize = 1 << 20;
+pub const BLOCK_BYTES: usize = 1 << 20;
 /// This saves a sixth of the time for JSON, whose objects grow by 7 %. Faster modes cost much more space.
 const COMPRESSION: CompressionMode = CompressionMode::FAST(8);
 const UNITS_PER_PAGE: usize = 2048;

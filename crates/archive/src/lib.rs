@@ -33,13 +33,13 @@ mod topic;
 
 pub use archive::{Archive, ArchiveOptions, DEFAULT_CACHE_BYTES};
 pub use bucket::{Bucket, BucketError, BucketFuture, PART_BYTES, Parts};
-pub use builder::ObjectBuilder;
+pub use builder::{BLOCK_BYTES, ObjectBuilder};
 pub use cache::CacheStatus;
 pub use catalog::{Catalog, CatalogCommand, CatalogImage, FirstOffsets};
 pub use folder::{Folder, PartSender};
 pub use format::{ArchivedUnit, Extent};
 pub use objects::{Class, Object, ObjectId, ObjectList};
 pub use queue::{ArchivedQueue, ArchivedUnits};
-pub use reading::{ReadError, Reading, cached_only, optional, read_all, with_loads};
+pub use reading::{ReadError, Reading, cached_only, optional, read_all, with_loads, without_waiting};
 pub use salvage::{Salvage, objects_among};
 pub use topic::{ArchivedTopic, KeyMatches};

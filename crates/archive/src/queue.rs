@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::format::{ArchivedUnit, Run};
 use crate::objects::Object;
 use crate::open_object::OpenObject;
-use crate::reading::{ReadError, Reading, note_failure};
+use crate::reading::{ReadError, note_failure, without_waiting};
 use crate::topic::ArchivedTopic;
 
 /// At 30 ms for a request, this many blocks ahead let one consumer read 400 MB/s.
@@ -106,7 +106,7 @@ impl<'a> ArchivedQueue<'a> {
 
     /// Starts to load the messages from an offset on. No operation waits for that.
     pub fn load_ahead(&self, mut offset: u64) {
-        Reading::default().run(|| {
+        without_waiting(|| {
             let mut left = BLOCKS_AHEAD;
             while left > 0
                 && let Ok(Some((object, run))) = self.locate(offset)

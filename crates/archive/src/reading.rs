@@ -60,6 +60,11 @@ fn with_notes<T>(change: impl FnOnce(&mut Notes) -> T) -> Option<T> {
     CURRENT.with_borrow(|current| current.as_ref().map(|reading| change(&mut reading.0.lock())))
 }
 
+/// Runs reads whose loads and errors the operation ignores. The loads go on.
+pub fn without_waiting<T>(read: impl FnOnce() -> T) -> T {
+    Reading::default().run(read)
+}
+
 /// Runs reads that start no load, for a caller that can choose among many queues.
 pub fn cached_only<T>(read: impl FnOnce() -> T) -> T {
     Reading(Arc::new(Mutex::new(Notes { is_cached_only: true, ..Notes::default() }))).run(read)

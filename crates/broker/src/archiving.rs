@@ -92,12 +92,10 @@ impl Archiver {
         let archive = Some(self.replica.archive()).filter(|archive| archive.is_expected())?;
         let list = archive.catalog().objects();
         let lag_bytes = self.lag_bytes();
-        let start = Segment::next_start(&self.replica);
-        let waiting = self.outcomes.lock().waiting.filter(|segment| segment.start == start);
         let age = |segment: Segment| {
             Duration::from_millis((self.clock.now_ms() - segment.last_ms).max(0).unsigned_abs())
         };
-        let lag = if lag_bytes == 0 { Some(Duration::ZERO) } else { waiting.map(age) };
+        let lag = if lag_bytes == 0 { Some(Duration::ZERO) } else { self.waiting_segment().map(age) };
         let predecessors = list.predecessors(&self.replica.group().status().group_id.unwrap_or_default());
         let outcomes = self.outcomes.lock();
         let mut problems: Vec<_> = outcomes.problems.iter().flatten().cloned().collect();
@@ -115,6 +113,11 @@ impl Archiver {
             failed_uploads: outcomes.failed_uploads,
             cache: archive.cache_status(),
         })
+    }
+
+    fn waiting_segment(&self) -> Option<Segment> {
+        let start = Segment::next_start(&self.replica);
+        self.outcomes.lock().waiting.filter(|segment| segment.start == start)
     }
 
     fn lag_bytes(&self) -> u64 {
@@ -207,7 +210,8 @@ impl Archiver {
         {
             self.begin(term, Segment::next_start(&self.replica)).await?;
         }
-        if self.lag_bytes() == 0 {
+        // Only a leader has more to do once the waiting segment is known.
+        if self.lag_bytes() == 0 || !self.replica.is_serving_leader() && self.waiting_segment().is_some() {
             return Ok(false);
         }
         let waiting = self.replica.read(Segment::next).await?;

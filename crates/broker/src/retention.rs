@@ -65,7 +65,7 @@ use needed_messages::count_unconsumed;
 use scan::{ExpiryDecision, ExpiryStep, RetentionScan};
 
 pub use needed_messages::{RetentionHold, UnconsumedLoss};
-pub use scan::{CHILDREN_HOLD, UNARCHIVED_HOLD};
+pub use scan::{CHILDREN_HOLD, UNARCHIVED_HOLD, is_routine_hold};
 
 /// The reason of the hold while expiry is paused.
 pub const PAUSED_HOLD: &str = "messages that stay until `raftmq settings set expiry_paused false`";

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftmq_broker::clients::Client;
 use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::lag::{TopicLag, consumer_lags};
-use raftmq_broker::retention::{CHILDREN_HOLD, UNARCHIVED_HOLD, UnconsumedLoss};
+use raftmq_broker::retention::{UnconsumedLoss, is_routine_hold};
 use raftmq_broker::traffic::TopicTraffic;
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
@@ -118,10 +118,7 @@ impl BrokerMetrics {
                 .collect(),
             topic_sizes: by_topic().map(|(topic, own)| (topic, own.sizes.counts())).collect(),
             oldest_message_age_ms: oldest_message_age_ms(context),
-            is_retention_held: broker
-                .retention
-                .hold()
-                .is_some_and(|hold| ![UNARCHIVED_HOLD, CHILDREN_HOLD].contains(&&*hold.by)),
+            is_retention_held: broker.retention.hold().is_some_and(|hold| !is_routine_hold(&hold.by)),
             unconsumed_losses: broker.retention.unconsumed_losses(),
             stall_times: broker.replica.tasks().stall_times(),
             inodes: context.process.world.disk.inodes(&broker.replica.group().config().dir),

@@ -23,6 +23,12 @@ pub const UNARCHIVED_HOLD: &str = "messages that are not archived yet";
 /// The reason of the hold against the local limits while children have messages.
 pub const CHILDREN_HOLD: &str = "messages of lite topics or light queues, which are read only from the log";
 
+/// Returns true for a hold that needs no alarm. Every segment waits a moment for its upload, and a long wait
+/// shows as the archive's lag. Children hold the log only within the broker's retention.
+pub fn is_routine_hold(reason: &str) -> bool {
+    [UNARCHIVED_HOLD, CHILDREN_HOLD].contains(&reason)
+}
+
 /// Returns true if some child may have a message that has not expired.
 fn children_have_messages(store: &Store) -> bool {
     let children = store.children();

@@ -8,7 +8,7 @@ use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::text::{counted, format_number, format_rate};
 use raftmq_api::time::format_duration;
 use raftmq_api::*;
-use raftmq_broker::retention::{CHILDREN_HOLD, PAUSED_HOLD, UNARCHIVED_HOLD};
+use raftmq_broker::retention::{PAUSED_HOLD, is_routine_hold};
 use raftmq_broker::tasks::Stall;
 use raftmq_message::topic::RETRY_PREFIX;
 
@@ -119,9 +119,7 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     }
     found.extend(archive::findings(broker, reports));
     let hold = leader.and_then(|leader| leader.retention_hold.as_deref());
-    // Every segment waits a moment for its upload, and a long wait has a finding of its own.
-    // Lite topics and light queues hold the log only within the broker's retention.
-    let hold = hold.filter(|hold| ![UNARCHIVED_HOLD, CHILDREN_HOLD].contains(hold));
+    let hold = hold.filter(|hold| !is_routine_hold(hold));
     if hold == Some(PAUSED_HOLD) {
         found.push(finding(
             Warning,
@@ -410,6 +408,8 @@ fn cause_of_lag(group: &Group) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use raftmq_broker::retention::{CHILDREN_HOLD, UNARCHIVED_HOLD};
+
     use super::*;
 
     /// Returns the first finding of a group with one consumer, whose queues have these lags in minutes.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
+use raftmq_broker::archive::without_waiting;
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::owed::{LiteLag, is_bound};
 use raftmq_broker::perm;
@@ -16,7 +17,7 @@ use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
 
 use super::backlog::Backlog;
 use super::lite_topics::LISTED_CHILDREN_MAX;
-use super::local::{LocalMember, matcher, problem_of, problem_of_refusal, without_waiting};
+use super::local::{LocalMember, matcher, problem_of, problem_of_refusal};
 use super::messages::unreadable;
 use crate::attributes::attribute_changes;
 use crate::findings::{OVERVIEW_GROUPS_MAX, needs_attention};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind};
-use raftmq_broker::archive::{Reading, with_loads};
+use raftmq_broker::archive::with_loads;
 use raftmq_broker::clients::Connection;
 use raftmq_broker::state::{State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
@@ -142,11 +142,6 @@ impl LocalMember {
         }
         self.state().groups.get(name).ok_or_else(|| not_found("consumer group", name))
     }
-}
-
-/// Runs a part of a query with the archive's cached pieces. It starts loads, which the query does not await.
-pub(super) fn without_waiting<T>(read: impl FnOnce() -> T) -> T {
-    Reading::default().run(read)
 }
 
 pub(super) fn not_found(kind: &str, name: &str) -> Problem {

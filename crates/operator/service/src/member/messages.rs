@@ -7,6 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use raftmq_api::time::{Position, parse_time};
 use raftmq_api::*;
+use raftmq_broker::archive::BLOCK_BYTES;
 use raftmq_broker::filter::Filter;
 use raftmq_broker::limits::QUERY_BYTES_MAX;
 use raftmq_broker::message_search::{ArchiveSearch, KeyQuery};
@@ -37,7 +38,6 @@ const BODY_BYTES_PER_WORK: usize = 4;
 const PAGE_PROPERTY_BYTES_MAX: usize = 1 << 20;
 /// A page ends once it needs about this many bytes of archived blocks, as the cache has to hold them all.
 const PAGE_BLOCK_BYTES_MAX: u64 = 64 << 20;
-const BLOCK_BYTES: u64 = 1 << 20;
 
 pub(crate) fn direction_of(list: &ListMessages) -> Direction {
     if list.from.as_deref().is_none_or(|from| Position::parse(from) == Ok(Position::Last)) {
@@ -77,7 +77,7 @@ impl NeededBlocks {
     }
 
     pub(super) fn are_too_many(&self) -> bool {
-        self.runs.len() as u64 * BLOCK_BYTES + self.record_bytes > PAGE_BLOCK_BYTES_MAX
+        (self.runs.len() * BLOCK_BYTES) as u64 + self.record_bytes > PAGE_BLOCK_BYTES_MAX
     }
 }
 
