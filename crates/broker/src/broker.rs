@@ -117,6 +117,9 @@ impl<C: Connection> Broker<C> {
         // size and must also fit into one log segment.
         let entry_bytes =
             FRAME_PAYLOAD_BYTES_MAX.min(group.config().segment_bytes as usize - FRAME_HEADER_BYTES);
+        // Deliveries, retries and decisions go on while disks are full. A follower then has no space for an
+        // entry that fills a small segment.
+        let copies_bytes = SUBMIT_BATCH_BYTES.min(entry_bytes / 4);
         // The tables may be older than the last deletion of a segment, until the log is applied again.
         views.derived.queues().expire(group.store().min_physical_offset());
         let cluster = group.config().cluster.clone();
@@ -166,7 +169,7 @@ impl<C: Connection> Broker<C> {
             offsets.clone(),
             send_encoder.clone(),
             env.threads.clone(),
-            entry_bytes,
+            copies_bytes,
         ));
         let pop_service = Arc::new(PopService::new(
             (replica.clone(), dynamic_config.clone(), retries.clone()),
@@ -198,13 +201,13 @@ impl<C: Connection> Broker<C> {
                 timers.clone(),
                 delay_levels,
                 store_host,
-                entry_bytes,
+                copies_bytes,
                 env,
             ),
             transactions: Transactions::new(
                 replica.clone(),
                 dynamic_config.clone(),
-                (store_host, entry_bytes),
+                (store_host, copies_bytes),
                 half_message_limit,
                 env,
             ),

@@ -171,8 +171,8 @@ fn new_proposer(
 ) -> Proposer {
     let on_failure =
         Box::new(move |reason: String| StopReason::without_restart(reason).publish(&stop_sender));
-    let check_disk_space = Box::new(move |term_entry: Option<(u64, bool)>| match term_entry {
-        Some((bytes, frees_space)) => group_disk_space.check_term_entry(bytes, frees_space),
+    let check_disk_space = Box::new(move |term_entry| match term_entry {
+        Some(size) => group_disk_space.check_term_entry(size),
         None => group_disk_space.check_new_proposal(),
     });
     Proposer::new(segment_bytes, on_failure, check_disk_space)

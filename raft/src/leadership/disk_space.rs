@@ -46,6 +46,15 @@ pub struct DiskReport {
     pub used: u8,
 }
 
+/// The space that a term entry asks for.
+#[derive(Clone, Copy)]
+pub(crate) struct TermEntrySize {
+    pub(crate) bytes: u64,
+    /// The bytes that were admitted before it, and may not be in the log yet.
+    pub(crate) earlier: u64,
+    pub(crate) frees_space: bool,
+}
+
 /// Disk space of this member and, while it leads, of its followers.
 pub(crate) struct GroupDiskSpace {
     own: NodeId,
@@ -214,7 +223,9 @@ impl GroupDiskSpace {
         match purpose {
             Purpose::Ordinary => self.check_new_proposal()?,
             Purpose::Consumption => self.check_spare_space(SpaceLevel::Consumers, earlier, bytes)?,
-            Purpose::Delivery => self.check_term_entry(earlier + bytes, false)?,
+            Purpose::Delivery => {
+                self.check_term_entry(TermEntrySize { bytes, earlier, frees_space: false })?
+            }
             Purpose::FreeingSpace => self.check_space_freeing_command(bytes)?,
         }
         Ok(admitted)
@@ -257,13 +268,14 @@ impl GroupDiskSpace {
         self.follower_space.lock().check_majority(self.own, SpaceLevel::Messages, self.clock.monotonic())
     }
 
-    /// Checks that there is space for a term entry (see the module documentation) of this many bytes.
-    pub(crate) fn check_term_entry(&self, bytes: u64, frees_space: bool) -> Result<(), ProposeError> {
+    /// Checks that there is space for a term entry (see the module documentation).
+    pub(crate) fn check_term_entry(&self, size: TermEntrySize) -> Result<(), ProposeError> {
+        let TermEntrySize { bytes, earlier, frees_space } = size;
         let frees_space = frees_space || self.term_entries_free_space.load(Ordering::Relaxed);
         if frees_space && self.store.has_space_for(bytes) {
             return Ok(());
         }
-        self.check_spare_space(SpaceLevel::Deliveries, 0, bytes)
+        self.check_spare_space(SpaceLevel::Deliveries, earlier, bytes)
     }
 
     /// Sets whether term entries may use part of the reserve. Pass true while expired messages cannot be deleted until such

@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use super::completions::{CompletionQueue, StoredBatches};
 use super::gathering::Gathering;
 use crate::api::{BatchCompletion, MessageBatch, ProposeError};
+use crate::leadership::disk_space::TermEntrySize;
 use crate::state::member_identity::node_of;
 use crate::state::state_machine::RaftCore;
 use crate::tables::table::Change;
@@ -52,10 +53,9 @@ pub(crate) struct Proposer {
     pub(crate) commit_times: Histogram,
 }
 
-/// Checks the disk space for a proposal. The argument is `None` for ordinary messages. For a batch that names a term, such as a
-/// delivery of delayed messages, it is the batch's size and whether it frees space, because
-/// such a batch can be allowed to use the disk's reserve.
-pub(crate) type DiskSpaceCheck = Box<dyn Fn(Option<(u64, bool)>) -> Result<(), ProposeError> + Send + Sync>;
+/// Checks the disk space for a proposal. The argument is `None` for ordinary messages. A batch that names a
+/// term, such as a delivery of delayed messages, can be allowed to use the disk's reserve.
+pub(crate) type DiskSpaceCheck = Box<dyn Fn(Option<TermEntrySize>) -> Result<(), ProposeError> + Send + Sync>;
 
 /// Called with the reason if the member has to stop.
 pub(crate) type FailureHandler = Box<dyn Fn(String) + Send + Sync>;
@@ -78,10 +78,13 @@ fn needs_own_entry(batch: &MessageBatch) -> bool {
     batch.change.is_some() || batch.term.is_some()
 }
 
-/// Returns the argument of the [`DiskSpaceCheck`] for `batch`.
-fn term_entry_bytes(batch: &MessageBatch) -> Option<(u64, bool)> {
-    let frees_space = batch.change.as_ref().is_some_and(|change| change.frees_space);
-    batch.term.map(|_| (bytes_of(batch) as u64, frees_space))
+/// Returns the argument of the [`DiskSpaceCheck`] for a batch that follows `earlier` bytes in flight.
+fn term_entry_size(batch: &MessageBatch, earlier: impl FnOnce() -> usize) -> Option<TermEntrySize> {
+    batch.term.map(|_| TermEntrySize {
+        bytes: bytes_of(batch) as u64,
+        earlier: earlier() as u64,
+        frees_space: batch.change.as_ref().is_some_and(|change| change.frees_space),
+    })
 }
 
 impl ProposerState {
@@ -134,7 +137,7 @@ impl Proposer {
 
     /// Accepts a batch, or completes it with an error.
     pub(crate) fn submit(&self, batch: MessageBatch) {
-        let disk_space = (self.check_disk_space)(term_entry_bytes(&batch));
+        let disk_space = (self.check_disk_space)(term_entry_size(&batch, || self.state.lock().bytes));
         let mut state = self.state.lock();
         if let Some(error) = state.rejection(&batch).or(disk_space.err()) {
             drop(state);
@@ -203,7 +206,7 @@ impl Proposer {
         if let Err(error) = (self.check_disk_space)(None) {
             let mut state = self.state.lock();
             let has_space = |batch: &MessageBatch| {
-                term_entry_bytes(batch).is_some_and(|bytes| (self.check_disk_space)(Some(bytes)).is_ok())
+                term_entry_size(batch, || 0).is_some_and(|size| (self.check_disk_space)(Some(size)).is_ok())
             };
             let (kept, refused) = std::mem::take(&mut state.waiting).into_iter().partition(has_space);
             state.waiting = kept;
@@ -466,6 +469,23 @@ mod tests {
             let unknown = vec![Err(ProposeError::OutcomeUnknown), Err(ProposeError::OutcomeUnknown)];
             assert_eq!(outcomes_after_commit(appended), (unknown, true));
         }
+    }
+
+    #[test]
+    fn space_check_of_a_term_entry_counts_the_batches_before_it() {
+        let recorded = RecordedOutcomes::default();
+        let disk_full = ProposeError::DiskFull("full".into());
+        let refusal = disk_full.clone();
+        let check = move |size: Option<TermEntrySize>| match size {
+            Some(TermEntrySize { earlier: 0, .. }) => Ok(()),
+            _ => Err(refusal.clone()),
+        };
+        let proposer = Proposer::new(1 << 30, Box::new(|_| ()), Box::new(check));
+        for _ in 0..2 {
+            proposer.submit(MessageBatch { term: Some(1), ..recorded_batch(&recorded, 1) });
+        }
+        proposer.refuse_if_disk_full();
+        assert_eq!(*recorded.lock(), [Err(disk_full)]);
     }
 
     #[test]

@@ -40,7 +40,7 @@ use tokio::task::JoinSet;
 use crate::env::BrokerEnv;
 use crate::error::Error;
 use crate::group_clock::GroupClock;
-use crate::limits::{DELAY_PROGRESS_BYTES_MAX, SUBMIT_BATCH_BYTES};
+use crate::limits::DELAY_PROGRESS_BYTES_MAX;
 use crate::replica::Replica;
 use crate::state::RecallOutcome;
 use crate::tasks::Task;
@@ -66,7 +66,8 @@ pub struct DelayDelivery {
 }
 
 impl DelayDelivery {
-    /// `store_host` is the address at which clients reach this member. `entry_bytes` is the largest payload of a log entry.
+    /// `store_host` is the address at which clients reach this member. Deliveries share a log entry up to
+    /// `entry_bytes`.
     pub fn new(
         replica: Arc<Replica>,
         timers: Arc<WaitingTimers>,
@@ -81,8 +82,7 @@ impl DelayDelivery {
             replica,
             timers,
             redelivery: Redelivery { store_host, topics: Some(topics) },
-            // A full follower has no space for an entry that fills a small segment.
-            bytes: SUBMIT_BATCH_BYTES.min(entry_bytes / 4).saturating_sub(DELAY_PROGRESS_BYTES_MAX),
+            bytes: entry_bytes.saturating_sub(DELAY_PROGRESS_BYTES_MAX),
             threads: env.threads.clone(),
             recall_lock: Arc::default(),
         };

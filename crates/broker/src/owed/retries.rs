@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 
 use crate::config_manager::ConfigManager;
 use crate::error::Error;
-use crate::limits::{LEASE_END_BYTES_MAX, SUBMIT_BATCH_BYTES};
+use crate::limits::LEASE_END_BYTES_MAX;
 use crate::offsets::PendingOffsets;
 use crate::queues::read_all;
 use crate::replica::{Replica, TermEntry};
@@ -62,7 +62,6 @@ pub(super) struct Copies {
 }
 
 impl Retries {
-    /// `entry_bytes` is the largest payload of a log entry.
     pub(crate) fn new(
         replica: Arc<Replica>,
         config_manager: Arc<ConfigManager>,
@@ -77,7 +76,7 @@ impl Retries {
             offsets,
             encoder,
             threads,
-            entry_bytes: entry_bytes.min(SUBMIT_BATCH_BYTES),
+            entry_bytes,
             copying: Mutex::default(),
             turn: Mutex::default(),
         }

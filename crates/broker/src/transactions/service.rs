@@ -21,7 +21,7 @@ use crate::dynamic_config::DynamicConfigStore;
 use crate::env::BrokerEnv;
 use crate::error::{Error, LimitReached};
 use crate::group_clock::GroupClock;
-use crate::limits::{PENDING_END_TRANSACTIONS_MAX, SUBMIT_BATCH_BYTES, TRANSACTIONS_PER_ENTRY};
+use crate::limits::{PENDING_END_TRANSACTIONS_MAX, TRANSACTIONS_PER_ENTRY};
 use crate::replica::Replica;
 
 /// Capacity of the queue of checks that are to be sent to producers.
@@ -59,8 +59,8 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    /// Creates the service. `store_host` is the address at which clients reach this member, and `entry_bytes` is the maximum
-    /// payload size of a log entry.
+    /// Creates the service. `store_host` is the address at which clients reach this member. Decisions share
+    /// a log entry up to `entry_bytes`.
     pub fn new(
         replica: Arc<Replica>,
         dynamic_config: Arc<DynamicConfigStore>,
@@ -73,10 +73,7 @@ impl Transactions {
             clock: GroupClock::new(replica.group().clone()),
             replica,
             planner: TransactionPlanner { store_host, dynamic_config: dynamic_config.clone() },
-            full_limit: EntryLimit {
-                half_messages: TRANSACTIONS_PER_ENTRY,
-                bytes: SUBMIT_BATCH_BYTES.min(entry_bytes),
-            },
+            full_limit: EntryLimit { half_messages: TRANSACTIONS_PER_ENTRY, bytes: entry_bytes },
             transaction_state: Arc::new(Mutex::new(TransactionState::new(dynamic_config))),
             pending_ends: Mutex::default(),
             wake: Notify::new(),
