@@ -34,6 +34,11 @@ impl Group {
         parts.status()
     }
 
+    /// Returns the last applied entry. Unlike the status, it covers every proposal that has been answered.
+    pub fn applied_index(&self) -> Option<u64> {
+        self.inner.state.last_applied()
+    }
+
     /// Waits until this member has applied the entry at `index`, or has stopped.
     pub async fn wait_until_applied(&self, index: Option<u64>) {
         let mut metrics = self.inner.raft.metrics();

@@ -57,7 +57,7 @@ impl LocalMember {
             Call::Report => Ok(json!(self.report())),
             query => self.on_thread(move |member| member.query(query)).await,
         };
-        Answer { result, applied_index: self.status().applied_index }
+        Answer { result, applied_index: self.broker().replica.group().applied_index() }
     }
 
     /// May block on disk reads.
