@@ -40,6 +40,8 @@ pub use folder::{Folder, PartSender};
 pub use format::{ArchivedUnit, Extent};
 pub use objects::{Class, Object, ObjectId, ObjectList};
 pub use queue::{ArchivedQueue, ArchivedUnits};
-pub use reading::{ReadError, Reading, cached_only, optional, read_all, with_loads, without_waiting};
+pub use reading::{
+    ReadError, Reading, cached_only, on_thread_with_loads, optional, read_all, with_loads, without_waiting,
+};
 pub use salvage::{Salvage, objects_among};
 pub use topic::{ArchivedTopic, KeyMatches};

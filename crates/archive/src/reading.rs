@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use raftmq_world::Threads;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -120,4 +121,33 @@ pub async fn with_loads<T, F: Future<Output = T>>(
             let _ = timeout_at(deadline, load.changed()).await;
         }
     }
+}
+
+/// Runs `operation` [`with_loads`] on threads that may block. Each run holds one of the `permits`, if there
+/// are any. Returns `None` if its thread has failed.
+///
+/// # Errors
+/// As for [`with_loads`].
+pub async fn on_thread_with_loads<T: Send + 'static>(
+    threads: &Arc<dyn Threads>,
+    permits: Option<&Arc<Semaphore>>,
+    patience: Duration,
+    operation: impl FnOnce() -> T + Clone + Send + 'static,
+) -> Result<Option<T>, ReadError> {
+    let outcome = with_loads(patience, move |reading| {
+        let operation = operation.clone();
+        async move {
+            let permit = match permits {
+                Some(permits) => permits.clone().acquire_owned().await.ok(),
+                None => None,
+            };
+            let run = move || {
+                // The thread holds the permit, as it goes on when its caller is gone.
+                let _permit = permit;
+                reading.run(operation)
+            };
+            threads.run(run).await
+        }
+    });
+    Box::pin(outcome).await
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use raftmq_archive::{Archive, ArchiveOptions, with_loads};
+use raftmq_archive::{Archive, ArchiveOptions, on_thread_with_loads};
 use raftmq_raft::{
     BatchCompletion, Change, FeatureLevel, Group, MessageBatch, MessagePosition, Outcomes, ProposeError,
     Purpose, Role, RoleState, Table,
@@ -115,11 +115,8 @@ impl Replica {
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> T + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        let outcome = with_loads(ARCHIVE_WAIT_MAX, move |reading| {
-            let replica = self.clone();
-            let read = read.clone();
-            self.threads.run(move || reading.run(|| read(&replica)))
-        });
+        let replica = self.clone();
+        let outcome = on_thread_with_loads(&self.threads, None, ARCHIVE_WAIT_MAX, move || read(&replica));
         outcome.await?.ok_or_else(|| Error::Store("the thread that reads messages has failed".to_owned()))
     }
 

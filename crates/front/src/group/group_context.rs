@@ -1,11 +1,11 @@
 //! The state that all request handlers of one Raft group share: the broker, its connections and its counters.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_broker::archive::with_loads;
+use raftmq_broker::archive::on_thread_with_loads;
 use raftmq_broker::clients::accepting_broker;
 use raftmq_broker::env::BrokerEnv;
 use raftmq_broker::limits::ARCHIVE_WAIT_MAX;
@@ -272,7 +272,7 @@ impl GroupContext {
     /// Runs an operation behind which the sends of its connection may wait.
     async fn run_in_order<T: Send + 'static>(
         self: &Arc<Self>,
-        permits: &Semaphore,
+        permits: &Arc<Semaphore>,
         operation: impl FnOnce(&Self) -> T + Clone + Send + 'static,
     ) -> Result<T, Refusal> {
         let began = Instant::now();
@@ -297,25 +297,20 @@ impl GroupContext {
     /// It holds one of the `permits` only while it runs. Also returns the number of runs.
     async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
-        permits: &Semaphore,
+        permits: &Arc<Semaphore>,
         patience: Duration,
         operation: impl FnOnce(&Self) -> T + Clone + Send + 'static,
     ) -> (Result<T, Refusal>, u32) {
-        let mut runs = 0;
-        let count = &mut runs;
-        let outcome = with_loads(patience, move |reading| {
-            *count += 1;
-            let context = self.clone();
-            let operation = operation.clone();
-            async move {
-                // The semaphore is never closed, so this cannot fail.
-                let _permit = permits.acquire().await;
-                self.process.world.threads.run(move || reading.run(|| operation(&context))).await
-            }
+        let runs = Arc::new(AtomicU32::new(0));
+        let count = runs.clone();
+        let context = self.clone();
+        let outcome = on_thread_with_loads(&self.process.world.threads, Some(permits), patience, move || {
+            count.fetch_add(1, Ordering::Relaxed);
+            operation(&context)
         });
-        let outcome = Box::pin(outcome).await.map_err(|error| Error::from(error).into());
+        let outcome = outcome.await.map_err(|error| Error::from(error).into());
         let failed = || Refusal::error("the answer could not be created, as its thread has failed");
-        (outcome.and_then(|outcome| outcome.ok_or_else(failed)), runs)
+        (outcome.and_then(|outcome| outcome.ok_or_else(failed)), runs.load(Ordering::Relaxed))
     }
 
     /// Returns the `MessageQueue` that identifies one of this broker's queues in remoting bodies.

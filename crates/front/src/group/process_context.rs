@@ -38,9 +38,9 @@ pub struct ProcessContext {
     /// Limits concurrent requests that ask every member of a consumer group for its offsets.
     pub(crate) status_requests: Semaphore,
     /// Limits how many expensive answers, such as statistics of all queues, are built at a time.
-    pub(crate) reports: Semaphore,
+    pub(crate) reports: Arc<Semaphore>,
     /// Permits for lookups that may read from the disk.
-    pub(crate) lookups: Semaphore,
+    pub(crate) lookups: Arc<Semaphore>,
     /// The total size of the sends and forwarded requests that have not been answered yet.
     pub(crate) bytes_in_flight: Gauge,
     pub(crate) shares: Arc<Shares>,
@@ -63,8 +63,8 @@ impl ProcessContext {
             .with_address_limit(limits.connections_per_address),
             peers: ConnectionPool::new(world.network.clone(), NAME_SERVER_TIMEOUT, PEER_REQUESTS_MAX),
             status_requests: Semaphore::new(CONSUMER_STATUS_REQUESTS_MAX),
-            reports: Semaphore::new(CONCURRENT_REPORTS_MAX),
-            lookups: Semaphore::new(CONCURRENT_LOOKUPS_MAX),
+            reports: Arc::new(Semaphore::new(CONCURRENT_REPORTS_MAX)),
+            lookups: Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)),
             bytes_in_flight: Gauge::default(),
             shares: Shares::new(&limits),
             other_protocols: OtherProtocolLog::default(),

@@ -106,6 +106,12 @@ pub struct Finding {
     pub group: Option<String>,
 }
 
+impl Finding {
+    pub fn new(severity: Severity, text: impl ToString, remedy: impl ToString) -> Self {
+        Self { severity, text: text.to_string(), remedy: remedy.to_string(), broker: None, group: None }
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {

@@ -6,17 +6,13 @@ use std::sync::Arc;
 use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::text::format_bytes;
 use raftmq_api::time::format_duration;
-use raftmq_api::{Broker, Finding, Severity};
+use raftmq_api::{Broker, Finding};
 
 use crate::call::MemberReport;
 
 /// Uploads are behind if a segment of this age still waits.
 const LAG_MS_MIN: u64 = 600_000;
 const NAMED_DAMAGES_MAX: usize = 3;
-
-fn finding(severity: Severity, text: impl ToString, remedy: &str) -> Finding {
-    Finding { severity, text: text.to_string(), remedy: remedy.to_owned(), ..Finding::default() }
-}
 
 pub(crate) fn findings(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let archives = || reports.iter().filter_map(|report| report.archive.as_ref());
@@ -25,21 +21,21 @@ pub(crate) fn findings(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Fi
     if let Some(count @ 1..) = leader.map(|leader| leader.archive_settings.capped_topics) {
         let text = format!("Without an archive, {count} of its topics cannot be kept for their own time.");
         let remedy = "Start its nodes with --archive, raise retention_hours, or shorten those times.";
-        found.push(finding(Warning, text, remedy));
+        found.push(Finding::new(Warning, text, remedy));
     }
     if archives().next().is_none() {
         let text = "Its local retention has no effect, as it has no archive.";
         let remedy = "Start its nodes with --archive, or limit the log with retention_hours and \
                       retention_bytes.";
         let has_limits = leader.is_some_and(|leader| leader.archive_settings.has_local_limits);
-        found.extend(has_limits.then(|| finding(Warning, text, remedy)));
+        found.extend(has_limits.then(|| Finding::new(Warning, text, remedy)));
         return found;
     }
     found.extend(reports.iter().filter_map(|report| of_member(report)));
     let damages: BTreeSet<_> = archives().flat_map(|archive| &archive.cache.damages).collect();
     for damage in damages.into_iter().take(NAMED_DAMAGES_MAX) {
         let remedy = "Consumers wait at its messages until then. Find out what has changed the object.";
-        found.push(finding(Critical, format!("The archive is damaged: {damage}."), remedy));
+        found.push(Finding::new(Critical, format!("The archive is damaged: {damage}."), remedy));
     }
     found.extend(leader.into_iter().flat_map(|leader| of_leader(leader)));
     found
@@ -49,11 +45,11 @@ fn of_member(report: &MemberReport) -> Option<Finding> {
     let node = report.node;
     let Some(archive) = report.archive.as_ref().filter(|archive| archive.location.is_some()) else {
         let text = format!("Node {node} runs without the archive, so it neither uploads nor reads there.");
-        return Some(finding(Warning, text, "Start every member with the same --archive."));
+        return Some(Finding::new(Warning, text, "Start every member with the same --archive."));
     };
     let text = format!("Node {node} cannot use the archive: {}.", archive.problems.first()?);
     let remedy = "Remove the cause that is named. Until then, old reads may fail and the disks may fill.";
-    Some(finding(Warning, text, remedy))
+    Some(Finding::new(Warning, text, remedy))
 }
 
 fn of_leader(leader: &MemberReport) -> Vec<Finding> {
@@ -65,17 +61,17 @@ fn of_leader(leader: &MemberReport) -> Vec<Finding> {
         let bytes = format_bytes(archive.lag_bytes);
         let text = format!("The archive is {} behind, with {bytes} to upload.", format_duration(lag_ms));
         let remedy = "If this does not shrink, check the store and the leader's network, or send less.";
-        found.push(finding(Warning, text, remedy));
+        found.push(Finding::new(Warning, text, remedy));
     }
     if leader.archive_settings.deletes_unarchived {
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             "Messages may be deleted before they are archived.",
             "Unless sends matter more than old messages, run `raftmq settings set delete_unarchived false`.",
         ));
     }
     if !archive.predecessors.is_empty() && !leader.archive_settings.is_copy {
-        found.push(finding(
+        found.push(Finding::new(
             Info,
             "Objects that were archived before a restore or recovery are not deleted when they expire.",
             "Once the earlier group and its other copies are gone for good, run `raftmq archive take-over`.",

@@ -26,14 +26,10 @@ const DISK_WARNING_PERCENT: u64 = 85;
 const CLOCK_WARNING_MS: u64 = 1000;
 const MEMBER_LAG_MIN: u64 = 1000;
 
-fn finding(severity: Severity, text: impl ToString, remedy: impl ToString) -> Finding {
-    Finding { severity, text: text.to_string(), remedy: remedy.to_string(), broker: None, group: None }
-}
-
 pub(crate) fn of_node(node: &NodeParts) -> Vec<Finding> {
     let stopped = node.members.iter().filter_map(|member| {
         let text = format!("This node does not serve {}: {}", member.broker_name(), member.server().err()?);
-        Some(finding(
+        Some(Finding::new(
             Critical,
             text,
             "Read the node's log. The member starts again by itself once the cause is gone.",
@@ -42,9 +38,9 @@ pub(crate) fn of_node(node: &NodeParts) -> Vec<Finding> {
     let remedy = "Turn on TLS and access control, as docs/operate/security.md describes, or keep strangers away with a firewall.";
     stopped
         .chain(
-            node.exposure
-                .iter()
-                .map(|exposure| finding(Warning, format!("This node is not secured: {exposure}"), remedy)),
+            node.exposure.iter().map(|exposure| {
+                Finding::new(Warning, format!("This node is not secured: {exposure}"), remedy)
+            }),
         )
         .collect()
 }
@@ -77,14 +73,14 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let mut found = Vec::new();
     if reports.is_empty() {
         let remedy = "Start its nodes, and check that this node can reach their client ports. RocketMQ and earlier releases do not report.";
-        return vec![finding(Critical, "No member reports.", remedy)];
+        return vec![Finding::new(Critical, "No member reports.", remedy)];
     }
     if broker.members.is_empty() {
         let text = format!(
             "It has not been founded yet: {}",
             reports[0].waits.as_deref().unwrap_or("its nodes are starting")
         );
-        return vec![finding(
+        return vec![Finding::new(
             Critical,
             text,
             "Start all its nodes, as docs/operate/deployment.md describes.",
@@ -94,7 +90,11 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
         let remedy = "An election takes less than a second. If this stays, start the nodes that are down \
                       or repair the network between them. If a majority is lost for good, follow \
                       docs/operate/recovery.md.";
-        found.push(finding(Critical, "There is no leader, so no message is stored or delivered.", remedy));
+        found.push(Finding::new(
+            Critical,
+            "There is no leader, so no message is stored or delivered.",
+            remedy,
+        ));
     }
     found.extend(
         broker
@@ -104,14 +104,14 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     );
     let leader = reports.iter().find(|report| broker.leader == Some(report.node));
     if let Some(busy) = leader.and_then(|leader| leader.busy.as_ref()) {
-        found.push(finding(
+        found.push(Finding::new(
             Critical,
             format!("Sends are rejected: {busy}"),
             "Remove the cause that is named, or send less.",
         ));
     } else if broker.throughput.rejected > 0.0 {
         let text = format!("{} sends a second are rejected.", format_rate(broker.throughput.rejected));
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             text,
             "The broker's page counts them by reason, and the log of its leader has examples.",
@@ -121,13 +121,13 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let hold = leader.and_then(|leader| leader.retention_hold.as_deref());
     let hold = hold.filter(|hold| !is_routine_hold(hold));
     if hold == Some(PAUSED_HOLD) {
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             "Expiry is paused, as after a restore: nothing is deleted, so the disks will fill.".to_owned(),
             "Check the retention, and then run `raftmq settings set expiry_paused false`.",
         ));
     } else if let Some(hold) = hold {
-        found.push(finding(
+        found.push(Finding::new(
             Info,
             format!("Expired messages are kept, as their segment contains {hold}."),
             "Nothing is needed while the disks have space.",
@@ -142,11 +142,11 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
         };
         let remedy = "Raise retention_hours or retain_unconsumed_hours, or consume faster. Lite topics also \
                       expire by lite.topic.expiration. A topic may have a retention time of its own.";
-        let loss = finding(Warning, text, remedy);
+        let loss = Finding::new(Warning, text, remedy);
         found.push(Finding { group, ..loss });
     }
     if reports.iter().map(|report| &report.version).collect::<BTreeSet<_>>().len() > 1 {
-        found.push(finding(
+        found.push(Finding::new(
             Info,
             "The members run different releases.",
             "Complete the upgrade, as docs/operate/upgrades.md describes.",
@@ -156,7 +156,7 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
         broker
             .pending_changes
             .iter()
-            .map(|change| finding(Info, change, "The change completes by itself once the nodes run.")),
+            .map(|change| Finding::new(Info, change, "The change completes by itself once the nodes run.")),
     );
     found
 }
@@ -173,10 +173,10 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
     };
     match &member.disk {
         Some(disk) if disk.is_full => {
-            found.push(finding(Critical, format!("The disk of node {node} is full."), more_space))
+            found.push(Finding::new(Critical, format!("The disk of node {node} is full."), more_space))
         }
         Some(disk) if disk.used_percent() >= DISK_WARNING_PERCENT => {
-            found.push(finding(
+            found.push(Finding::new(
                 Warning,
                 format!("The disk of node {node} is {} % full.", disk.used_percent()),
                 more_space,
@@ -186,7 +186,7 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
     }
     if member.state == MemberState::Absent {
         let remedy = "Start the node, or check its network. If it is lost for good, replace it.";
-        found.push(finding(
+        found.push(Finding::new(
             if broker.leader.is_some() { Warning } else { Critical },
             format!("Node {node} is down."),
             remedy,
@@ -194,14 +194,14 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
     } else if let Some(waits) =
         report.and_then(|report| report.waits.as_ref()).filter(|_| broker.leader.is_some())
     {
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             format!("Node {node} is not ready: {waits}"),
             "Wait. If this stays, read the node's log.",
         ));
     } else if let Some(lag) = member.lag.filter(|lag| *lag >= MEMBER_LAG_MIN) {
         let text = format!("Node {node} is {} log entries behind.", format_number(lag));
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             text,
             "It catches up by itself. If it does not, check its disk and its network.",
@@ -212,7 +212,7 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
             "The clocks of node {node} and the leader differ by {}.",
             format_duration(ahead_ms.unsigned_abs())
         );
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             text,
             "Synchronise the clocks, for example with NTP. Delays and retention depend on them.",
@@ -220,11 +220,15 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
     }
     for Stall { task, effect, cause, remedy } in report.iter().flat_map(|report| &report.stalls) {
         let text = format!("The task {task} of node {node} makes no progress, so {effect}: {cause}");
-        found.push(finding(Critical, text, remedy));
+        found.push(Finding::new(Critical, text, remedy));
     }
     if let Some(parts) = report.map(|report| report.corrupt_parts).filter(|parts| *parts > 0) {
         let text = format!("The log of node {node} has {}.", counted(parts, "corrupt part"));
-        found.push(finding(Warning, text, "Other members repair it while they run. Check the node's disk."));
+        found.push(Finding::new(
+            Warning,
+            text,
+            "Other members repair it while they run. Check the node's disk.",
+        ));
     }
     found
 }
@@ -245,7 +249,7 @@ pub(crate) fn of_groups(mut groups: Vec<GroupSummary>, now_ms: i64) -> Vec<Findi
         if group.lag_ms >= LAG_MS_MIN && is_consuming(&group) {
             found.insert(
                 0,
-                finding(
+                Finding::new(
                     Warning,
                     format!("It is {} behind.", format_duration(group.lag_ms)),
                     "The consumer group's details name the cause.",
@@ -271,19 +275,19 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
     let (mut found, behind) = (Vec::new(), format_duration(group.lag_ms));
     let backlog = if group.lag > 0 { format!("It is {behind} behind, because it") } else { "It".to_owned() };
     if !group.is_enabled {
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             format!("{backlog} is disabled and gets no messages."),
             "Enable it in the consumer group's settings.",
         ));
     } else if group.consumers == 0 && group.lag > 0 {
         let remedy = "Start its consumers. If the consumer group is no longer needed, delete it.";
-        found.push(finding(Warning, format!("{backlog} has no connected consumer."), remedy));
+        found.push(Finding::new(Warning, format!("{backlog} has no connected consumer."), remedy));
     }
     if group.has_conflicts {
         let remedy =
             "Give all its consumers the same topics and filters, or give them separate consumer groups.";
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             "Its consumers have different subscriptions, so messages are skipped or stay unconsumed.",
             remedy,
@@ -293,7 +297,7 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
         let remedy = "Find out from the consumers' logs why they failed, and then resend them.";
         let resent = group.resent_dead_letters.unwrap_or(0);
         let besides = (resent > 0).then(|| format!(" besides {} resent", format_number(resent)));
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             format!(
                 "Messages have failed too often, and it has {}{}.",
@@ -312,7 +316,7 @@ pub(crate) fn diagnosed(mut group: Group, now_ms: i64) -> Group {
     group.history.push(LagSample { time_ms: now_ms, lag: group.summary.lag });
     let mut found = evident_findings(&group.summary, now_ms);
     for topic in &group.unreadable_topics {
-        found.push(finding(
+        found.push(Finding::new(
             Warning,
             format!("The permission of the topic {topic} does not allow reading."),
             "Change the permission of the topic or of its broker.",
@@ -337,7 +341,7 @@ pub(crate) fn diagnosed(mut group: Group, now_ms: i64) -> Group {
             group.summary.consumers,
             counted(most, "queue")
         );
-        found.push(finding(Info, text, "Add queues. Each queue is consumed by one consumer."));
+        found.push(Finding::new(Info, text, "Add queues. Each queue is consumed by one consumer."));
     }
     Group { findings: found, ..group }
 }
@@ -346,7 +350,7 @@ pub(crate) fn diagnosed(mut group: Group, now_ms: i64) -> Group {
 fn cause_of_lag(group: &Group) -> Finding {
     let behind = format_duration(group.summary.lag_ms);
     if group.in_flight > 0 {
-        return finding(
+        return Finding::new(
             Warning,
             format!("It is {behind} behind, and has {} in flight.", counted(group.in_flight, "message")),
             "The lag counts from the oldest message in flight. List these messages, and check the consumer that has the oldest.",
@@ -359,7 +363,7 @@ fn cause_of_lag(group: &Group) -> Finding {
         .collect();
     let lagging: Vec<_> = used.iter().filter(|queue| queue.lag_ms >= LAG_MS_MIN).collect();
     match lagging.iter().max_by_key(|queue| queue.lag_ms) {
-        None => finding(
+        None => Finding::new(
             Warning,
             format!("It is {behind} behind with its retries."),
             "Find out from the consumers' logs why messages fail.",
@@ -378,7 +382,7 @@ fn cause_of_lag(group: &Group) -> Finding {
                 worst.topic,
                 worst.max_offset - worst.lag
             );
-            finding(
+            Finding::new(
                 Warning,
                 text,
                 "One consumer hangs, a message blocks its queue, or this queue gets most messages. Look at that message and its consumer.",
@@ -391,12 +395,12 @@ fn cause_of_lag(group: &Group) -> Finding {
                 .rev()
                 .find(|sample| sample.time_ms + 60_000 <= group.history[group.history.len() - 1].time_ms);
             match minute_ago.or(group.history.first()).is_some_and(|before| before.lag > group.summary.lag) {
-                true => finding(
+                true => Finding::new(
                     Info,
                     format!("It is {behind} behind, and is catching up."),
                     "Wait, or add consumers.",
                 ),
-                false => finding(
+                false => Finding::new(
                     Warning,
                     format!("It is {behind} behind in most queues, as its consumers are too slow or hang."),
                     "Look for blocked threads in the consumers. Otherwise add consumers or threads, or skip messages with a reset.",

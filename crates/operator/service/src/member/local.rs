@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind};
-use raftmq_broker::archive::with_loads;
+use raftmq_broker::archive::on_thread_with_loads;
 use raftmq_broker::clients::Connection;
 use raftmq_broker::state::{State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
@@ -101,33 +101,20 @@ impl LocalMember {
         &self,
         query: impl FnOnce(&Self) -> Result<T, Problem> + Clone + Send + 'static,
     ) -> Result<T, Problem> {
+        let member = self.clone();
+        let query = move || query(&member);
+        let threads = &self.node.world.threads;
+        let run = |patience, query| on_thread_with_loads(threads, Some(&self.queries), patience, query);
         let first = query.clone();
-        match self.run_with_loads(ARCHIVE_WAIT, first).await {
-            Err(problem) if problem.kind == ProblemKind::Unavailable => {}
-            outcome => return outcome,
+        let mut outcome = run(ARCHIVE_WAIT, first).await;
+        let is_unavailable = match &outcome {
+            Ok(Some(Err(problem))) => problem.kind == ProblemKind::Unavailable,
+            other => other.is_err(),
+        };
+        if is_unavailable && self.broker().replica.archive().is_expected() {
+            outcome = run(NEEDED_ARCHIVE_WAIT, query).await;
         }
-        self.run_with_loads(NEEDED_ARCHIVE_WAIT, query).await
-    }
-
-    async fn run_with_loads<T: Send + 'static>(
-        &self,
-        patience: Duration,
-        query: impl FnOnce(&Self) -> Result<T, Problem> + Clone + Send + 'static,
-    ) -> Result<T, Problem> {
-        let outcome = with_loads(patience, move |reading| {
-            let member = self.clone();
-            let query = query.clone();
-            async move {
-                // The thread holds the permit, as it goes on when its caller is gone.
-                let permit = self.queries.clone().acquire_owned().await;
-                let run = move || {
-                    let _permit = permit;
-                    reading.run(|| query(&member))
-                };
-                self.node.world.threads.run(run).await
-            }
-        });
-        let outcome = Box::pin(outcome).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
+        let outcome = outcome.map_err(|error| ProblemKind::Unavailable.with(error))?;
         outcome.unwrap_or_else(|| Err(ProblemKind::Failed.with("the thread of the query has failed")))
     }
 
