@@ -7,7 +7,7 @@ groups:
   - {name: broker-b, port: 30921}
 settings: {retention_hours: 168, auto_create_topics: false, log_format: json, vip: true}
 storage: {size: 1Ti, className: fast}
-archive: {url: /tmp, existingSecret: bucket}
+archive: {url: s3://messages/main, existingSecret: bucket}
 members: {existingSecret: members}
 tls:
   mode: enforcing

@@ -9,6 +9,23 @@
   {{- fail "image.repository ends with a tag or a digest: move that to image.tag or image.digest" }}
 {{- end }}
 
+{{- $archive := (.Values.archive).url | default "" }}
+{{- if and (.Values.archive).existingSecret (not $archive) }}
+  {{- fail "archive.existingSecret has no effect: set archive.url" }}
+{{- else if hasPrefix "/" $archive }}
+  {{- $isShared := false }}
+  {{- range $mount := .Values.extraVolumeMounts }}
+    {{- $isBelow := hasPrefix (printf "%s/" (clean $mount.mountPath)) (printf "%s/" (clean $archive)) }}
+    {{- range $.Values.extraVolumes }}
+      {{- $isPrivate := or (hasKey . "emptyDir") (hasKey . "ephemeral") }}
+      {{- $isShared = or $isShared (and $isBelow (eq .name $mount.name) (not $isPrivate)) }}
+    {{- end }}
+  {{- end }}
+  {{- if not $isShared }}
+    {{- fail "archive.url is on no volume that all pods share: add one to extraVolumes and mount it there" }}
+  {{- end }}
+{{- end }}
+
 {{- $service := .Values.service }}
 {{- $ports := list 8081 9876 10912 (int $service.namesrvPort) }}
 {{- $groups := list }}
