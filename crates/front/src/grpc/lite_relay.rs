@@ -139,10 +139,25 @@ async fn ask(
 ) -> Option<pb::Status> {
     let network = &*call.context.process.world.network;
     let addresses = Some(&broker.broker_addrs).filter(|addresses| !addresses.is_empty())?;
-    let attempts = addresses.values().map(|address| Box::pin(Connection::connect(network, address, "")));
-    let (mut connection, _) = select_ok(attempts).await.ok()?;
-    connection.metadata = Metadata { language: language.to_owned(), ..call.metadata.clone() };
-    let status =
-        connection.call::<pb::StatusResponse>(Method::SyncLiteSubscription, request).await.ok()?.status?;
+    let send = async |connection: &mut Connection, language: &str| {
+        connection.metadata = Metadata { language: language.to_owned(), ..call.metadata.clone() };
+        connection.call::<pb::StatusResponse>(Method::SyncLiteSubscription, request).await.ok()?.status
+    };
+    // A member that hangs still takes connections. A check changes nothing, so all members can get one.
+    let check = async |address: &str| {
+        let mut connection = Connection::connect(network, address, "").await.map_err(|_| None)?;
+        let status = send(&mut connection, CHECK_LANGUAGE).await.ok_or(None)?;
+        if status.code < Code::InternalServerError as i32 {
+            Ok((connection, status))
+        } else {
+            Err(Some(status))
+        }
+    };
+    let checks: Vec<_> = addresses.values().map(|address| Box::pin(check(address))).collect();
+    let status = match select_ok(checks).await.map(|(first, _)| first) {
+        Ok((_, status)) if language == CHECK_LANGUAGE => status,
+        Ok((mut connection, _)) => send(&mut connection, language).await?,
+        Err(status) => status?,
+    };
     Some(pb::Status { message: format!("{}: {}", broker.broker_name, status.message), ..status })
 }
