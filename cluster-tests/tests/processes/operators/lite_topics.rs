@@ -185,4 +185,20 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     for (name, value) in [("raftmq_lite_topics{", " 2"), ("raftmq_light_queues{", " 1")] {
         assert!(metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value)), "{name}");
     }
+
+    // Of a message's leases in several queues, the listed one ends.
+    run(&shop, "topic create Signals --broker broker-a", "");
+    shop.send("Signals", 0, "INNER_MULTI_DISPATCH=%LMQ%one,%LMQ%two;", "on");
+    wait_until("both queues", || !shop.get("/lite-topics")["items"][2].is_null());
+    for (queue, invisible_ms) in [("%LMQ%one", "3600000"), ("%LMQ%two", "7200000")] {
+        let pop = json!({
+            "consumerGroup": "urgent", "topic": queue, "queueId": "0", "maxMsgNums": "1",
+            "invisibleTime": invisible_ms, "pollTime": "5000",
+        });
+        shop.call(0, request::POP_MESSAGE, pop, "");
+    }
+    for queue in ["%LMQ%two", "%LMQ%one"] {
+        wait_until(queue, || shop.get("/groups/urgent/in-flight")["items"][0]["lite_topic"] == queue);
+        run(&shop, "group acknowledge urgent Signals broker-a/0/0 --yes", "");
+    }
 }

@@ -21,7 +21,11 @@ impl LocalMember {
     pub(super) fn backlogs(&self, group: &str, topic: &Topic) -> Vec<Backlog> {
         let has_none = self.is_broadcasting(group) || is_bound(&self.broker().replica, group, &topic.name);
         let queues = if has_none { 0 } else { topic.read_queues };
-        (0..queues).map(|queue_id| self.backlog(group, &topic.name, queue_id)).collect()
+        // Consumers from before a change of the binding still name the old parent.
+        let is_old_parent =
+            topic.is_parent() && self.state().groups.get(group).is_some_and(|own| own.lite().is_some());
+        let backlogs = (0..queues).map(|queue_id| self.backlog(group, &topic.name, queue_id));
+        backlogs.filter(|backlog| !is_old_parent || backlog.committed.is_some()).collect()
     }
 
     pub(super) fn backlog(&self, group: &str, topic: &str, queue_id: u32) -> Backlog {
