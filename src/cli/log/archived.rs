@@ -1,5 +1,8 @@
 //! `raftmq log archived`: prints a topic's messages from the objects of an archive, without their group.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
 use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 use raftmq_api::text::{counted, one_line, quoted};
@@ -39,13 +42,37 @@ fn time_ms(text: &str) -> Result<i64, &'static str> {
     parse_time(text).map_err(|_| "expected a time with its zone, such as 2026-03-01T14:30:00Z")
 }
 
-/// Unreadable parts are reported and skipped, and the command fails at its end.
+/// Finds the offsets that no object has, as nothing else reveals a lost object.
+#[derive(Default)]
+struct Gaps {
+    /// By queue, the offset and the store time of its last message.
+    last: BTreeMap<i32, (i64, i64)>,
+    messages: u64,
+}
+
+impl Gaps {
+    fn check(&mut self, message: &MessageExt, times: &RangeInclusive<i64>) {
+        let MessageExt { queue_id, queue_offset, store_timestamp_ms, .. } = *message;
+        let Some((last, last_ms)) = self.last.insert(queue_id, (queue_offset, store_timestamp_ms)) else {
+            return;
+        };
+        let missing = last.saturating_add(1)..queue_offset;
+        if !missing.is_empty() && last_ms <= *times.end() && store_timestamp_ms >= *times.start() {
+            note(&format!("queue {queue_id} lacks the offsets {} to {}", missing.start, missing.end - 1));
+            self.messages = self.messages.saturating_add(missing.end.abs_diff(missing.start));
+        }
+    }
+}
+
+/// Unreadable and missing parts are reported and skipped, and the command fails at its end.
 pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>) -> anyhow::Result<()> {
     let times = args.since.unwrap_or(i64::MIN)..=args.until.unwrap_or(i64::MAX);
     ensure!(!times.is_empty(), "--since has to be before --until");
     let place = Place::parse(&args.archive)
         .map_err(|expected| anyhow!("{} is no archive: name {expected}", quoted(&args.archive)))?;
     let bucket = archive_bucket::open(&place)?;
+    // Unlike those of a location, this error names a remedy.
+    bucket.list("").await?;
     let root = Location::open(&args.archive, false)?;
     let broker = choose_folder(&root, broker, "--broker").await?;
     let groups = root.folder(&broker);
@@ -55,6 +82,7 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>) -> anyhow::
     let printer = MessagePrinter::new(None, args.json, None);
     let mut has_printed = false;
     let mut skipped = 0;
+    let mut gaps = Gaps::default();
     let mut last_segment = None;
     for (id, name) in objects_among(files.keys().map(String::as_str)) {
         if last_segment == Some(id.start) {
@@ -71,6 +99,7 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>) -> anyhow::
         while let Some(block) = object.next_block().await {
             for record in block.map_err(&mut skip).unwrap_or_default() {
                 let decoded = MessageExt::decode_records(&record, &broker)?.pop();
+                let decoded = decoded.inspect(|message| gaps.check(message, &times));
                 if let Some(message) = decoded.filter(|own| times.contains(&own.store_timestamp_ms)) {
                     printer.print(&message)?;
                     has_printed = true;
@@ -79,7 +108,12 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>) -> anyhow::
         }
     }
     ensure!(skipped == 0, "messages may be missing, as {} could not be read", counted(skipped, "part"));
-    ensure!(has_printed, "{} has no such messages: check --topic and the times", folder.name());
+    let missing = counted(gaps.messages, "message");
+    ensure!(
+        gaps.messages == 0,
+        "the archive lacks {missing}: look for deleted objects in the store's versions"
+    );
+    ensure!(has_printed, "{} has no such messages: check the URL, --topic and the times", folder.name());
     Ok(())
 }
 
