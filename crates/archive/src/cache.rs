@@ -134,6 +134,8 @@ struct State {
     loads: HashMap<Key, Load>,
     /// The cause, if the last request has not reached the store. Readers then do not wait.
     outage: Option<String>,
+    /// The cause, if the folder was last found not to be the group's. What it lacks is then no damage.
+    wrong_place: Option<String>,
     /// By key, a damaged piece of the object and its error.
     damages: BTreeMap<String, (Key, String)>,
     /// The listed objects that the last listing of the store has lacked.
@@ -242,7 +244,12 @@ impl Cache {
         let stored = within(bucket, REQUEST_TIME_MAX, bucket.read(key, name.extent.range())).await;
         self.record_request(stored.as_ref().err());
         let stored = match stored {
-            Err(BucketError::Missing(_)) => return Err(damaged("missing or cut short")),
+            Err(BucketError::Missing(_)) => {
+                let wrong_place = self.state.lock().wrong_place.clone();
+                return Err(
+                    wrong_place.map_or_else(|| damaged("missing or cut short"), ReadError::Unavailable)
+                );
+            }
             other => other.map_err(unavailable)?,
         };
         let decoded = self.threads.run(move || name.decode(&stored)).await;
@@ -279,6 +286,15 @@ impl Cache {
     pub(crate) fn record_request(&self, error: Option<&BucketError>) {
         let outage = error.filter(|error| matches!(error, BucketError::Unreachable(_)));
         self.state.lock().outage = outage.map(BucketError::to_string);
+    }
+
+    pub(crate) fn set_wrong_place(&self, cause: Option<String>) {
+        let mut state = self.state.lock();
+        if cause.is_some() {
+            state.damages.clear();
+            state.missing.clear();
+        }
+        state.wrong_place = cause;
     }
 
     pub(crate) fn set_missing(&self, mut missing: Vec<Object>) {

@@ -66,7 +66,8 @@ impl Folder<'_> {
         let place = format!("{}/{}", bucket.name(), self.name);
         let owner = within(bucket, SMALL_REQUEST_TIME_MAX, bucket.read(&key, 0..OWNER_BYTES_MAX)).await;
         self.cache.record_request(owner.as_ref().err());
-        match owner {
+        let has_answered = matches!(owner, Ok(_) | Err(BucketError::Missing(_)));
+        let outcome = match owner {
             Ok(owner) if owner.get(..ORIGIN_DIGITS) == self.group.as_bytes().get(..ORIGIN_DIGITS) => Ok(()),
             Ok(owner) => Err(BucketError::Refused(format!(
                 "{place} is the archive of another group, {}: give --archive another path. If that group \
@@ -84,7 +85,11 @@ impl Folder<'_> {
             }
             Err(BucketError::Missing(_)) => Ok(()),
             Err(error) => Err(error),
+        };
+        if has_answered {
+            self.cache.set_wrong_place(outcome.as_ref().err().map(BucketError::to_string));
         }
+        outcome
     }
 
     /// Uploads the parts that `build` sends, and checks that the store returns the object's directory.
@@ -137,6 +142,7 @@ impl Folder<'_> {
     /// predecessor has written after this group's backup are none, as they may be the only copy.
     /// The listing also reports objects that are missing.
     pub async fn find_garbage(&self) -> Result<Vec<ObjectId>, BucketError> {
+        self.check_owner(false).await?;
         let list = self.catalog.objects();
         let mut stored = BTreeSet::new();
         for (writer, _) in &list.writers {

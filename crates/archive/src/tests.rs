@@ -356,3 +356,14 @@ async fn group_goes_on_after_the_loss_of_its_bucket() {
     let found = read(|| topic(&member).find_key("k300", 0..=i64::MAX, 9, |_| true)).await.unwrap();
     assert_eq!((found.records, found.is_partial), (vec![first], true));
 }
+
+#[tokio::test]
+async fn objects_that_a_wrong_folder_lacks_are_not_damaged() {
+    let fixture = Fixture::default();
+    fixture.archive(0..1, 0).await;
+    fixture.bucket.0.lock().clear();
+    let member = fixture.member();
+    assert!(member.folder("b", GROUP.into()).unwrap().find_garbage().await.is_err());
+    assert!(matches!(message_from(&member, 0).await, Err(ReadError::Unavailable(_))));
+    assert!(member.cache_status().damages.is_empty());
+}

@@ -68,7 +68,8 @@ impl Task {
     fn remedy(self) -> &'static str {
         match self {
             Self::LeaseExpiry | Self::Retries | Self::SystemTopics => {
-                "Raise the limit that is named, or free disk space. For another cause, move the leadership."
+                "Raise the limit, free the disk or repair the archive that is named. For another cause, move \
+                 the leadership."
             }
             Self::TimerIndex | Self::Dispatch => {
                 "Check the node's disk, and start all members so that they repair its log."

@@ -57,6 +57,13 @@ fn archived_messages_outlive_their_leader_and_their_group() {
     let mut unseen: BTreeSet<_> = received.lines().collect();
     assert!(salvaged.lines().all(|line| unseen.remove(line)) && unseen.len() < 50);
     site.folder.expect(&format!("{salvage} --until 2020-01-01T00:00:00Z"), 1, "no such messages");
+    let second = objects(&archive).into_iter().nth(1).unwrap();
+    fs::rename(&second, dir.path().join("lost")).unwrap();
+    site.folder.expect(&salvage, 1, "the archive lacks");
+    fs::rename(dir.path().join("lost"), second).unwrap();
+
+    site.manage("group create readers", "");
+    site.manage("offset reset readers Orders --queue 0 --to 1 --preview", "broker-a/0");
 
     // A new group ends if its archive is wrong.
     let ports = PortBlock::reserve().unwrap();

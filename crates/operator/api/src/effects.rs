@@ -164,7 +164,8 @@ impl Request {
             Self::FinishUpgrade(of) => format!("Finish the upgrade of {}. This cannot be undone.", of.broker),
             Self::TakeOverArchive(of) => format!(
                 "Let {} delete the expired objects that earlier groups have archived. Those groups and their \
-                 other copies then lose messages, so they must never run again. This cannot be undone.",
+                 other copies then lose messages, so they must never run again. A folder without an owner \
+                 becomes its archive. This cannot be undone.",
                 of.broker.as_deref().unwrap_or("all brokers")
             ),
             Self::PutUser(user) => user_effect(user) + &only_on(&user.broker),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::text::format_bytes;
 use raftmq_api::time::format_duration;
-use raftmq_api::{Broker, Finding};
+use raftmq_api::{Archive, Broker, Finding, Problem, ProblemKind};
 
 use crate::call::MemberReport;
 
@@ -33,12 +33,29 @@ pub(crate) fn findings(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Fi
     }
     found.extend(reports.iter().filter_map(|report| of_member(report)));
     let damages: BTreeSet<_> = archives().flat_map(|archive| &archive.cache.damages).collect();
-    for damage in damages.into_iter().take(NAMED_DAMAGES_MAX) {
+    for damage in damages.iter().take(NAMED_DAMAGES_MAX) {
         let remedy = "Consumers wait at its messages until then. Find out what has changed the object.";
         found.push(Finding::new(Critical, format!("The archive is damaged: {damage}."), remedy));
     }
+    if damages.len() > NAMED_DAMAGES_MAX {
+        let text = "More objects of the archive are damaged.";
+        found.push(Finding::new(Critical, text, "List them with `raftmq archive show --json`."));
+    }
     found.extend(leader.into_iter().flat_map(|leader| of_leader(leader)));
     found
+}
+
+/// Refuses a take-over by a leader that may have the wrong URL, as it would begin a second archive there.
+/// The leader's archive comes first.
+pub(crate) fn check_take_over(archives: &[Archive]) -> Result<(), Problem> {
+    let works = |archive: &&Archive| archive.location.is_some() && archive.problems.is_empty();
+    let Some(leader) = archives.first().filter(|leader| !works(leader)) else { return Ok(()) };
+    let Some(other) = archives.iter().find(works) else { return Ok(()) };
+    Err(ProblemKind::Refused.with(format!(
+        "node {} of {} cannot use the archive, but node {} can: give them the same --archive, and let them \
+         share it. If it was lost just now, try again in 10 s",
+        leader.node, leader.broker, other.node
+    )))
 }
 
 fn of_member(report: &MemberReport) -> Option<Finding> {
@@ -82,8 +99,6 @@ fn of_leader(leader: &MemberReport) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use raftmq_api::Archive;
-
     use super::*;
     use crate::call::ArchiveSettings;
 
@@ -114,6 +129,15 @@ mod tests {
         };
         assert!(with_lag(100, LAG_MS_MIN).is_empty() && with_lag(900, 5000).is_empty());
         assert_eq!(with_lag(200, LAG_MS_MIN), ["The archive is 10m behind, with 200 B to upload."]);
+    }
+
+    #[test]
+    fn failing_leader_takes_over_only_if_no_member_finds_the_archive() {
+        let working = Archive { location: Some("/a".into()), ..Default::default() };
+        let failing = Archive { problems: vec!["no owner".into()], ..working.clone() };
+        assert!(check_take_over(&[failing.clone(), failing.clone(), working.clone()]).is_err());
+        assert!(check_take_over(&[working, failing.clone()]).is_ok());
+        assert!(check_take_over(&[failing.clone(), failing, Archive::default()]).is_ok());
     }
 
     #[test]

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::archive::check_take_over;
 use crate::brokers::Brokers;
 use crate::call::{Call, Found, ResentPart};
 use crate::cursor::{Cursor, Direction, compare_brokers};
@@ -97,15 +98,22 @@ impl Admin {
         member.execute(Call::of(request)).await.result
     }
 
-    pub(crate) async fn execute(&self, request: Request, caller: &Caller) -> Result<Value, Problem> {
+    pub(crate) async fn execute(&self, mut request: Request, caller: &Caller) -> Result<Value, Problem> {
         let fan_out = FanOut::new(&self.brokers, request.effect().is_some()).await;
         let broker = request.parameters().get("broker").and_then(Value::as_str).map(str::to_owned);
-        let operation = Execution { fan_out: &fan_out, broker: broker.as_deref(), request: &request };
         let vanished =
             self.known.vanished(&fan_out.directory.select(None)?, self.node().world.clock.now_ms());
         if broker.is_none() && !matches!(request, Request::GetOverview(_)) {
             vanished.iter().for_each(|finding| fan_out.warn(finding.text.clone()));
         }
+        // A queue needs no broker if there is only one.
+        if let Request::ResetOffsets(ResetOffsets { queue: Some(_), broker: named @ None, .. }) = &mut request
+            && let [only] = fan_out.directory.select(None)?[..]
+            && vanished.is_empty()
+        {
+            *named = Some(only.to_owned());
+        }
+        let operation = Execution { fan_out: &fan_out, broker: broker.as_deref(), request: &request };
         let mut result = match &request {
             Request::GetOverview(_) => {
                 let overview = self.reports.overview(&fan_out).await;
@@ -173,6 +181,12 @@ impl Admin {
             }
             Request::SendMessage(send) => json!(Box::pin(self.sender.send(&fan_out, send)).await?),
             Request::ResendDeadLetters(resend) => json!(operation.resend(resend, caller).await?),
+            Request::TakeOverArchive(_) => {
+                for broker in self.reports.brokers(&fan_out, broker.as_deref()).await? {
+                    check_take_over(&broker.archives())?;
+                }
+                json!(operation.change().await?)
+            }
             _ => json!(operation.change().await?),
         };
         let warnings = fan_out.into_warnings();

@@ -403,7 +403,8 @@ fn cause_of_lag(group: &Group) -> Finding {
                 false => Finding::new(
                     Warning,
                     format!("It is {behind} behind in most queues, as its consumers are too slow or hang."),
-                    "Look for blocked threads in the consumers. Otherwise add consumers or threads, or skip messages with a reset.",
+                    "Rule out a fault of the brokers in the overview. Look for blocked threads in the \
+                     consumers. Otherwise add consumers or threads, or skip messages with a reset.",
                 ),
             }
         }

@@ -165,7 +165,7 @@ fn archive_section(visit: &Visit, broker: &Broker) -> Markup {
                 (visit.table("archives", &Table::of(&archives).without(&["Broker"])))
                 div.controls {
                     a href=(url_of(ListArchives { broker: name() })) { "Details" }
-                    @if !first.predecessors.is_empty() {
+                    @if !first.predecessors.is_empty() || !first.problems.is_empty() {
                         (visit.button("Take over the archive", "", TakeOverArchive { broker: name() }))
                     }
                 }
