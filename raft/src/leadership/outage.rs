@@ -51,7 +51,12 @@ impl OutageWatch {
     pub(crate) async fn run(self) {
         let mut began = Instant::now();
         loop {
+            let asleep = Instant::now();
             self.clocks.wait_for_tick(LEADER_CHECK_INTERVAL).await;
+            if asleep.elapsed() > LEADER_CHECK_INTERVAL + ELECTION_DURATION_MAX {
+                // This process was paused, so the silence of the others proves nothing.
+                began = Instant::now();
+            }
             if let Some(leader) = self.leader() {
                 began = Instant::now();
                 if self.outage.lock().take().is_some() {
