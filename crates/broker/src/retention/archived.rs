@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raftmq_archive::{ArchivedTopic, CatalogCommand, FirstOffsets, Object, ReadError, optional};
-use raftmq_message::topic::retry_topic;
+use raftmq_message::topic::{RETRY_PREFIX, dlq_topic, retry_topic};
 use raftmq_raft::GroupTime;
 use raftmq_world::Mutation;
 
@@ -133,7 +133,10 @@ impl ArchiveScan<'_> {
 
     /// Returns the number of a topic's objects that have expired, if the broker's time is longer by `extra`.
     fn expired_count(&self, name: &str, topic: &ArchivedTopic<'_>, extra: Duration) -> usize {
-        let own = self.replica.state().topics.get(name).and_then(|own| own.retention());
+        let own = self.retention_of(name);
+        // The copy of a resent dead letter is its only mark, so it must not expire first.
+        let of_dead = name.strip_prefix(RETRY_PREFIX).and_then(|group| self.retention_of(&dlq_topic(group)));
+        let marks_cutoff_ms = of_dead.map_or(i64::MAX, |time| self.time.cutoff_ms(time));
         let cutoff_ms = self.time.cutoff_ms(own.unwrap_or(self.settings.time.saturating_add(extra)));
         let bytes_max = self.settings.bytes.filter(|_| own.is_none()).unwrap_or(u64::MAX);
         // A size is the distance between two physical offsets, and no sum that a new leader could get wrong.
@@ -142,16 +145,20 @@ impl ArchiveScan<'_> {
             let is_doubled = Mutation::CountArchiveTwice.is_on() && object.id.term < self.replica.role().term;
             end.saturating_sub(object.id.start) << u8::from(is_doubled)
         };
-        topic.count_while(|object| object.last_ms <= cutoff_ms || size_from(object) > bytes_max)
+        let is_expired = |object: &Object| object.last_ms <= cutoff_ms || size_from(object) > bytes_max;
+        topic.count_while(|object| is_expired(object) && object.last_ms <= marks_cutoff_ms)
+    }
+
+    fn retention_of(&self, topic: &str) -> Option<Duration> {
+        self.replica.state().topics.get(topic)?.retention()
     }
 
     /// Returns the longest own time of the topics whose retries a group gets from the queue `name`.
     fn retry_retention(&self, group: &str, name: &str) -> Option<Duration> {
-        let retention = |topic: &str| self.replica.state().topics.get(topic)?.retention();
         match Pair::of_queue(group, name) {
-            Some(pair) => retention(pair.topic),
+            Some(pair) => self.retention_of(pair.topic),
             None if name == retry_topic(group) => {
-                owed::topics_of(self.replica, group).iter().filter_map(|topic| retention(topic)).max()
+                owed::topics_of(self.replica, group).iter().filter_map(|topic| self.retention_of(topic)).max()
             }
             None => None,
         }

@@ -278,6 +278,15 @@ async fn faulty_store_fails_only_old_reads() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unconsumed_retry_lives_as_long_as_its_topic() {
+    check_that_retry_stays("T").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_lives_as_long_as_the_dead_letter_that_it_may_mark() {
+    check_that_retry_stays("%DLQ%G").await;
+}
+
+async fn check_that_retry_stays(unlimited: &str) {
     let bucket = Arc::new(MemoryBucket::default());
     let f = Fixture::start_configured(|config| bucket.configure(config)).await;
     let broker = &f.broker.context.broker;
@@ -287,7 +296,7 @@ async fn unconsumed_retry_lives_as_long_as_its_topic() {
     let attributes = [("retention.ms".to_owned(), "-1".to_owned())].into();
     broker
         .replica
-        .change_table::<Topics>(&TopicCommand::Put(Topic { attributes, ..Topic::new("T", 4, 6) }))
+        .change_table::<Topics>(&TopicCommand::Put(Topic { attributes, ..Topic::new(unlimited, 4, 6) }))
         .await
         .unwrap();
     client.call_ok(put_group_with_reader("G", 0)).await;
