@@ -91,6 +91,7 @@ pub(super) async fn run(
         connections.spawn(async move { server.user_copy.keep_current(&server.handler, network).await });
     }
     let mut scan = tokio::time::interval(EXPIRY_SCAN_INTERVAL);
+    scan.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     loop {
         tokio::select! {
             Accepted { stream, peer, permit } = acceptor.next() => {
