@@ -224,7 +224,9 @@ impl GroupDiskSpace {
             Purpose::Ordinary => self.check_new_proposal()?,
             Purpose::Consumption => self.check_spare_space(SpaceLevel::Consumers, earlier, bytes)?,
             Purpose::Delivery => {
-                self.check_term_entry(TermEntrySize { bytes, earlier, frees_space: false })?
+                // The changes in flight count as one entry, so that they also have to fit the reserve.
+                let size = TermEntrySize { bytes: earlier + bytes, earlier: 0, frees_space: false };
+                self.check_term_entry(size)?
             }
             Purpose::FreeingSpace => self.check_space_freeing_command(bytes)?,
         }
