@@ -47,6 +47,13 @@ pub struct Archive {
     pub cache: ArchiveCache,
 }
 
+impl Archive {
+    /// Returns true if this member cannot use the archive now.
+    pub fn is_failing(&self) -> bool {
+        self.location.is_none() || !self.problems.is_empty()
+    }
+}
+
 /// One member's reads from the archive since its start.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct ArchiveCache {

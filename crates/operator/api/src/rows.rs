@@ -335,7 +335,7 @@ impl QueueProgress {
 fn archive_state(archive: &Archive) -> Cell {
     if !archive.cache.damages.is_empty() {
         state("damaged", Some(Severity::Critical))
-    } else if archive.location.is_none() || !archive.problems.is_empty() {
+    } else if archive.is_failing() {
         state("failing", Some(Severity::Warning))
     } else {
         state("working", None)

@@ -48,9 +48,8 @@ pub(crate) fn findings(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Fi
 /// Refuses a take-over by a leader that may have the wrong URL, as it would begin a second archive there.
 /// The leader's archive comes first.
 pub(crate) fn check_take_over(archives: &[Archive]) -> Result<(), Problem> {
-    let works = |archive: &&Archive| archive.location.is_some() && archive.problems.is_empty();
-    let Some(leader) = archives.first().filter(|leader| !works(leader)) else { return Ok(()) };
-    let Some(other) = archives.iter().find(works) else { return Ok(()) };
+    let Some(leader) = archives.first().filter(|leader| leader.is_failing()) else { return Ok(()) };
+    let Some(other) = archives.iter().find(|archive| !archive.is_failing()) else { return Ok(()) };
     Err(ProblemKind::Refused.with(format!(
         "node {} of {} cannot use the archive, but node {} can: give them the same --archive, and let them \
          share it. If it was lost just now, try again in 10 s",
