@@ -34,8 +34,10 @@ fn build_binary() -> Result<PathBuf> {
     let profile = if profile_dir == "debug" { "dev" } else { profile_dir };
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // The whole workspace gives the dependencies the features that `cargo test --workspace` has built them with already.
-    let packages = if profile == "dev" { "--workspace" } else { "--package=raftmq" };
+    // With the whole workspace and a test, the dependencies get the features that `cargo test --workspace`
+    // has built them with already. Without a test, those of the dev-dependencies would be missing.
+    let selection: &[&str] =
+        if profile == "dev" { &["--workspace", "--test=processes"] } else { &["--package=raftmq"] };
     let mut command = Command::new(cargo);
     // Cargo sets these variables for a test. The build script of ring watches them, so ring and all its users would be built again.
     for (name, _) in std::env::vars_os() {
@@ -44,7 +46,8 @@ fn build_binary() -> Result<PathBuf> {
         }
     }
     let output = command
-        .args(["build", packages, "--bin", "raftmq", "--message-format", "json-render-diagnostics"])
+        .args(["build", "--bin", "raftmq", "--message-format", "json-render-diagnostics"])
+        .args(selection)
         .args(["--profile", profile, "--target-dir"])
         .arg(target)
         .arg("--manifest-path")
@@ -58,8 +61,8 @@ fn build_binary() -> Result<PathBuf> {
     messages.lines().find_map(executable_path).context("cargo built raftmq but named no executable")
 }
 
-/// Returns the executable that one of cargo's messages names, if it names one.
+/// Returns the path of `raftmq`, if one of cargo's messages names it.
 fn executable_path(message: &str) -> Option<PathBuf> {
     let message: serde_json::Value = serde_json::from_str(message).ok()?;
-    message.get("executable")?.as_str().map(PathBuf::from)
+    message.get("executable")?.as_str().map(PathBuf::from).filter(|path| path.ends_with("raftmq"))
 }
