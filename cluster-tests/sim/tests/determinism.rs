@@ -2,10 +2,11 @@
 
 use std::process::Command;
 
-fn trace_of_seed(seed: u64) -> Vec<u8> {
+fn trace_of_seed(seed: u64, faults: &[&str]) -> Vec<u8> {
     let run = Command::new(env!("CARGO_BIN_EXE_raftmq-sim"))
-        .args(["one", "--trace", "--without", "archive", "--seconds", "3", "--seed"])
+        .args(["one", "--trace", "--seed"])
         .arg(seed.to_string())
+        .args(faults)
         .output()
         .expect("it runs");
     run.stdout
@@ -13,7 +14,15 @@ fn trace_of_seed(seed: u64) -> Vec<u8> {
 
 #[test]
 fn same_seed_gives_same_history() {
-    let (first, again) = (trace_of_seed(1), trace_of_seed(1));
-    assert!(first.len() > 500 && first == again);
-    assert_ne!(trace_of_seed(2), first);
+    let faults = ["--without", "archive", "--seconds", "3"];
+    let first = trace_of_seed(1, &faults);
+    assert!(first.len() > 500 && first == trace_of_seed(1, &faults));
+    assert_ne!(trace_of_seed(2, &faults), first);
+}
+
+#[test]
+fn same_seed_gives_same_history_with_an_archive() {
+    let faults = ["--kinds", "archive", "--leave", "slowdisks"];
+    let first = trace_of_seed(1, &faults);
+    assert!(first.len() > 500 && first == trace_of_seed(1, &faults));
 }
