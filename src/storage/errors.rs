@@ -66,7 +66,7 @@ pub(super) fn of_bucket(error: &object_store::Error) -> Diagnosis {
     // The server of a login may answer 404 as well.
     let is_of_file = matches!(error, object_store::Error::NotFound { .. });
     match (status, code.as_str()) {
-        (_, "NoSuchBucket") => (Refused, with("create the bucket, or correct --archive")),
+        (_, "NoSuchBucket") => (Refused, with("create the bucket, or correct its name")),
         (Some(404), "NoSuchKey" | "") if is_of_file => (Missing, NO_FILE.to_owned()),
         (Some(416), _) => (Missing, TOO_SHORT.to_owned()),
         (_, "RequestTimeTooSkewed") => (Refused, with("set this host's clock")),

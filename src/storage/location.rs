@@ -15,6 +15,7 @@ use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 use raftmq_api::text::quoted;
 
 use super::bucket_settings::{BodyHash, open_bucket};
+use super::errors;
 use super::place::Place;
 use crate::config::values::is_plain_name;
 use crate::node::private_data::restrict;
@@ -67,7 +68,7 @@ impl Location {
 
     /// Closes this folder to the other users of the host, if it is a directory.
     pub(crate) fn restrict(&self) {
-        if !self.name.starts_with("s3://") {
+        if !Place::is_url(&self.name) {
             restrict(self.name.as_ref());
         }
     }
@@ -75,14 +76,14 @@ impl Location {
     /// Returns the names of the folders in this one.
     pub(crate) async fn folders(&self) -> anyhow::Result<Vec<String>> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
-        let folders = listed.with_context(|| format!("list {}", self.name))?.common_prefixes;
+        let folders = listed.map_err(|error| self.error("list", &self.name, error))?.common_prefixes;
         Ok(folders.iter().filter_map(|path| Some(path.filename()?.to_owned())).collect())
     }
 
     /// Returns the length of each file in this folder, by name.
     pub(crate) async fn files(&self) -> anyhow::Result<BTreeMap<String, u64>> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
-        let files = listed.with_context(|| format!("list {}", self.name))?.objects;
+        let files = listed.map_err(|error| self.error("list", &self.name, error))?.objects;
         Ok(files.iter().filter_map(|file| Some((file.location.filename()?.to_owned(), file.size))).collect())
     }
 
@@ -90,21 +91,21 @@ impl Location {
     pub(crate) async fn read(&self, file: &str) -> anyhow::Result<Option<Bytes>> {
         match async { self.store.get(&self.path_of(file)).await?.bytes().await }.await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            read => read.map(Some).with_context(|| format!("read {}", self.name_of(file))),
+            read => read.map(Some).map_err(|error| self.error("read", &self.name_of(file), error)),
         }
     }
 
     /// Creates or replaces a file, atomically and durably.
     pub(crate) async fn write(&self, file: &str, content: Bytes) -> anyhow::Result<()> {
         let written = self.store.put(&self.path_of(file), content.into()).await;
-        written.map(drop).with_context(|| format!("write {}", self.name_of(file)))
+        written.map(drop).map_err(|error| self.error("write", &self.name_of(file), error))
     }
 
     /// Removes a file, if it exists.
     pub(crate) async fn remove(&self, file: &str) -> anyhow::Result<()> {
         match self.store.delete(&self.path_of(file)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
-            removed => removed.with_context(|| format!("remove {}", self.name_of(file))),
+            removed => removed.map_err(|error| self.error("remove", &self.name_of(file), error)),
         }
     }
 
@@ -114,6 +115,12 @@ impl Location {
 
     pub(crate) fn name_of(&self, file: &str) -> String {
         format!("{}/{file}", self.name)
+    }
+
+    fn error(&self, verb: &str, name: &str, error: object_store::Error) -> anyhow::Error {
+        let cause =
+            if Place::is_url(&self.name) { anyhow!(errors::of_bucket(&error).1) } else { error.into() };
+        cause.context(format!("{verb} {name}"))
     }
 
     fn path_of(&self, file: &str) -> Path {

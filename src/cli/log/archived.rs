@@ -71,8 +71,6 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>) -> anyhow::
     let place = Place::parse(&args.archive)
         .map_err(|expected| anyhow!("{} is no archive: name {expected}", quoted(&args.archive)))?;
     let bucket = archive_bucket::open(&place)?;
-    // Unlike those of a location, this error names a remedy.
-    bucket.list("").await?;
     let root = Location::open(&args.archive, false)?;
     let broker = choose_folder(&root, broker, "--broker").await?;
     let groups = root.folder(&broker);

@@ -36,7 +36,7 @@ fn serve(mut stream: &TcpStream, objects: &Mutex<Objects>) {
     let (mut objects, key) = (objects.lock().unwrap(), words[1].strip_prefix("/bucket/"));
     let (status, body) = match (words[0], key) {
         _ if !header("authorization: ").contains(&format!("Credential={ACCESS_KEY}/")) => {
-            (403, b"InvalidAccessKeyId".to_vec())
+            (403, b"<Error><Code>InvalidAccessKeyId</Code></Error>".to_vec())
         }
         ("PUT", Some(key)) => (200, objects.insert(key.to_owned(), body).map_or(Vec::new(), |_| Vec::new())),
         ("DELETE", Some(key)) => (objects.remove(key).map_or(404, |_| 200), Vec::new()),

@@ -319,7 +319,7 @@ fn deleted_topic_is_read_from_a_bucket_while_its_group_runs() {
     site.folder.set_variable("AWS_SECRET_ACCESS_KEY", "secret");
     site.folder.expect(&backup, 1, "AWS_ALLOW_HTTP");
     site.folder.set_variable("AWS_ALLOW_HTTP", "true");
-    site.folder.expect(&backup, 1, "InvalidAccessKeyId");
+    site.folder.expect(&backup, 1, "InvalidAccessKeyId: check the login");
     site.folder.set_variable("AWS_ACCESS_KEY_ID", ACCESS_KEY);
     site.folder.expect(&backup, 0, "s3://bucket/nightly/broker-a is complete");
     assert!(bucket.objects.lock().unwrap().contains_key("nightly/broker-a/backup.json"));
