@@ -144,7 +144,7 @@ impl Target {
     }
 
     /// Returns true if a flag, a variable or a context names the cluster.
-    fn is_chosen(&self) -> bool {
+    pub(crate) fn is_chosen(&self) -> bool {
         ![DEFAULT_ORIGIN, DEFAULT_TRIAL_FOLDER].contains(&&*self.origin)
     }
 

@@ -113,10 +113,27 @@ impl Drop for TrialGroup {
 }
 
 #[test]
+fn trial_group_does_not_start_with_a_missing_archive_from_a_flag_or_a_file() {
+    let _shared = share_machine();
+    let trial = TrialGroup(Folder::new());
+    let folder = &trial.0;
+    fs::write(folder.path("nodes.toml"), "archive = 'missing'").unwrap();
+    for flags in ["--archive missing", "--archive=missing", "--config nodes.toml"] {
+        let up = |offset| folder.run(&format!("cluster up --port-offset {offset} -- {flags}"));
+        let mut tries = (4200..8000).step_by(400).map(up);
+        let (status, output) = tries.find(|(_, output)| !output.contains("is in use")).unwrap();
+        assert!(status == 1 && output.contains("create or mount it"), "{flags}: {output}");
+        assert!(!folder.path(".cluster/flags").exists());
+    }
+}
+
+#[test]
 fn trial_group_starts_fails_over_and_is_wiped() {
     let (_shared, trial) = (share_machine(), TrialGroup(Folder::new()));
     let folder = &trial.0;
     folder.expect("cluster status", 1, "no group was started");
+    folder.expect("context add shop --addr 127.0.0.1:1", 0, "");
+    folder.expect("context select shop", 0, "");
     // These ports are below those of the other tests. An offset is skipped if another program has one of its ports.
     let up = |offset| {
         (
@@ -129,6 +146,8 @@ fn trial_group_starts_fails_over_and_is_wiped() {
     let (offset, (status, output)) =
         (4000..8000).step_by(400).map(up).find(|(_, (_, output))| !output.contains("is in use")).unwrap();
     assert!(status == 0 && output.contains("leads broker-b"), "{output}");
+    assert!(output.contains("other commands go to 127.0.0.1:1, as the context shop says"), "{output}");
+    folder.expect("context unselect", 0, "");
     // Clients that start right after `up` find both leaders at every name server.
     let query = attack::encode_request(request::GET_BROKER_CLUSTER_INFO, &json!({}), b"");
     for port in 9876..=9878 {

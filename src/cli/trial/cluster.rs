@@ -13,11 +13,12 @@ use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions};
+use super::directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions, read_sources};
 use super::processes::{POLL_INTERVAL, detach, parse_signal, send_signal};
 use crate::cli::migrate::{self, MigrateAction, MoveArgs, PlanArgs};
 use crate::cli::operations::nouns::ClusterVerb;
 use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
+use crate::cli::operations::terminal::note;
 use crate::cli::target::{DEFAULT_TRIAL_FOLDER, TargetArgs, trial_addresses};
 use crate::output::print_line;
 use crate::storage::archive_bucket;
@@ -245,15 +246,30 @@ impl Cluster<'_> {
             }
             None => {}
         }
+        self.warn_of_other_target();
         Ok(())
+    }
+
+    /// A user who has just started a trial group expects the next commands to reach it.
+    fn warn_of_other_target(&self) {
+        let own = trial_addresses(&self.dir);
+        if let Ok(target) = TargetArgs::default().resolve(self.world)
+            && target.is_chosen()
+            && !target.addresses.iter().all(|address| own.contains(address))
+        {
+            note(&format!(
+                "warning: other commands go to {}, as {} says. For this group, give them --addr {}",
+                target.addresses.join(","),
+                target.origin,
+                own[0]
+            ));
+        }
     }
 
     /// Fails if the archive would refuse a new group, whose nodes would end only after `up` has succeeded.
     async fn check_new_archive(&self, flags: &[OsString]) -> anyhow::Result<()> {
-        let url = flags.iter().enumerate().find_map(|(at, flag)| match flag.to_str()? {
-            "--archive" => flags.get(at + 1)?.to_str(),
-            flag => flag.strip_prefix("--archive="),
-        });
+        let sources = read_sources(flags);
+        let url = sources.as_ref().and_then(|sources| sources.value("archive")?.to_str());
         // The nodes report an invalid URL.
         let Some(Ok(place)) = url.map(Place::parse) else { return Ok(()) };
         let broker_name = self.dir.broker_names().swap_remove(0);

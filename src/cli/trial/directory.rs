@@ -146,11 +146,9 @@ impl TrialDirectory {
     /// Returns the settings that the nodes get from their file, flags and variables together. They are
     /// unknown if the flags are those of another release.
     pub(super) fn security_settings(&self) -> Option<SecurityArgs> {
-        // The parser takes the last word before the flags for the program's name.
-        let line = self.arguments(NODES[0]).into_iter().skip(self.is_supervised().into());
-        let matches = SettingFlags::augment_args(Command::new("broker")).try_get_matches_from(line).ok()?;
-        let sources = Sources::read(SettingFlags::from_arg_matches(&matches).ok()?, false).ok()?;
-        Some(sources.resolve().ok()?.args.security)
+        let line = self.arguments(NODES[0]);
+        let flags = &line[self.role().len()..];
+        Some(read_sources(flags)?.resolve().ok()?.args.security)
     }
 
     /// Returns the program with which the group was started.
@@ -188,10 +186,14 @@ impl TrialDirectory {
         self.write("founded", b"")
     }
 
+    /// Returns the words before a node's flags.
+    fn role(&self) -> &'static [&'static str] {
+        if self.is_supervised() { &["supervise", "--"] } else { &["broker"] }
+    }
+
     /// Returns the arguments of the program that runs a node. Without security, they are flags that every release has.
     pub(super) fn arguments(&self, node: u16) -> Vec<OsString> {
-        let role: &[&str] = if self.is_supervised() { &["supervise", "--"] } else { &["broker"] };
-        let mut line: Vec<OsString> = role.iter().map(OsString::from).collect();
+        let mut line: Vec<OsString> = self.role().iter().map(OsString::from).collect();
         let mut add =
             |key: &str, value: OsString| line.extend([format!("--{}", key.replace('_', "-")).into(), value]);
         add("id", node.to_string().into());
@@ -232,6 +234,13 @@ impl TrialDirectory {
         let _ = fs::remove_dir(&self.path);
         Ok(())
     }
+}
+
+/// Reads the settings of a node with these flags. Returns `None` if this release does not take them.
+pub(super) fn read_sources(flags: &[OsString]) -> Option<Sources> {
+    let parser = SettingFlags::augment_args(Command::new("broker").no_binary_name(true));
+    let matches = parser.try_get_matches_from(flags).ok()?;
+    Sources::read(SettingFlags::from_arg_matches(&matches).ok()?, false).ok()
 }
 
 /// Removes a file, or a directory with its content, if it exists.
