@@ -285,12 +285,16 @@ async fn run_broker(args: &BrokerArgs, mut welcome: Option<trial::Welcome>) -> a
                 None
             }
         };
+        let mut is_asked_to_stop = stop_reason.is_none();
         // After a failure the node does not wait for clients to leave. `drain` then only hands over any leadership it still has.
         let drain_timeout = Duration::from_secs(if stop_reason.is_none() { args.drain } else { 0 });
         tokio::select! {
             () = node.drain(drain_timeout) => {}
             reason = node.wait_for_end(), if stop_reason.is_none() => stop_reason = Some(reason),
-            name = signals.next() => tracing::info!(signal = name, "stopping at once"),
+            name = signals.next() => {
+                tracing::info!(signal = name, "stopping at once");
+                is_asked_to_stop = true;
+            }
         }
         let stopping = tokio::time::timeout(STOP_TIMEOUT, Box::pin(node.stop()));
         let stopped = tokio::select! {
@@ -300,6 +304,7 @@ async fn run_broker(args: &BrokerArgs, mut welcome: Option<trial::Welcome>) -> a
         match (stop_reason, stopped) {
             (_, Err(_)) => bail!("the node did not stop within {} s", STOP_TIMEOUT.as_secs()),
             (None, Ok(())) => return Ok(()),
+            (Some(StopReason { should_restart: true, .. }), Ok(())) if is_asked_to_stop => return Ok(()),
             (Some(StopReason { reason, should_restart: true }), Ok(())) => {
                 tracing::warn!("restarting the node: {reason}")
             }

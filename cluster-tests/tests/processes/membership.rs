@@ -1,12 +1,18 @@
 //! Nodes join a group and leave it while producers send.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::time::Duration;
 
-use raftmq_cluster_tests::commit_logs;
-use raftmq_cluster_tests::harness::{Group, GroupOptions, PortKind};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
+use raftmq_cluster_tests::{attack, commit_logs};
+use raftmq_remoting::codes::request;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
 
+use crate::folder::{Folder, addresses, wait_until};
 use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
 
 /// The group grows from nodes 1 to 3 to five nodes, and ends up with nodes 4 to 6. Node 1 is removed while it is the leader.
@@ -94,4 +100,37 @@ fn replaced_node_stays_out_when_its_successor_is_replaced_too() {
     let workload = Workload::start(WorkloadOptions::new(name_server, 1)).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     workload.stop().unwrap();
+}
+
+/// A replaced member restarts by itself, to return under a new Raft id. A signal to stop has precedence.
+#[test]
+fn node_that_is_replaced_while_it_stops_does_not_restart() {
+    let _shared = share_machine();
+    let mut group = Group::start(&GroupOptions::default()).unwrap();
+    group.wait_all_caught_up(TIMEOUT).unwrap();
+    group.wait_feature_level(TIMEOUT).unwrap();
+    let folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let guard = ProcessGroupGuard::new().unwrap();
+    let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let command = format!(
+        "broker --id 4 --dir data --drain 50 --join {} --secret-file {} {flags}",
+        group.node(1).addr(PortKind::Admin),
+        group.dir().join("secret").display()
+    );
+    let mut node = folder.start(&command, &guard);
+    group.join_node(5, 1).unwrap();
+    group.wait_voters(&[1, 2, 3, 4, 5], TIMEOUT).unwrap();
+    // An active client keeps the node draining until it has learnt of its replacement.
+    let mut client = TcpStream::connect(ports.addr(PortKind::Client)).unwrap();
+    let query = attack::encode_request(request::GET_BROKER_CONFIG, &json!({}), b"");
+    client.write_all(&query).unwrap();
+    group.run_member_command(1, "replace 4 5").unwrap();
+    kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
+    wait_until("the end of the node", || {
+        let _ = client.write_all(&query);
+        node.try_wait().unwrap().is_some()
+    });
+    let output = folder.read("output");
+    assert!(node.wait().unwrap().success() && output.contains("replaced by node 5"), "{output}");
 }
