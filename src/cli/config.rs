@@ -134,6 +134,12 @@ pub(crate) fn check_start(args: &BrokerArgs, world: &World) -> Result<(), Config
     if differences.is_empty() { Ok(()) } else { Err(ConfigError(differences)) }
 }
 
+/// Describes the faults of the node's certificate that do not prevent a start.
+pub(crate) fn certificate_warnings(args: &BrokerArgs, world: &World) -> Vec<String> {
+    let security = Security::load(&args.security, world);
+    security.map(|security| security.certificate_warnings(args.member_address())).unwrap_or_default()
+}
+
 async fn check(config: &Config, world: &World) -> anyhow::Result<()> {
     check_start(&config.args, world)?;
     let of_file = config.file.as_ref().map(|file| format!(" in {}", file.display()));
@@ -142,6 +148,7 @@ async fn check(config: &Config, world: &World) -> anyhow::Result<()> {
         print_line(format_args!("{old} does not apply, as {new} takes precedence"))?;
     }
     unknown_variables().iter().try_for_each(print_line)?;
+    certificate_warnings(&config.args, world).iter().try_for_each(print_line)?;
     match group_differences(config, world).await {
         Ok(differences) if differences.is_empty() => {
             Ok(print_line("the running node's groups have the same values")?)
@@ -164,7 +171,8 @@ async fn check_as_json(config: Result<Config, ConfigError>, world: &World) -> an
     let errors = config.as_ref().err().map_or(&[][..], |error| &error.0);
     let overridden = config.iter().flat_map(|config| &config.overridden);
     let overridden = overridden.map(|(old, new)| format!("{old} does not apply, as {new} takes precedence"));
-    let warnings: Vec<_> = overridden.chain(unknown_variables()).collect();
+    let of_certificate = config.iter().flat_map(|config| certificate_warnings(&config.args, world));
+    let warnings: Vec<_> = overridden.chain(unknown_variables()).chain(of_certificate).collect();
     print_json(&json!({ "errors": errors, "warnings": warnings, "differences": differences }))?;
     config?;
     ensure!(differences.is_none_or(|all| all.is_empty()), "the group has other values than these settings");

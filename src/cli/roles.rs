@@ -212,7 +212,7 @@ fn start_namesrv(args: &NamesrvArgs, world: &World) -> anyhow::Result<Namesrv> {
     let kv = KvFile::open(args.dir().join("kvConfig.json"), world)
         .context("open the KV configuration (--dir selects another directory)")?;
     let security = Security::load(&args.security, world)?;
-    security.keep_current(world);
+    security.keep_current(world, None);
     if let Some(exposure) = args.security.exposure([args.listen]) {
         tracing::warn!(event = "unsecured", "{exposure}");
     }

@@ -179,6 +179,12 @@ impl BrokerArgs {
         Some(ArchiveOptions { bucket: self.archive_bucket.clone()?, cache_bytes: self.archive_cache_share() })
     }
 
+    /// Returns the address at which the other members reach this node, if the settings have it.
+    pub(crate) fn member_address(&self) -> Option<&str> {
+        let listed = self.peers.iter().find(|peer| peer.id == self.id).map(|peer| peer.raft.as_str());
+        self.raft_advertise.as_deref().or(listed)
+    }
+
     /// Describes what is open to strangers, if the node listens beyond loopback.
     pub(crate) fn exposure(&self) -> Option<String> {
         let for_clients = self.groups().into_iter().map(|group| group.listen);

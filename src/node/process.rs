@@ -54,7 +54,7 @@ impl Node {
         occupied::wait_for_node(args, &world).await?;
         let security = Security::load(&args.security, &world)?;
         let initial_users = read_initial_users(&args.security, &*world.disk)?;
-        security.keep_current(&world);
+        security.keep_current(&world, args.member_address());
         let (members_world, world) =
             (security.secured(&world, PeerKind::Members), security.secured(&world, PeerKind::Clients));
         let bucket = args.archive.as_ref().map(archive_bucket::open).transpose();

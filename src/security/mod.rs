@@ -62,10 +62,21 @@ impl Security {
     }
 
     /// Reloads the certificates whenever their files change, as long as any part of the process uses them.
-    pub(crate) fn keep_current(&self, world: &World) {
+    /// It warns of each certificate that is not for `member_address`.
+    pub(crate) fn keep_current(&self, world: &World, member_address: Option<&str>) {
         if let Some(certificates) = &self.certificates {
-            certificates.keep_current(world);
+            certificates.keep_current(world, member_address.map(str::to_owned));
         }
+    }
+
+    /// Describes the faults of a certificate with which the node still starts.
+    pub(crate) fn certificate_warnings(&self, member_address: Option<&str>) -> Vec<String> {
+        let Some(certificates) = &self.certificates else { return Vec::new() };
+        let expiry = certificates.expires_soon().map(|left| {
+            format!("this node's certificate expires in {} hours: renew it", left.as_secs() / 3600)
+        });
+        let wrong_host = member_address.and_then(|address| certificates.host_mismatch(address));
+        wrong_host.into_iter().chain(expiry).collect()
     }
 
     /// Returns `world` with a network that encrypts the connections with these peers, and signs requests as a node.

@@ -55,7 +55,7 @@ impl NameServerPort {
         let started = self.socket.try_clone().context("duplicate its socket").and_then(|socket| {
             let world = World { network: Arc::new(SocketNetwork(socket)), ..world.clone() };
             let security = Security::load(security, &world)?;
-            security.keep_current(&world);
+            security.keep_current(&world, None);
             let world = security.secured(&world, PeerKind::Clients);
             raftmq_namesrv::start(&security.namesrv_config(self.address), Arc::new(UnavailableKv), &world)
         });

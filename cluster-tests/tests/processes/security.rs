@@ -410,8 +410,23 @@ fn enforcing_node_refuses_plain_text_and_serves_through_stalled_handshakes_and_a
     });
     let send_command = format!("send --namesrv {} Orders coffee", node.address(PortKind::NameServer));
     node.folder.expect(&send_command, 0, "offset 0");
-    node.folder.expect("cert --dir data/security elsewhere.example", 0, "wrote");
-    wait_until("the new certificate", || node.folder.run(&send_command).1.contains("is not for 127.0.0.1"));
+    node.folder.expect("cert --dir data/security --days 3 elsewhere.example", 0, "wrote");
+    let refusal = "is not for 127.0.0.1, but for elsewhere.example";
+    wait_until("the new certificate", || node.folder.run(&send_command).1.contains(refusal));
+    let warnings = ["other members cannot connect", "certificate expires"];
+    wait_until("its warnings", || warnings.iter().all(|text| node.folder.read("output").contains(text)));
+    let raft = node.address(PortKind::Raft);
+    let flags = format!(
+        "--config data/security/raftmq.toml --id 1 --dir data --raft {raft} --peers 1={raft} --admin {} \
+         --listen {} --namesrv {}",
+        node.address(PortKind::Admin),
+        node.address(PortKind::Client),
+        node.address(PortKind::NameServer),
+    );
+    for command in ["config check", "config check --json", "doctor"] {
+        let (_, output) = node.folder.run(&format!("{command} {flags}"));
+        assert!(warnings.iter().all(|text| output.contains(text)), "{command}: {output}");
+    }
     runtime.block_on(store(&open, send("Orders")));
     node.folder.expect("cert --dir data/security 127.0.0.1", 0, "wrote");
     wait_until("the next certificate", || node.folder.run(&send_command).0 == 0);

@@ -8,10 +8,10 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use raftmq_world::{Clock, Disk, World};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -27,8 +27,8 @@ use crate::explain::{TlsError, explain_certificate};
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// A node warns when its certificate expires within this time.
 const EXPIRY_WARNING_TIME: Duration = Duration::from_secs(14 * 24 * 3600);
-/// The warning is repeated after this many checks of the files, which is once an hour.
-const CHECKS_PER_EXPIRY_WARNING: u64 = 3600;
+/// A warning is repeated after this many checks of the files, which is once an hour.
+const CHECKS_PER_WARNING: u64 = 3600;
 
 /// The PEM files of a node or a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,8 +130,24 @@ impl Certificates {
     }
 
     /// Starts a task that reloads the files until these certificates are dropped, and warns before they expire.
-    pub fn keep_current(self: &Arc<Self>, world: &World) {
-        tokio::spawn(watch_files(Arc::downgrade(self), world.clone()));
+    /// It also warns of a certificate that is not for `member_address`.
+    pub fn keep_current(self: &Arc<Self>, world: &World, member_address: Option<String>) {
+        tokio::spawn(watch_files(Arc::downgrade(self), world.clone(), member_address));
+    }
+
+    /// Returns the reason and the remedy if members that connect to `address` would refuse the certificate.
+    /// A node starts with such a one, as it may have no other members, or they may use another address.
+    pub fn host_mismatch(&self, address: &str) -> Option<String> {
+        let current = self.current.read().clone();
+        let certificate = ParsedCertificate::try_from(&current.incoming.as_ref()?.chain[0]).ok()?;
+        let host = server_name_of(address).ok()?;
+        verify_server_name(&certificate, &host).is_err().then(|| {
+            format!(
+                "this node's certificate is not for {}, so other members cannot connect to {address}: \
+                 issue one with that host",
+                host.to_str()
+            )
+        })
     }
 
     /// Returns the time until the node's certificate expires, if that is soon.
@@ -168,19 +184,30 @@ impl fmt::Debug for Certificates {
     }
 }
 
-async fn watch_files(certificates: Weak<Certificates>, world: World) {
+/// Returns the name that the certificate of the server at `address` has to have.
+pub(crate) fn server_name_of(address: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    ServerName::try_from(host.to_owned())
+}
+
+fn warn_of_faults(certificates: &Certificates, member_address: Option<&str>) {
+    if let Some(left) = certificates.expires_soon() {
+        let hours = left.as_secs() / 3600;
+        tracing::warn!(event = "certificate", hours, "this node's certificate expires soon");
+    }
+    if let Some(mismatch) = member_address.and_then(|address| certificates.host_mismatch(address)) {
+        tracing::warn!(event = "certificate", "{mismatch}");
+    }
+}
+
+async fn watch_files(certificates: Weak<Certificates>, world: World, member_address: Option<String>) {
     // A failure is reported when it is seen for the second time, as a certificate and its key are not replaced at one instant.
     let (mut failure, mut failed_checks) = (None, 0_u64);
+    let mut have_changed = false;
     for check in 0_u64.. {
         let Some(current) = certificates.upgrade() else { return };
-        if check % CHECKS_PER_EXPIRY_WARNING == 0
-            && let Some(left) = current.expires_soon()
-        {
-            tracing::warn!(
-                event = "certificate",
-                hours = left.as_secs() / 3600,
-                "this node's certificate expires soon"
-            );
+        if std::mem::take(&mut have_changed) || check % CHECKS_PER_WARNING == 0 {
+            warn_of_faults(&current, member_address.as_deref());
         }
         match world.threads.run(move || current.reload()).await {
             Some(Err(error)) => {
@@ -192,6 +219,7 @@ async fn watch_files(certificates: Weak<Certificates>, world: World) {
             }
             Some(Ok(true)) => {
                 failure = None;
+                have_changed = true;
                 tracing::info!("new connections use the changed certificates");
             }
             _ => failure = None,

@@ -43,7 +43,8 @@ fn explain(error: &Error) -> String {
         }
         Error::NoCertificatesPresented => "the peer has presented no certificate, and one is required",
         Error::AlertReceived(Alert::CertificateRequired) => {
-            "the peer requires a client certificate: configure one"
+            "the peer requires a client certificate: configure one, for commands with \
+             RAFTMQ_CLIENT_CERT_FILE and RAFTMQ_CLIENT_KEY_FILE"
         }
         Error::AlertReceived(Alert::CertificateExpired) => {
             "the peer says that our certificate has expired or is not valid yet: renew it, or correct the peer's clock"
@@ -72,6 +73,12 @@ fn explain(error: &Error) -> String {
     text.to_owned()
 }
 
+/// Returns the host in a name of a certificate, which the library gives as `DnsName("HOST")` or similar.
+fn bare_name(name: &str) -> String {
+    let host = name.split_once('(').map_or(name, |(_, rest)| rest.trim_end_matches(')').trim_matches('"'));
+    host.escape_debug().to_string()
+}
+
 /// Returns what is wrong with a certificate, as the rest of a sentence about it.
 pub(crate) fn explain_certificate(problem: &CertificateError) -> String {
     match problem {
@@ -87,9 +94,9 @@ pub(crate) fn explain_certificate(problem: &CertificateError) -> String {
             "is not signed by a trusted CA: add its CA to the CA file, and any intermediate certificates to its own file".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => format!(
-            "is not for {}, but for {:?}: connect to one of these, or issue a certificate with that host",
+            "is not for {}, but for {}: connect to one of these, or issue a certificate with that host",
             expected.to_str(),
-            presented
+            presented.iter().map(|name| bare_name(name)).collect::<Vec<_>>().join(", ")
         ),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "is not meant for this use: a node's certificate needs the extended key usages serverAuth and clientAuth".to_owned()

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use raftmq_world::{Credentials, Listener, Network, Occupant, PROXY_HEADER_STARTS, Stream};
-use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConfig, ServerConnection};
 use tokio::time::timeout;
 
-use crate::certificates::{Certificates, PeerKind};
+use crate::certificates::{Certificates, PeerKind, server_name_of};
 use crate::explain::{TlsError, is_about_certificate, session_error};
 use crate::pending::PendingHandshakes;
 use crate::proxies::TrustedProxies;
@@ -102,8 +101,7 @@ impl SecureNetwork {
 
 impl Tls {
     async fn connect(&self, below: &dyn Network, address: &str) -> io::Result<Stream> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let name = server_name_of(address).map_err(io::Error::other)?;
         let stream = below.connect(address).await?;
         let tls = ClientConnection::new(self.certificates.outgoing(), name).map_err(session_error)?;
         match handshake(stream, tls.into(), None).await {

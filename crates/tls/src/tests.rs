@@ -186,8 +186,10 @@ async fn changed_files_are_used_unless_they_are_invalid() {
     let certificates = site.node(&["db.example"], ClientAuth::None);
     let server = network(certificates.clone(), TlsMode::Enforcing, PeerKind::Clients);
     assert_eq!((certificates.reload(), certificates.expires_soon()), (Ok(false), None));
+    assert!(certificates.host_mismatch("127.0.0.1:1").unwrap().contains("is not for 127.0.0.1"));
     let files = site.issue("node", &["127.0.0.1"], 2);
     assert_eq!(certificates.reload(), Ok(true));
+    assert_eq!(certificates.host_mismatch("127.0.0.1:1"), None);
     assert_eq!(certificates.expires_soon(), Some(Duration::from_secs(2 * 24 * 3600)));
     std::fs::copy(site.issue("other", &[], 2).key.unwrap(), files.key.unwrap()).unwrap();
     assert_fails(certificates.reload(), "is not the key of");

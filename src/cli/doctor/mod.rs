@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use raftmq_world::World;
 
-use crate::cli::config::check_start;
+use crate::cli::config::{certificate_warnings, check_start};
 use crate::cli::operations::operator::print_json;
 use crate::cli::operations::terminal::note;
 use crate::cli::target::{DEFAULT_ORIGIN, TargetArgs};
@@ -56,6 +56,8 @@ pub(crate) async fn run(args: &DoctorArgs, world: &World) -> anyhow::Result<()> 
     findings.extend(config.args.exposure().map(|exposure| {
         Finding::warning("security", format_args!("{exposure}: see docs/operate/security.md"))
     }));
+    let of_certificate = certificate_warnings(&config.args, world).into_iter();
+    findings.extend(of_certificate.map(|warning| Finding::warning("certificate", warning)));
     findings.extend(host::disk(&config.args, world));
     findings.extend(node::check(&config, world).await);
     let text = findings.iter().map(Finding::to_string).collect::<Vec<_>>().join("\n");

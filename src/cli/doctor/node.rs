@@ -95,8 +95,7 @@ async fn archive(args: &BrokerArgs, states: &[ClusterResponse], world: &World) -
 
 /// Returns the name servers of the settings without the node's own, which starts with it.
 fn other_name_servers(args: &BrokerArgs) -> Vec<String> {
-    let listed = args.peers.iter().find(|peer| peer.id == args.id).map(|peer| &peer.raft);
-    let raft = args.raft_advertise.as_ref().or(listed);
+    let raft = args.member_address();
     let own =
         args.namesrv_listen.zip(raft).map(|(listen, raft)| reachable_address(&listen.to_string(), raft));
     args.namesrv.iter().flatten().filter(|address| own.as_ref() != Some(*address)).cloned().collect()
