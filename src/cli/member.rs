@@ -219,7 +219,9 @@ impl MemberAction {
     /// Describes the remaining work of a membership change, or returns `None` if the change is complete.
     fn pending_status(&self, cluster: &ClusterResponse) -> Option<String> {
         let learner_status = |node: u64| match cluster.member(node) {
-            None => format!("node {node} has not joined yet: start it with `raftmq broker --join`"),
+            None => format!(
+                "node {node} has not joined yet: unless it runs, start it with `raftmq broker --join`"
+            ),
             Some(MemberEntry { lag: Some(lag), .. }) if *lag > 0 => {
                 format!("node {node} copies the log and is {lag} entries behind")
             }

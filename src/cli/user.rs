@@ -237,5 +237,8 @@ pub(crate) async fn import_users(
     }
     let import = ImportUsers { plain_acl: text.to_owned(), broker: groups.broker.clone() };
     groups.operator(false, world)?.change(&import.into()).await?;
-    Ok(print_line(format_args!("{} users are imported", acl.accounts.len()))?)
+    match acl.accounts.len() {
+        1 => Ok(print_line("1 user is imported")?),
+        count => Ok(print_line(format_args!("{count} users are imported"))?),
+    }
 }

@@ -62,7 +62,11 @@ pub(crate) async fn exchange(
     let stream = connected.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
         ProblemKind::Unavailable.with(format!("connect to {addr}: {}", with_causes(&error.into())))
     })?;
-    let advice = if stream.is_encrypted() { "" } else { "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE" };
+    let advice = if stream.is_encrypted() {
+        ""
+    } else {
+        "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE, or for a node its settings tls_..."
+    };
     let is_query = method == "GET";
     let of_query = if is_snapshot(path) { SNAPSHOT_TIMEOUT } else { REQUEST_TIMEOUT };
     let answer = timeout(if is_query { of_query } else { CHANGE_TIMEOUT }, ask(stream, request)).await;

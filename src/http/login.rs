@@ -93,7 +93,11 @@ impl Gate {
             }
             self.count_failures(peer.ip(), has_password.into());
             request.inspect(|request| self.access.audit.record_denial(&claimed, peer, request, &denial));
-            ProblemKind::LoginRequired.with("log in with the header `Authorization: Bearer NAME:SECRET`; commands read RAFTMQ_CLIENT_TOKEN")
+            let cause = if has_password { "the user or the secret is wrong: " } else { "" };
+            ProblemKind::LoginRequired.with(format!(
+                "{cause}log in with the header `Authorization: Bearer NAME:SECRET`; commands read \
+                 RAFTMQ_CLIENT_TOKEN"
+            ))
         })
     }
 

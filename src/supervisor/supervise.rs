@@ -108,11 +108,16 @@ pub(crate) async fn run(args: &SuperviseArgs, broker: &BrokerArgs) -> anyhow::Re
                 if is_refused || !has_ever_served && exit.status.code().is_some() {
                     bail!("the broker cannot start: {}", exit.status);
                 }
-                tracing::warn!(
-                    event = "broker-restarted",
-                    "the broker has ended unexpectedly: {}",
-                    exit.status
-                );
+                // A signal to the broker alone is the way to start a new release.
+                if exit.status.success() {
+                    tracing::info!("the broker has stopped on a signal of its own");
+                } else {
+                    tracing::warn!(
+                        event = "broker-restarted",
+                        "the broker has ended unexpectedly: {}",
+                        exit.status
+                    );
+                }
             }
             // The binary may be in the middle of an upgrade, so the supervisor tries again.
             Err(error) if has_ever_served => {

@@ -116,7 +116,7 @@ fn commands_reach_only_their_target_and_end_as_the_table_says() {
     folder.expect("member remove 9 --context mapped", 3, "no member");
     folder.expect("config set retention_hours 500 --context mapped", 0, "has retention_hours = 500");
     folder.expect("cluster finish-upgrade --context mapped", 0, "is finished");
-    folder.expect("config import acl.yml --broker broker-a --context mapped", 0, "1 users are imported");
+    folder.expect("config import acl.yml --broker broker-a --context mapped", 0, "1 user is imported");
     folder.expect("admin health --context mapped", 0, "ok");
 
     let mut done = 0;

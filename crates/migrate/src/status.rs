@@ -390,7 +390,7 @@ impl Migration<'_> {
             }
             TopicKind::Application => {
                 let text =
-                    format!("no group has offsets in {name}, whose {stored} messages stay on {broker}");
+                    format!("no group has offsets in {name}, so its messages stay on {broker}: {stored}");
                 account.unread.push((name.to_owned(), text));
             }
             _ => findings.note(format!("{has} messages, which stay there")),
