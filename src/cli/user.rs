@@ -142,7 +142,8 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
         && let Ok(answer) = operator.fetch(get).await
     {
         let brokers = split_answer::<User>(&answer)?.0.brokers.join(", ");
-        return Err(ProblemKind::Exists.with(format!("the user {name} exists already on {brokers}")).into());
+        let text = format!("the user {name} exists already on {brokers}: update it, or choose another name");
+        return Err(ProblemKind::Exists.with(text).into());
     }
     let locks_out = !request.create && (request.secret.is_some() || request.enabled == Some(false));
     let request = Request::from(PutUser { name: name.clone(), broker, ..request });

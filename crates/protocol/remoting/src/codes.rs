@@ -198,16 +198,13 @@ pub mod response {
     pub const SYSTEM_ERROR: i32 = 1;
     pub const SYSTEM_BUSY: i32 = 2;
     pub const REQUEST_CODE_NOT_SUPPORTED: i32 = 3;
-    pub const TRANSACTION_FAILED: i32 = 4;
     pub const FLUSH_DISK_TIMEOUT: i32 = 10;
     pub const SLAVE_NOT_AVAILABLE: i32 = 11;
     pub const FLUSH_SLAVE_TIMEOUT: i32 = 12;
     pub const MESSAGE_ILLEGAL: i32 = 13;
     pub const SERVICE_NOT_AVAILABLE: i32 = 14;
-    pub const VERSION_NOT_SUPPORTED: i32 = 15;
     pub const NO_PERMISSION: i32 = 16;
     pub const TOPIC_NOT_EXIST: i32 = 17;
-    pub const TOPIC_EXIST_ALREADY: i32 = 18;
     pub const PULL_NOT_FOUND: i32 = 19;
     pub const PULL_RETRY_IMMEDIATELY: i32 = 20;
     pub const PULL_OFFSET_MOVED: i32 = 21;
@@ -216,13 +213,7 @@ pub mod response {
     pub const SUBSCRIPTION_NOT_EXIST: i32 = 24;
     pub const SUBSCRIPTION_NOT_LATEST: i32 = 25;
     pub const SUBSCRIPTION_GROUP_NOT_EXIST: i32 = 26;
-    pub const FILTER_DATA_NOT_EXIST: i32 = 27;
-    pub const FILTER_DATA_NOT_LATEST: i32 = 28;
     pub const INVALID_PARAMETER: i32 = 29;
-    pub const TRANSACTION_SHOULD_COMMIT: i32 = 200;
-    pub const TRANSACTION_SHOULD_ROLLBACK: i32 = 201;
-    pub const TRANSACTION_STATE_UNKNOW: i32 = 202;
-    pub const TRANSACTION_STATE_GROUP_WRONG: i32 = 203;
     pub const NO_BUYER_ID: i32 = 204;
     pub const NOT_IN_CURRENT_UNIT: i32 = 205;
     pub const CONSUMER_NOT_ONLINE: i32 = 206;
@@ -230,9 +221,6 @@ pub mod response {
     pub const NO_MESSAGE: i32 = 208;
     pub const POLLING_FULL: i32 = 209;
     pub const POLLING_TIMEOUT: i32 = 210;
-    pub const BROKER_NOT_EXIST: i32 = 211;
-    pub const BROKER_DISPATCH_NOT_COMPLETE: i32 = 212;
-    pub const BROADCAST_CONSUMPTION: i32 = 213;
     pub const FLOW_CONTROL: i32 = 215;
     pub const NOT_LEADER_FOR_QUEUE: i32 = 501;
     pub const ILLEGAL_OPERATION: i32 = 604;
@@ -240,5 +228,4 @@ pub mod response {
     pub const LMQ_QUOTA_EXCEEDED: i32 = 2017;
     pub const LITE_SUBSCRIPTION_QUOTA_EXCEEDED: i32 = 2018;
     pub const USER_NOT_EXIST: i32 = 3001;
-    pub const POLICY_NOT_EXIST: i32 = 3002;
 }

@@ -14,8 +14,6 @@ pub mod pull_flag {
     pub const SUSPEND: i32 = 2;
     /// `subscription` has the filter expression.
     pub const SUBSCRIPTION: i32 = 4;
-    pub const CLASS_FILTER: i32 = 8;
-    pub const LITE_PULL: i32 = 16;
 }
 
 #[derive(Debug, Clone, PartialEq)]
