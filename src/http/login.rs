@@ -89,7 +89,10 @@ impl Gate {
         }
         self.authenticate(headers, peer.ip()).map_err(|(claimed, denial)| {
             if (self.users)().version() == 0 {
-                return ProblemKind::Unavailable.with("this node knows no users yet");
+                return ProblemKind::Unavailable.with(
+                    "this node knows no users yet: if the group has none, set initial_acl_file, or create \
+                     one with RAFTMQ_CLIENT_ACL_KEY_FILE",
+                );
             }
             self.count_failures(peer.ip(), has_password.into());
             request.inspect(|request| self.access.audit.record_denial(&claimed, peer, request, &denial));

@@ -72,6 +72,7 @@ impl BoundListener {
             let config = member.config();
             let registrant = member.clone();
             let probed = member.clone();
+            let examined = member.clone();
             let (node_id, member) = (config.node_id, member.clone());
             let source = move || match member.running() {
                 Ok(serving) => serving.group.status(),
@@ -82,6 +83,7 @@ impl BoundListener {
                 broker_name: config.broker_name.clone(),
                 name_servers: Box::new(move || registrant.name_servers()),
                 is_serving: Box::new(move || probed.server().is_ok_and(|server| server.is_serving())),
+                obstacle: Box::new(move || examined.obstacle()),
                 source: Box::new(source),
             }
         };

@@ -23,6 +23,8 @@ pub(super) struct SharedState {
     pub(super) broker_name: String,
     pub(super) name_servers: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     pub(super) is_serving: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Returns a reason outside Raft why the member is not ready.
+    pub(super) obstacle: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
     /// The status of a stopped member includes the reason.
     pub(super) source: Box<dyn Fn() -> GroupStatus + Send + Sync>,
 }
@@ -130,6 +132,9 @@ fn ignores_disks(brokers: &[Arc<SharedState>], uri: &Uri) -> bool {
 
 fn not_ready_reason(shared: &SharedState, ignores_disks: bool) -> Option<String> {
     let status = shared.status();
+    if let Some(obstacle) = (shared.obstacle)().filter(|_| status.ready) {
+        return Some(obstacle.to_owned());
+    }
     if status.ready && !(shared.is_serving)() {
         return Some("it cannot connect to its leader, waits for its first users, or is stopping".to_owned());
     }

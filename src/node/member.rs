@@ -156,6 +156,18 @@ impl Member {
         self.tables.lock().as_ref().map(|tables| tables.users.directory())
     }
 
+    /// Returns the reason why a rolling restart must not count on this member, whatever its Raft state is.
+    pub(crate) fn obstacle(&self) -> Option<&'static str> {
+        if self.is_stopping.load(Ordering::Relaxed) {
+            return Some("it is stopping");
+        }
+        let refuses_all = self.config().access.as_ref()?.refuses_all_users(&*self.users()?);
+        refuses_all.then_some(
+            "its acl_key_file decrypts no user's secret: give all nodes the same file, or after a change of \
+             the key set the secrets again",
+        )
+    }
+
     /// Subscribes to the member's Raft role. The subscription stays valid when the member restarts.
     pub(crate) fn watch_role(&self) -> watch::Receiver<RoleState> {
         self.role.subscribe()

@@ -1,7 +1,8 @@
 //! Nodes join a group and leave it while producers send.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::process::Child;
 use std::time::Duration;
 
 use raftmq_cluster_tests::harness::{Group, GroupOptions, PortBlock, PortKind, ProcessGroupGuard};
@@ -107,18 +108,10 @@ fn replaced_node_stays_out_when_its_successor_is_replaced_too() {
 fn node_that_is_replaced_while_it_stops_does_not_restart() {
     let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
-    group.wait_all_caught_up(TIMEOUT).unwrap();
-    group.wait_feature_level(TIMEOUT).unwrap();
     let folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();
-    let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
-    let command = format!(
-        "broker --id 4 --dir data --drain 50 --join {} --secret-file {} {flags}",
-        group.node(1).addr(PortKind::Admin),
-        group.dir().join("secret").display()
-    );
-    let mut node = folder.start(&command, &guard);
+    let mut node = start_draining_node(&mut group, &folder, &ports, &guard);
     group.join_node(5, 1).unwrap();
     group.wait_voters(&[1, 2, 3, 4, 5], TIMEOUT).unwrap();
     // An active client keeps the node draining until it has learnt of its replacement.
@@ -133,4 +126,43 @@ fn node_that_is_replaced_while_it_stops_does_not_restart() {
     });
     let output = folder.read("output");
     assert!(node.wait().unwrap().success() && output.contains("replaced by node 5"), "{output}");
+}
+
+/// A rolling restart would otherwise stop the next node too.
+#[test]
+fn node_is_not_ready_while_it_stops() {
+    let _shared = share_machine();
+    let mut group = Group::start(&GroupOptions::default()).unwrap();
+    let folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let guard = ProcessGroupGuard::new().unwrap();
+    let mut node = start_draining_node(&mut group, &folder, &ports, &guard);
+    let ready = format!("admin --addr {} ready", ports.addr(PortKind::Admin));
+    wait_until("the node", || folder.run(&ready).0 == 0);
+    let mut client = TcpStream::connect(ports.addr(PortKind::Client)).unwrap();
+    client.write_all(&attack::encode_request(request::GET_BROKER_CONFIG, &json!({}), b"")).unwrap();
+    client.read_exact(&mut [0]).unwrap();
+    kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
+    wait_until("the reason", || folder.run(&ready).1.contains("it is stopping"));
+    folder.expect(&ready, 1, "it is stopping");
+    node.kill().unwrap();
+    node.wait().unwrap();
+}
+
+/// Starts node 4, which joins the group, and stops only after its clients have left.
+fn start_draining_node(
+    group: &mut Group,
+    folder: &Folder,
+    ports: &PortBlock,
+    guard: &ProcessGroupGuard,
+) -> Child {
+    group.wait_all_caught_up(TIMEOUT).unwrap();
+    group.wait_feature_level(TIMEOUT).unwrap();
+    let flags = addresses(ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let command = format!(
+        "broker --id 4 --dir data --drain 50 --join {} --secret-file {} {flags}",
+        group.node(1).addr(PortKind::Admin),
+        group.dir().join("secret").display()
+    );
+    folder.start(&command, guard)
 }

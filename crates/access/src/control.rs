@@ -181,6 +181,12 @@ impl AccessControl {
         }
     }
 
+    /// Returns true if logins are enforced, and another key has encrypted the secrets of all users.
+    pub fn refuses_all_users(&self, directory: &Directory) -> bool {
+        let is_foreign = |user: &User| self.key.open(&user.name, &user.secret).is_none();
+        self.is_enforced && directory.users().len() > 0 && directory.users().all(is_foreign)
+    }
+
     /// Identifies a caller by its secret alone, whatever its address is. `proves` tells whether the caller knows a secret.
     ///
     /// # Errors

@@ -233,6 +233,22 @@ fn secret_is_stored_encrypted_and_opens_only_with_its_key_and_name() {
 }
 
 #[test]
+fn another_key_refuses_all_users_until_one_gets_a_new_secret() {
+    let mut scene = Scene::new();
+    assert!(!scene.control.refuses_all_users(&scene.directory));
+    let clock = scene.clock.clone();
+    let other =
+        |is_enforced| AccessControl::new(AclKey::new(&[2; 32]).unwrap(), is_enforced, clock.clone(), None);
+    scene.directory = Directory::from_bytes(&scene.directory.to_bytes()).unwrap();
+    scene.control = other(true);
+    assert!(scene.control.refuses_all_users(&scene.directory));
+    assert!(!scene.control.refuses_all_users(&Directory::default()));
+    assert!(!other(false).refuses_all_users(&scene.directory));
+    scene.edit(|editor| editor.create_user("bob", with_secret(SECRET)));
+    assert!(!scene.control.refuses_all_users(&scene.directory));
+}
+
+#[test]
 fn change_for_an_older_version_is_not_applied() {
     let mut scene = Scene::new();
     assert!(!scene.directory.apply(DirectoryChange {

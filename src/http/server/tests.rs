@@ -95,6 +95,7 @@ impl TestServer {
                 broker_name: name.into(),
                 name_servers: Box::new(|| vec!["127.0.0.1:9876".into()]),
                 is_serving: Box::new(move || is_serving),
+                obstacle: Box::new(|| None),
                 source: Box::new(source),
             }
         };
