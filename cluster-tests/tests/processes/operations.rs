@@ -113,6 +113,30 @@ impl Drop for TrialGroup {
 }
 
 #[test]
+fn message_that_falls_due_after_a_deletion_is_readable_in_a_topic_with_fewer_queues() {
+    let _shared = share_machine();
+    let folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let guard = ProcessGroupGuard::new().unwrap();
+    let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let node = folder.start(&format!("dev --dir data {flags}"), &guard);
+    wait_until("the node", || folder.read("output").contains("raftmq receive"));
+    let admin = format!("--addr {}", ports.addr(PortKind::Admin));
+    let name_server = format!("--namesrv {}", ports.addr(PortKind::NameServer));
+    let is_pending = || folder.expect(&format!("delay list {admin}"), 0, "").contains("Orders");
+    wait_until("a deletion before the delivery", || {
+        folder.expect(&format!("topic create Orders --queues 8 {admin}"), 0, "");
+        folder.expect(&format!("send Orders later --queue 7 --delay 3s {name_server}"), 0, "");
+        folder.expect(&format!("topic delete Orders --yes {admin}"), 0, "");
+        is_pending()
+    });
+    wait_until("the delivery", || !is_pending());
+    folder.expect(&format!("topic create Orders --queues 1 {admin}"), 0, "");
+    folder.expect(&format!("receive Orders {name_server}"), 0, "later");
+    stop(node);
+}
+
+#[test]
 fn trial_group_does_not_start_with_a_missing_archive_from_a_flag_or_a_file() {
     let _shared = share_machine();
     let trial = TrialGroup(Folder::new());

@@ -200,11 +200,13 @@ impl Topics {
         self.get(name).ok_or_else(|| Error::NoTopic(name.to_owned()))
     }
 
-    /// Returns the queue for a message that has waited. Nobody reads one that its topic has lost meanwhile.
+    /// Returns the queue for a message that has waited. Nobody reads one that its topic has lost meanwhile,
+    /// and a deleted topic may return with a single queue.
     pub(crate) fn remaining_queue(&self, name: &str, queue_id: i32) -> i32 {
-        match self.get(name).filter(|topic| queue_id.unsigned_abs() >= topic.queues()) {
+        match self.get(name) {
+            Some(topic) if queue_id.unsigned_abs() < topic.queues() => queue_id,
             Some(topic) => queue_id % topic.read_queues.min(topic.write_queues).max(1).cast_signed(),
-            None => queue_id,
+            None => 0,
         }
     }
 
