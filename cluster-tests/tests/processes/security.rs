@@ -21,8 +21,8 @@ use crate::{TIMEOUT, share_machine};
 pub(crate) struct SecureNode {
     folder: Folder,
     ports: PortBlock,
-    _guard: ProcessGroupGuard,
-    _processes: Vec<Child>,
+    guard: ProcessGroupGuard,
+    processes: Vec<Child>,
 }
 
 impl SecureNode {
@@ -42,7 +42,7 @@ impl SecureNode {
         let processes = other(&folder, &guard).into_iter().chain([process]).collect();
         wait_until("the settings for clients", || folder.read("output").contains("raftmq receive"));
         folder.log_in("data/security/admin.env");
-        let node = Self { folder, ports, _guard: guard, _processes: processes };
+        let node = Self { folder, ports, guard, processes };
         wait_until("the users", || {
             node.folder
                 .run(&format!("user list --addr {}", node.address(PortKind::Admin)))
@@ -385,6 +385,32 @@ fn loopback_needs_no_login_if_a_setting_says_so() {
         ["X-Nobody: 1", "Host: rebound.example:8081"].map(|header| node.http("GET /users", header).0),
         [200, 401]
     );
+}
+
+#[test]
+fn doctor_without_settings_examines_a_node_with_the_login_of_the_environment() {
+    let _shared = share_machine();
+    let node = SecureNode::start("");
+    let (_, output) = node.folder.run(&format!("doctor --admin {}", node.address(PortKind::Admin)));
+    assert!(output.contains("broker-a") && !output.contains("does not run"), "{output}");
+}
+
+#[test]
+fn node_with_another_key_is_not_ready() {
+    let _shared = share_machine();
+    let mut node = SecureNode::start("");
+    node.processes.drain(..).for_each(stop);
+    fs::write(node.folder.path("data/security/acl.key"), "the key of another cluster").unwrap();
+    let flags = addresses(&node.ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let raft = node.address(PortKind::Raft);
+    let command = format!("broker --config data/security/raftmq.toml --id 1 --dir data --peers 1={raft}");
+    let broker = node.folder.start(&format!("{command} {flags}"), &node.guard);
+    let ready = format!("admin --addr {} ready", node.address(PortKind::Admin));
+    // Only callers that can log in are told the reason.
+    node.folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "data/security/acl.key");
+    wait_until("the reason", || node.folder.run(&ready).1.contains("decrypts no user's secret"));
+    node.folder.expect(&ready, 1, "acl_key_file");
+    stop(broker);
 }
 
 #[test]

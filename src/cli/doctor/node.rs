@@ -14,7 +14,7 @@ use crate::cli::config::group_differences;
 use crate::config::{BrokerArgs, Config};
 use crate::http::group_client::{AdminClient, ClusterResponse};
 use crate::node::occupied::client_addresses;
-use crate::security::world_of_node;
+use crate::security::{command_world, world_of_node};
 use crate::storage::archive_bucket;
 use crate::storage::probe::Probe;
 
@@ -24,15 +24,14 @@ const CLOCK_SKEW_MS_ADVISED: u64 = 1000;
 
 pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     let args = &config.args;
-    let as_node = world_of_node(&args.security, world);
-    let node = AdminClient {
-        network: &*as_node.network,
-        addr: args.local_admin_address().to_string(),
-        broker: None,
-    };
-    let mut states = Vec::new();
-    for (_, group) in node.groups().await.unwrap_or_default() {
-        states.extend(group.fetch_cluster(&group.addr).await.ok().filter(|state| state.node_id == args.id));
+    let mut as_node = world_of_node(&args.security, world);
+    let mut states = member_states(args, &as_node).await;
+    // A secured trial group has no settings that the doctor would find.
+    if states.is_empty()
+        && let Ok(as_operator) = command_world(world)
+    {
+        states = member_states(args, &as_operator).await;
+        as_node = as_operator;
     }
     let Some(first) = states.first() else {
         let peers = args.peers.iter().map(|peer| (peer.id, peer.raft.clone())).collect();
@@ -51,6 +50,17 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     let differences = group_differences(config, world).await.unwrap_or_default();
     findings.extend(differences.into_iter().map(|difference| Finding::warning("settings", difference)));
     findings
+}
+
+/// Returns the state of each of the node's members, or none if the node does not answer.
+async fn member_states(args: &BrokerArgs, world: &World) -> Vec<ClusterResponse> {
+    let addr = args.local_admin_address().to_string();
+    let node = AdminClient { network: &*world.network, addr, broker: None };
+    let mut states = Vec::new();
+    for (_, group) in node.groups().await.unwrap_or_default() {
+        states.extend(group.fetch_cluster(&group.addr).await.ok().filter(|state| state.node_id == args.id));
+    }
+    states
 }
 
 async fn is_missing(bucket: &dyn Bucket, key: &str) -> bool {
@@ -111,7 +121,10 @@ fn ports(args: &BrokerArgs, world: &World) -> Vec<Finding> {
         }
         (_, Some(occupant)) => Finding::failure(
             "port",
-            format_args!("{address} is in use by {occupant}: stop that, or choose another port"),
+            format_args!(
+                "{address} is in use by {occupant}: stop that, or choose another port. If it is this node, \
+                 name its settings with --config"
+            ),
         ),
         (Err(error), None) => Finding::failure(
             "port",
