@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::Args;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_client::{Admin, Client, ClientConfig};
@@ -135,11 +136,12 @@ impl Target {
     /// `token` takes the place of the context's own login.
     fn of_context(name: &str, token: Option<String>, world: &World) -> anyhow::Result<Self> {
         let context = Contexts::read()?.get(name)?.clone();
+        let world = context.login.with_token(token).apply(world);
         Ok(Self {
             addresses: parse_addresses(&context.addr.join(","))?,
             name_servers: context.namesrv,
             origin: format!("the context {name}"),
-            world: context.login.with_token(token).apply(world)?,
+            world: world.with_context(|| format!("use the login of the context {name}"))?,
         })
     }
 
