@@ -112,3 +112,8 @@ pub(crate) fn addresses(ports: &PortBlock) -> [(&'static str, String); 4] {
     ];
     kinds.map(|(key, kind)| (key, ports.addr(kind).to_string()))
 }
+
+/// Returns the four addresses of a node as flags.
+pub(crate) fn address_flags(ports: &PortBlock) -> String {
+    addresses(ports).map(|(key, address)| format!("--{key} {address}")).join(" ")
+}

@@ -9,7 +9,7 @@ use raftmq_grpc::pb::receive_message_response::Content;
 use raftmq_grpc::pb::{self, Code, Resource};
 use raftmq_grpc::{Connection, Method, ProtoMessage, duration_of};
 
-use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::security::SecureNode;
 use crate::{TIMEOUT, share_machine};
 
@@ -151,10 +151,7 @@ fn http_port_serves_all_groups_of_its_node_and_has_a_self_signed_certificate() {
     let _shared = share_machine();
     let (folder, ports, guard) =
         (Folder::new(), PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
-    let (flags, admin) = (
-        addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" "),
-        ports.addr(PortKind::Admin).to_string(),
-    );
+    let (flags, admin) = (address_flags(&ports), ports.addr(PortKind::Admin).to_string());
     let second = PortBlock::reserve().unwrap();
     let groups = format!("--group broker-b={}", second.addr(PortKind::Client));
     let node = folder.start(&format!("dev --dir data --segment-size 1MiB {flags} {groups}"), &guard);

@@ -10,7 +10,7 @@ use raftmq_grpc::{Connection, Method, pb};
 use raftmq_remoting::codes::request;
 use serde_json::json;
 
-use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::security::SecureNode;
 use crate::shared_address::fetch_broker_addresses;
 use crate::{TIMEOUT, share_machine};
@@ -18,7 +18,7 @@ use crate::{TIMEOUT, share_machine};
 const PROXY_HEADER: &[u8] = b"PROXY TCP4 203.0.113.7 203.0.113.1 4000 9876\r\n";
 
 fn dev_command(ports: &PortBlock) -> String {
-    format!("dev {}", addresses(ports).map(|(key, address)| format!("--{key} {address}")).join(" "))
+    format!("dev {}", address_flags(ports))
 }
 
 #[test]

@@ -13,7 +13,7 @@ use raftmq_remoting::codes::request;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use crate::folder::{Folder, addresses, wait_until};
+use crate::folder::{Folder, address_flags, wait_until};
 use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
 
 /// The group grows from nodes 1 to 3 to five nodes, and ends up with nodes 4 to 6. Node 1 is removed while it is the leader.
@@ -158,7 +158,7 @@ fn start_draining_node(
 ) -> Child {
     group.wait_all_caught_up(TIMEOUT).unwrap();
     group.wait_feature_level(TIMEOUT).unwrap();
-    let flags = addresses(ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let flags = address_flags(ports);
     let command = format!(
         "broker --id 4 --dir data --drain 50 --join {} --secret-file {} {flags}",
         group.node(1).addr(PortKind::Admin),

@@ -10,14 +10,14 @@ use raftmq_remoting::body::ClusterInfo;
 use raftmq_remoting::codes::request;
 use serde_json::{Value, json};
 
-use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::folder::{Folder, address_flags, addresses, stop, wait_until};
 use crate::{TIMEOUT, share_machine};
 
 #[test]
 fn dev_node_prints_commands_that_work() {
     let (_shared, folder, ports, guard) =
         (share_machine(), Folder::new(), PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
-    let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let flags = address_flags(&ports);
     let node = folder.start(&format!("dev {flags}"), &guard);
     wait_until("the commands", || folder.read("output").contains("raftmq receive"));
     let output = folder.read("output");
@@ -118,7 +118,7 @@ fn message_that_falls_due_after_a_deletion_is_readable_in_a_topic_with_fewer_que
     let folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();
-    let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let flags = address_flags(&ports);
     let node = folder.start(&format!("dev --dir data {flags}"), &guard);
     wait_until("the node", || folder.read("output").contains("raftmq receive"));
     let admin = format!("--addr {}", ports.addr(PortKind::Admin));

@@ -14,7 +14,7 @@ use raftmq_message::id::OffsetMessageId;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{CallError, Command, frame, signature};
 
-use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::{TIMEOUT, share_machine};
 
 /// A node of `raftmq dev --secure`.
@@ -37,7 +37,7 @@ impl SecureNode {
     ) -> Self {
         let (mut folder, ports, guard) =
             (Folder::new(), PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
-        let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+        let flags = address_flags(&ports);
         let process = folder.start(&format!("dev --secure --dir data {flags} {more_flags}"), &guard);
         let processes = other(&folder, &guard).into_iter().chain([process]).collect();
         wait_until("the settings for clients", || folder.read("output").contains("raftmq receive"));
@@ -401,7 +401,7 @@ fn node_with_another_key_is_not_ready() {
     let mut node = SecureNode::start("");
     node.processes.drain(..).for_each(stop);
     fs::write(node.folder.path("data/security/acl.key"), "the key of another cluster").unwrap();
-    let flags = addresses(&node.ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let flags = address_flags(&node.ports);
     let raft = node.address(PortKind::Raft);
     let command = format!("broker --config data/security/raftmq.toml --id 1 --dir data --peers 1={raft}");
     let broker = node.folder.start(&format!("{command} {flags}"), &node.guard);
@@ -635,7 +635,7 @@ fn new_and_existing_data_is_closed_to_other_users_of_the_host() {
     let mut folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();
-    let flags = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let flags = address_flags(&ports);
     let open_all = |dir| {
         assert!(
             std::process::Command::new("chmod").args(["-R", "a+rX"]).arg(dir).status().unwrap().success()

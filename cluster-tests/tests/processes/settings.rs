@@ -2,7 +2,7 @@
 
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
 
-use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::share_machine;
 
 #[test]
@@ -11,7 +11,7 @@ fn start_reports_a_flag_that_the_group_overrides() {
     let folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();
-    let own = addresses(&ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let own = address_flags(&ports);
     let start = |flags: &str| folder.start(&format!("dev {own} {flags}"), &guard);
     let node = start("--retention-hours 5 --max-topics 99");
     wait_until("the node", || folder.read("output").contains("raftmq receive"));

@@ -24,7 +24,7 @@ use raftmq_cluster_tests::readback::{disable_expiry, read_back};
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 use serde_json::Value;
 
-use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
 use bucket::{ACCESS_KEY, Bucket};
 
@@ -300,7 +300,7 @@ fn sorted_lines(text: &str) -> Vec<&str> {
 
 /// Returns the command that serves a restored directory with addresses of its own.
 fn lone_node(ports: &PortBlock, dir: &str) -> String {
-    let flags = addresses(ports).map(|(key, address)| format!("--{key} {address}")).join(" ");
+    let flags = address_flags(ports);
     format!(
         "broker --id 1 --dir {dir} --peers 1={} --segment-size 64KiB --drain 0 {flags}",
         ports.addr(PortKind::Raft)

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::schema;
 use super::shop::{HOSTILE, Shop, api, assert_inert, http};
-use crate::folder::{Folder, addresses, stop, wait_until};
+use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::share_machine;
 
 fn encoded(text: &str) -> String {
@@ -406,7 +406,7 @@ fn node_reaches_brokers_on_other_nodes_through_the_name_server() {
     let (folder, guard, ports) =
         (Folder::new(), ProcessGroupGuard::new().unwrap(), [(); 2].map(|()| PortBlock::reserve().unwrap()));
     let start = |name: &str, own: &PortBlock| {
-        let flags = addresses(own).map(|(key, address)| format!("--{key} {address}")).join(" ");
+        let flags = address_flags(own);
         let (peer, name_server) = (own.addr(PortKind::Raft), ports[0].addr(PortKind::NameServer));
         let group =
             format!("--broker-name {name} --peers 1={peer} --found --no-secret --namesrv {name_server}");
