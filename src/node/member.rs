@@ -156,7 +156,7 @@ impl Member {
         self.tables.lock().as_ref().map(|tables| tables.users.directory())
     }
 
-    /// Returns the reason why a rolling restart must not count on this member, whatever its Raft state is.
+    /// Returns a reason outside Raft why a rolling restart must not count on this member.
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Some("it is stopping");
