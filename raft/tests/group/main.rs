@@ -157,6 +157,22 @@ fn save_dir(dir: &Path, node: u64) {
     copy_dir(&node_dir(dir, node), &dir.join(format!("image-{node}")));
 }
 
+/// Like `save_dir`, as if all members had been killed at one moment. The leader also appends entries by
+/// itself, and a later copy must not have committed one that the earlier copies lack.
+async fn save_dirs(dir: &Path, groups: &[RunningMember]) {
+    let log_ends = || groups.iter().map(|group| group.store().log().last()).collect::<Vec<_>>();
+    wait_until("copies between two entries", || {
+        let before = log_ends();
+        for group in groups {
+            let node = group.status().node_id;
+            let _ = std::fs::remove_dir_all(dir.join(format!("image-{node}")));
+            save_dir(dir, node);
+        }
+        log_ends() == before
+    })
+    .await;
+}
+
 /// Replaces the directory of a stopped member with the copy that `save_dir` made.
 fn restore_dir(dir: &Path, node: u64) {
     remove_dir(dir, node);

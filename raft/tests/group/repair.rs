@@ -126,7 +126,7 @@ async fn kill_after_checkpoint(members: &[Member], dir: &Path) -> Vec<String> {
     }
     // The next heartbeat carries the commit index, which each member then records in its file `marks`.
     tokio::time::sleep(Duration::from_millis(300)).await;
-    (1..4).for_each(|node| save_dir(dir, node));
+    save_dirs(dir, &groups).await;
     stop_all(&groups).await;
     (1..4).for_each(|node| restore_dir(dir, node));
     expected
