@@ -25,10 +25,11 @@ use raftmq_store::Store;
 use raftmq_world::LogScope;
 use raftmq_world::{Mutation, Stream, Threads};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce, watch};
 use tokio::task::coop::{Unconstrained, unconstrained};
 use tokio::time::{Instant, sleep};
 
+use crate::api::StopReason;
 use crate::clock::Clocks;
 use crate::leadership::disk_space::GroupDiskSpace;
 use crate::leadership::followers::Followers;
@@ -45,7 +46,7 @@ use crate::network::wire::{
 };
 use crate::state::member_identity::node_of;
 use crate::state::state_machine::RaftCore;
-use crate::types::{LogId, NodeId, Vote, log_id};
+use crate::types::{LogId, NodeId, Vote, entry_id, log_id};
 
 /// Limits the connections that one node may have to one group. This bounds memory, as each connection can buffer a partly
 /// received message.
@@ -431,6 +432,7 @@ pub(crate) struct RequestHandler {
     pub(crate) threads: Arc<dyn Threads>,
     pub(crate) stream_handler: Arc<SetOnce<StreamHandler>>,
     pub(crate) snapshot_installer: Arc<SnapshotInstaller>,
+    pub(crate) stop_reason: watch::Sender<Option<StopReason>>,
 }
 
 impl RemoteMember {
@@ -471,6 +473,9 @@ impl RemoteMember {
             MessageKind::Append => {
                 let request = wire::read_append(message).map_err(io::Error::other)?;
                 self.check_sender(request.vote.leader_id.voted_for)?;
+                let sent = request.entries.iter().map(|entry| entry.log_id);
+                let sent = request.prev_log_id.into_iter().chain(sent);
+                self.request_handler.check_leaders_log(&request.vote, sent)?;
                 let (clocks, peer_registry) =
                     (self.request_handler.clocks.clone(), self.peer_registry.clone());
                 Box::pin(async move {
@@ -579,6 +584,32 @@ impl RequestHandler {
         let server = server.borrow_watched();
         let leader = vote.leader_id;
         server.current_leader == Some(leader.voted_for) && server.vote.leader_id.term == leader.term
+    }
+
+    /// Stops this member if the `entries` of the leader with `vote` contradict what is committed here.
+    /// openraft compares no entries up to the commit index, so it would acknowledge them without having them.
+    fn check_leaders_log(&self, vote: &Vote, entries: impl Iterator<Item = LogId>) -> io::Result<()> {
+        let Some(committed) = self.store.committed() else { return Ok(()) };
+        let Some(theirs) = entries.map(|id| entry_id(&id)).find(|id| id.contradicts(committed)) else {
+            return Ok(());
+        };
+        // A leader of an earlier term may lack committed entries, and the Raft core refuses it.
+        if vote.leader_id.term < self.leases.vote().leader_id.term.max(committed.term) {
+            return Ok(());
+        }
+        let reason = format!(
+            "the group has lost committed entries: this member has committed entry {} of term {}, but its \
+             leader, node {}, has entry {} of term {}. A majority has returned with older copies of its \
+             directories, or has lost power with flush = \"async\". Move this directory aside, as only it \
+             may have the lost messages, and start the node with an empty one",
+            committed.index,
+            committed.term,
+            node_of(vote.leader_id.voted_for),
+            theirs.index,
+            theirs.term
+        );
+        StopReason::without_restart(&reason).publish(&self.stop_reason);
+        Err(io::Error::other(reason))
     }
 
     fn last_log_id(&self) -> Option<LogId> {

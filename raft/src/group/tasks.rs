@@ -139,6 +139,7 @@ impl GroupInner {
             threads: self.threads.clone(),
             stream_handler: self.stream_handler.clone(),
             snapshot_installer: self.snapshot_installer.clone(),
+            stop_reason: self.stop_reason.clone(),
         }
     }
 

@@ -81,7 +81,7 @@ async fn member_with_the_longest_log_leads_after_all_lost_entries() {
     for group in &groups {
         wait_until("every message", || read_all(group, 0).len() == 21).await;
     }
-    (1..=3).for_each(|node| save_dir(dir.path(), node));
+    save_dirs(dir.path(), &groups).await;
     stop_all(&groups).await;
     for (node, at) in [(1, 12), (2, 7), (3, 4)] {
         restore_with_corrupt_message(dir.path(), node, &before[node as usize - 1], &expected[at]);
@@ -98,4 +98,45 @@ async fn member_with_the_longest_log_leads_after_all_lost_entries() {
         assert_eq!(read_all(group, 0)[1..13], expected[..12]);
     }
     stop_all(&restarted).await;
+}
+
+/// Two members return from older copies and elect a leader while the third is down. Only the third still has
+/// the later messages, so it must keep them, and acknowledge nothing that takes their place.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_stops_if_its_leader_lacks_committed_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = members();
+    let groups = start_all(&members, dir.path()).await;
+    let first = wait_for_leader(&groups).await;
+    send_messages(&first, 0, &bodies("before", 1)).await;
+    // Node 3 is to know nothing more of the others than their copies do.
+    for group in &groups {
+        wait_until("the first message", || read_all(group, 0).len() == 1).await;
+    }
+    save_dirs(dir.path(), &groups).await;
+    for body in bodies("lost", 20) {
+        send_messages(&first, 0, &[body]).await;
+    }
+    wait_until("every message", || read_all(&groups[2], 0).len() == 21).await;
+    for group in groups.iter().rev() {
+        group.shutdown().await;
+    }
+    (1..=2).for_each(|node| restore_dir(dir.path(), node));
+    let restored = [start(1, &members, dir.path()).await, start(2, &members, dir.path()).await];
+    let next = wait_for_leader(&restored).await;
+    send_messages(&next, 0, &bodies("after", 1)).await;
+
+    for _ in 0..2 {
+        let third = start(3, &members, dir.path()).await;
+        let stop = timeout(TIMEOUT, third.wait_until_stopped()).await.unwrap();
+        assert!(stop.reason.contains("has lost committed entries") && !stop.should_restart, "{stop:?}");
+        assert_eq!(read_all(&third, 0)[1..], bodies("lost", 20));
+        third.shutdown().await;
+    }
+
+    remove_dir(dir.path(), 3);
+    let emptied = start(3, &members, dir.path()).await;
+    wait_until("the group's messages", || read_all(&emptied, 0).len() == 2).await;
+    stop_all(&restored).await;
+    emptied.shutdown().await;
 }

@@ -152,8 +152,7 @@ impl Flusher {
     pub(crate) fn set_committed(&self, committed: EntryId) -> Result<(), StoreError> {
         let mut last_committed = self.committed.lock();
         let before = last_committed.get_or_insert(committed);
-        let (index, term) = (committed.index.cmp(&before.index), committed.term.cmp(&before.term));
-        if index != term && term != std::cmp::Ordering::Equal {
+        if committed.contradicts(*before) {
             return Err(StoreError::Divergence(format!(
                 "entry {committed:?} cannot be committed, because {before:?} is"
             )));

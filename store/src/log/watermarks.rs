@@ -41,6 +41,13 @@ pub struct EntryId {
     pub index: u64,
 }
 
+impl EntryId {
+    /// Returns true if no log can hold both entries, because terms never decrease along a log.
+    pub fn contradicts(self, other: Self) -> bool {
+        self.term != other.term && self.term.cmp(&other.term) != self.index.cmp(&other.index)
+    }
+}
+
 /// The last entry of a log, with its position and checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tail {
