@@ -1,13 +1,17 @@
 //! The name server of a new host, proxies, and `raftmq dev` behind a mapped port.
 
+use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
 
 use raftmq_client::World;
 use raftmq_cluster_tests::attack::{call, encode_request};
 use raftmq_cluster_tests::harness::{Group, GroupOptions, PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_grpc::{Connection, Method, pb};
 use raftmq_remoting::codes::request;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use crate::folder::{Folder, address_flags, stop, wait_until};
@@ -128,4 +132,30 @@ fn overview_names_a_name_server_that_only_a_follower_knows() {
     }
     stop(node);
     stop(name_server);
+}
+
+#[test]
+fn sighup_stops_a_node_cleanly_unless_it_was_ignored_at_the_start() {
+    let _shared = share_machine();
+    let guard = ProcessGroupGuard::new().unwrap();
+    for (disposition, stopped_by) in [("--default-signal=HUP", "SIGHUP"), ("--ignore-signal=HUP", "SIGTERM")]
+    {
+        let folder = Folder::new();
+        let ports = PortBlock::reserve().unwrap();
+        let dev = folder.command(&dev_command(&ports));
+        let mut command = Command::new("env");
+        command.arg(disposition).arg(dev.get_program()).args(dev.get_args()).current_dir(folder.path(""));
+        command.env("RAFTMQ_LOG", "info").stdout(Stdio::null()).process_group(guard.process_group());
+        let mut node = command.stderr(File::create(folder.path("output")).unwrap()).spawn().unwrap();
+        let ready = format!("admin --addr {} ready", ports.addr(PortKind::Admin));
+        wait_until("the node", || folder.run(&ready).0 == 0);
+        kill_process(Pid::from_child(&node), Signal::HUP).unwrap();
+        if stopped_by == "SIGTERM" {
+            folder.expect(&ready, 0, "");
+            kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
+        }
+        assert!(node.wait().unwrap().success());
+        let output = folder.read("output");
+        assert!(output.contains(&format!("stopping signal=\"{stopped_by}\"")), "{output}");
+    }
 }
