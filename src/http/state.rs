@@ -132,11 +132,8 @@ fn ignores_disks(brokers: &[Arc<SharedState>], uri: &Uri) -> bool {
 
 fn not_ready_reason(shared: &SharedState, ignores_disks: bool) -> Option<String> {
     let status = shared.status();
-    if let Some(obstacle) = (shared.obstacle)().filter(|_| status.ready) {
+    if let Some(obstacle) = (shared.obstacle)() {
         return Some(obstacle.to_owned());
-    }
-    if status.ready && !(shared.is_serving)() {
-        return Some("it cannot connect to its leader, waits for its first users, or is stopping".to_owned());
     }
     view::not_ready_reason(&status).filter(|_| !status.ready || !ignores_disks)
 }

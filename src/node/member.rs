@@ -36,6 +36,9 @@ const RESTORE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A member that has started checks at this interval whether it knows the group's settings yet.
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The reason why a member is not ready while its node serves the last clients.
+pub(crate) const STOPPING_REASON: &str = "it is stopping";
+
 /// The resources that all members of a node share.
 pub(crate) struct NodeResources {
     pub(crate) args: BrokerArgs,
@@ -159,13 +162,19 @@ impl Member {
     /// Returns a reason outside Raft why a rolling restart must not count on this member.
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
-            return Some("it is stopping");
+            return Some(STOPPING_REASON);
         }
-        let refuses_all = self.config().access.as_ref()?.refuses_all_users(&*self.users()?);
-        refuses_all.then_some(
-            "its acl_key_file decrypts no user's secret: give all nodes the same file, or after a change of \
-             the key set the secrets again",
-        )
+        // Otherwise Raft's own reason comes first.
+        let running = self.running().ok().filter(|running| running.group.status().ready)?;
+        let access = self.config().access.as_ref();
+        if access.zip(self.users()).is_some_and(|(access, users)| access.refuses_all_users(&users)) {
+            return Some(
+                "its acl_key_file decrypts no user's secret: give all nodes the same file, or after a change \
+                 of the key set the secrets again",
+            );
+        }
+        (!running.server.is_serving())
+            .then_some("it cannot connect to its leader, or waits for its first users")
     }
 
     /// Subscribes to the member's Raft role. The subscription stays valid when the member restarts.

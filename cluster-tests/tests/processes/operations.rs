@@ -1,13 +1,15 @@
 //! The commands and paths for running nodes: `raftmq dev`, `cluster`, `config` and `doctor`, the metrics and the log.
 
 use std::fs;
-use std::io::Read;
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::Stdio;
 
 use raftmq_cluster_tests::attack;
 use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_remoting::body::ClusterInfo;
 use raftmq_remoting::codes::request;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::folder::{Folder, address_flags, addresses, stop, wait_until};
@@ -194,6 +196,31 @@ fn trial_group_starts_fails_over_and_is_wiped() {
     assert!(folder.read(".cluster/n1.log").contains("node 1 broker-b: "));
     folder.expect("cluster down --wipe", 0, "stopped node 1 2 3");
     assert!(!folder.path(".cluster").exists());
+    // As a test of its own, this would compete for the ports.
+    start_trial_node_that_is_still_stopping(folder, offset);
+}
+
+fn start_trial_node_that_is_still_stopping(folder: &Folder, offset: u16) {
+    folder.expect(&format!("cluster up --port-offset {offset} -- --segment-size 1MiB"), 0, "leads");
+    let guard = ProcessGroupGuard::new().unwrap();
+    let ready = format!("admin --addr 127.0.0.1:{} ready", 8083 + offset);
+    let first_pid = folder.read(".cluster/n3.pid");
+    let mut client = TcpStream::connect(("127.0.0.1", 11111 + offset)).unwrap();
+    client.write_all(&attack::encode_request(request::GET_BROKER_CONFIG, &json!({}), b"")).unwrap();
+    client.read_exact(&mut [0]).unwrap();
+    let mut stopping = folder.start("cluster stop 3", &guard);
+    wait_until("the stop", || folder.read("output").contains("still serves clients"));
+    let mut starting =
+        folder.command("cluster start 3").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut note = String::new();
+    BufReader::new(starting.stderr.as_mut().unwrap()).read_line(&mut note).unwrap();
+    assert!(note.contains("still stopping"), "{note}");
+    // A second signal ends the wait for clients.
+    kill_process(Pid::from_raw(first_pid.trim().parse().unwrap()).unwrap(), Signal::INT).unwrap();
+    let started = starting.wait_with_output().unwrap();
+    assert!(started.stdout.starts_with(b"node 3 started"), "{started:?}");
+    assert!(stopping.wait().unwrap().success());
+    wait_until("the new process", || folder.run(&ready).0 == 0);
 }
 
 /// Returns the sum of a metric's samples on all nodes whose labels contain `label`.

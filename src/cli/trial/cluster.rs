@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -11,7 +12,7 @@ use raftmq_broker::archive::BucketError;
 use raftmq_world::{World, program};
 use rustix::process::{Pid, Signal};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions, read_sources};
 use super::processes::{POLL_INTERVAL, detach, parse_signal, send_signal};
@@ -32,6 +33,8 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which a wait reports what it waits for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// A stop that takes longer says why.
+const SILENT_STOP_TIME: Duration = Duration::from_secs(1);
 /// The environment variable that names the nodes' program, if it is not this one.
 const PROGRAM_VARIABLE: &str = "RAFTMQ_BIN";
 
@@ -430,12 +433,26 @@ impl Cluster<'_> {
 
     async fn stop(&self, node: u16) -> anyhow::Result<()> {
         self.check_running(node)?;
-        self.dir.terminate(&[node], false).await?;
+        let nodes = [node];
+        let mut stopping = pin!(self.dir.terminate(&nodes, false));
+        match timeout(SILENT_STOP_TIME, &mut stopping).await {
+            Ok(stopped) => stopped?,
+            Err(_) => {
+                note(&format!(
+                    "Node {node} still serves clients with old routes, for up to 40 s by default."
+                ));
+                stopping.await?;
+            }
+        }
         Ok(print_line(format_args!("node {node} stopped"))?)
     }
 
     async fn start(&self, node: u16) -> anyhow::Result<()> {
         self.dir.check_group()?;
+        if self.dir.is_stopping(node, self.world).await {
+            note(&format!("Node {node} is still stopping, and starts afterwards."));
+            self.dir.wait_until_ended(&[node]).await?;
+        }
         let (names, deadline, mut is_launched) =
             (self.dir.broker_names(), Instant::now() + SERVE_TIMEOUT, false);
         // A node answers before it serves, as serving may depend on nodes that are down.

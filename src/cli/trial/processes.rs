@@ -135,9 +135,16 @@ impl TrialDirectory {
         for pid in nodes.iter().filter_map(|node| self.node_pid(*node)) {
             signals.into_iter().flatten().try_for_each(|signal| send_signal(pid, signal))?;
         }
+        self.wait_until_ended(nodes).await
+    }
+
+    /// Waits for nodes that are stopping, and kills those that take too long.
+    pub(super) async fn wait_until_ended(&self, nodes: &[u16]) -> anyhow::Result<()> {
         let deadline = Instant::now() + STOP_TIMEOUT;
-        for node in nodes {
-            while let Some(pid) = self.node_pid(*node) {
+        let processes: Vec<_> = nodes.iter().map(|node| (node, self.launched_pid(*node))).collect();
+        for (node, stopping) in processes {
+            // Another command may start the node again at once.
+            while let Some(pid) = self.node_pid(*node).filter(|pid| Some(*pid) == stopping) {
                 if Instant::now() >= deadline {
                     tracing::warn!(
                         "node {node} has not stopped within {} s, and is killed",
@@ -147,7 +154,9 @@ impl TrialDirectory {
                 }
                 sleep(POLL_INTERVAL).await;
             }
-            remove(self.pid_file(*node))?;
+            if self.launched_pid(*node) == stopping {
+                remove(self.pid_file(*node))?;
+            }
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use super::directory::{NODES, TrialDirectory};
 use super::processes::POLL_INTERVAL;
 use crate::http::client::send_request;
 use crate::http::group_client::{AdminClient, ClusterResponse};
+use crate::node::member::STOPPING_REASON;
 use crate::security::world_of_node;
 
 /// A node that has not answered after this time hangs.
@@ -40,6 +41,11 @@ impl TrialDirectory {
     /// Returns the state of a group according to a node, if that answers.
     pub(super) async fn state(&self, node: u16, broker_name: &str, world: &World) -> Option<ClusterResponse> {
         serde_json::from_str(&self.get(node, &format!("/brokers/{broker_name}/cluster"), world).await?.1).ok()
+    }
+
+    /// Returns true if a node has been asked to stop, and still serves its last clients.
+    pub(super) async fn is_stopping(&self, node: u16, world: &World) -> bool {
+        self.get(node, "/health/ready", world).await.is_some_and(|(_, body)| body.contains(STOPPING_REASON))
     }
 
     /// Returns the node that leads a group. The report with the highest term counts, and within a term the leader's own.
