@@ -72,6 +72,8 @@ pub(crate) fn explain(error: ClientError) -> Problem {
             let refusal = reason.rsplit_once("? ").map_or(&**reason, |(_, refusal)| refusal);
             format!("{refusal}; check RAFTMQ_CLIENT_TOKEN and its user's rules")
         }
+        // The server runs, and the reason has its own remedy.
+        ClientError::NameServer { reason } if reason.contains("certificate") => error.to_string(),
         ClientError::NameServer { .. } => format!(
             "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv \
              HOST:PORT; a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"

@@ -1,14 +1,19 @@
 //! Decides which cluster a command talks to. The first of these counts: a flag, a variable, the selected
 //! context, a trial group in the current folder, the default address.
 
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_client::{Admin, Client, ClientConfig};
-use raftmq_world::World;
+use raftmq_world::{Credentials, Listener, Network, Stream, World};
 use tokio::time::timeout;
 
 use crate::cli::contexts::Contexts;
@@ -132,16 +137,49 @@ pub(crate) fn trial_addresses(trial: &TrialDirectory) -> Vec<String> {
     NODES.map(|node| trial.ports.admin(node).to_string()).into()
 }
 
+/// Names the context in errors of connections, as its user may have forgotten that it is selected.
+#[derive(Debug)]
+struct ContextNetwork {
+    inner: Arc<dyn Network>,
+    origin: String,
+}
+
+impl Network for ContextNetwork {
+    fn listen(&self, address: SocketAddr) -> io::Result<Listener> {
+        self.inner.listen(address)
+    }
+
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        let named = |error: io::Error| io::Error::new(error.kind(), format!("{error} (in {})", self.origin));
+        Box::pin(self.inner.connect(address).map_err(named))
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<SocketAddr>> {
+        self.inner.resolve(address)
+    }
+
+    fn local_ip(&self, address: &str) -> Option<IpAddr> {
+        self.inner.local_ip(address)
+    }
+
+    fn credentials(&self) -> Option<&Credentials> {
+        self.inner.credentials()
+    }
+}
+
 impl Target {
     /// `token` takes the place of the context's own login.
     fn of_context(name: &str, token: Option<String>, world: &World) -> anyhow::Result<Self> {
         let context = Contexts::read()?.get(name)?.clone();
+        let origin = format!("the context {name}");
         let world = context.login.with_token(token).apply(world);
+        let world = world.with_context(|| format!("use the login of {origin}"))?;
+        let network = Arc::new(ContextNetwork { inner: world.network, origin: origin.clone() });
         Ok(Self {
             addresses: parse_addresses(&context.addr.join(","))?,
             name_servers: context.namesrv,
-            origin: format!("the context {name}"),
-            world: world.with_context(|| format!("use the login of the context {name}"))?,
+            origin,
+            world: World { network, ..world },
         })
     }
 

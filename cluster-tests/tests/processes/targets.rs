@@ -150,6 +150,18 @@ fn commands_reach_only_their_target_and_end_as_the_table_says() {
 }
 
 #[test]
+fn refused_connection_names_the_selected_context() {
+    let folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let closed = ports.addr(PortKind::Admin);
+    folder.expect(&format!("context add shop --addr {closed} --namesrv {closed}"), 0, "");
+    folder.expect("context select shop", 0, "");
+    for command in ["topic list", "member list", "send Orders coffee"] {
+        folder.expect(command, 5, "(in the context shop)");
+    }
+}
+
+#[test]
 fn variables_precede_the_selected_context_and_that_the_default() {
     let mut folder = Folder::new();
     folder.expect("context add a --addr a:1", 0, "");

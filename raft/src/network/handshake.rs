@@ -182,7 +182,7 @@ impl Handshake {
                 format!("node {node} is configured with a members' secret and node {own} without one")
             }
         };
-        Err(io::Error::other(reason))
+        Err(io::Error::other(format!("{reason}: give all nodes the same secret_file")))
     }
 }
 
