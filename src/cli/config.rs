@@ -6,6 +6,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use raftmq_access::decode_text;
 use raftmq_store::Identity;
+use raftmq_tls::fault_warning;
 use raftmq_world::World;
 use serde::Deserialize;
 use serde_json::json;
@@ -137,7 +138,8 @@ pub(crate) fn check_start(args: &BrokerArgs, world: &World) -> Result<(), Config
 /// Describes the faults of the node's certificate that do not prevent a start.
 pub(crate) fn certificate_warnings(args: &BrokerArgs, world: &World) -> Vec<String> {
     let security = Security::load(&args.security, world);
-    security.map(|security| security.certificate_warnings(args.member_address())).unwrap_or_default()
+    let faults = security.map(|security| security.certificate_faults(&args.certified_addresses()));
+    faults.iter().flatten().map(|fault| fault_warning(fault)).collect()
 }
 
 async fn check(config: &Config, world: &World) -> anyhow::Result<()> {

@@ -14,7 +14,7 @@ use raftmq_api::text::many_lines;
 use raftmq_bench::{BenchArgs, ServerFlag};
 use raftmq_namesrv::{KvFile, Namesrv};
 use raftmq_raft::StopReason;
-use raftmq_tls::PeerKind;
+use raftmq_tls::{NodeAddresses, PeerKind};
 use raftmq_world::World;
 use tokio::runtime::{Builder, Runtime};
 
@@ -212,7 +212,7 @@ fn start_namesrv(args: &NamesrvArgs, world: &World) -> anyhow::Result<Namesrv> {
     let kv = KvFile::open(args.dir().join("kvConfig.json"), world)
         .context("open the KV configuration (--dir selects another directory)")?;
     let security = Security::load(&args.security, world)?;
-    security.keep_current(world, None);
+    security.keep_current(world, NodeAddresses::default());
     if let Some(exposure) = args.security.exposure([args.listen]) {
         tracing::warn!(event = "unsecured", "{exposure}");
     }

@@ -9,6 +9,7 @@ use raftmq_broker::delay::DelayLevels;
 use raftmq_broker::dynamic_config::DynamicConfig;
 use raftmq_broker::state::DedupWindow;
 use raftmq_raft::{FlushMode, Member};
+use raftmq_tls::NodeAddresses;
 
 use crate::node::dev_addresses::DevAddresses;
 use crate::security::SecurityArgs;
@@ -183,6 +184,12 @@ impl BrokerArgs {
     pub(crate) fn member_address(&self) -> Option<&str> {
         let listed = self.peers.iter().find(|peer| peer.id == self.id).map(|peer| peer.raft.as_str());
         self.raft_advertise.as_deref().or(listed)
+    }
+
+    /// Returns the addresses that the node's certificate has to cover.
+    pub(crate) fn certified_addresses(&self) -> NodeAddresses {
+        let for_members = self.member_address().map(str::to_owned);
+        NodeAddresses { for_members, for_clients: self.advertise.clone() }
     }
 
     /// Describes what is open to strangers, if the node listens beyond loopback.

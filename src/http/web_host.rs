@@ -21,6 +21,7 @@ use super::response::error_response;
 use crate::config::BrokerArgs;
 use crate::config::catalog::Catalog;
 use crate::node::member::Member;
+use crate::security::Security;
 
 /// Nobody can register a name with one of these endings in the public DNS.
 const PRIVATE_SUFFIXES: [&str; 5] = [".localhost", ".local", ".internal", ".home.arpa", ".svc"];
@@ -37,10 +38,20 @@ impl NodeMember for Member {
     fn server(&self) -> Result<BrokerServer, String> {
         self.running().map(|running| running.server)
     }
+
+    fn obstacle(&self) -> Option<&'static str> {
+        Member::obstacle(self)
+    }
 }
 
-pub(crate) fn new_admin(members: &[Arc<Member>], args: &BrokerArgs, world: World) -> Arc<Admin> {
+pub(crate) fn new_admin(
+    members: &[Arc<Member>],
+    args: &BrokerArgs,
+    security: Security,
+    world: World,
+) -> Arc<Admin> {
     let first = members[0].config();
+    let addresses = args.certified_addresses();
     Admin::new(NodeParts {
         world,
         cluster: args.cluster.clone(),
@@ -49,6 +60,7 @@ pub(crate) fn new_admin(members: &[Arc<Member>], args: &BrokerArgs, world: World
         settings: Box::new(Catalog(args.described.clone())),
         access: first.access.clone().filter(|access| access.is_enforced),
         exposure: args.exposure(),
+        certificate_faults: Box::new(move || security.certificate_faults(&addresses)),
     })
 }
 

@@ -54,7 +54,7 @@ impl Node {
         occupied::wait_for_node(args, &world).await?;
         let security = Security::load(&args.security, &world)?;
         let initial_users = read_initial_users(&args.security, &*world.disk)?;
-        security.keep_current(&world, args.member_address());
+        security.keep_current(&world, args.certified_addresses());
         let (members_world, world) =
             (security.secured(&world, PeerKind::Members), security.secured(&world, PeerKind::Clients));
         let bucket = args.archive.as_ref().map(archive_bucket::open).transpose();
@@ -108,7 +108,8 @@ impl Node {
             return Err(error);
         }
         let admin_addr = bound.local_addr();
-        let operations = http::web_host::new_admin(&members, args, resources.process.world().clone());
+        let operations =
+            http::web_host::new_admin(&members, args, security, resources.process.world().clone());
         resources.process.set_admin_handler(operations.handler());
         let history = raftmq_world::spawn(operations.clone().record_history());
         let released = released::routes(&members, operations.clone(), resources.process.world());

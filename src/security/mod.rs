@@ -20,7 +20,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, bail};
 use raftmq_access::{AccessControl, AclKey, PlainAcl, decode_text, read_acl_file};
 use raftmq_namesrv::{NamesrvAccess, NamesrvConfig};
-use raftmq_tls::{Certificates, PeerKind, SecureNetwork, TlsFiles, TlsMode};
+use raftmq_tls::{Certificates, NodeAddresses, PeerKind, SecureNetwork, TlsFiles, TlsMode};
 use raftmq_world::{Credentials, Disk, World};
 
 pub(crate) use args::{SecurityArgs, parse_client_auth, parse_tls_mode};
@@ -62,21 +62,16 @@ impl Security {
     }
 
     /// Reloads the certificates whenever their files change, as long as any part of the process uses them.
-    /// It warns of each certificate that is not for `member_address`.
-    pub(crate) fn keep_current(&self, world: &World, member_address: Option<&str>) {
+    /// It warns of their faults.
+    pub(crate) fn keep_current(&self, world: &World, addresses: NodeAddresses) {
         if let Some(certificates) = &self.certificates {
-            certificates.keep_current(world, member_address.map(str::to_owned));
+            certificates.keep_current(world, addresses);
         }
     }
 
-    /// Describes the faults of a certificate with which the node still starts.
-    pub(crate) fn certificate_warnings(&self, member_address: Option<&str>) -> Vec<String> {
-        let Some(certificates) = &self.certificates else { return Vec::new() };
-        let expiry = certificates.expires_soon().map(|left| {
-            format!("this node's certificate expires in {} hours: renew it", left.as_secs() / 3600)
-        });
-        let wrong_host = member_address.and_then(|address| certificates.host_mismatch(address));
-        wrong_host.into_iter().chain(expiry).collect()
+    /// See [`Certificates::faults`].
+    pub(crate) fn certificate_faults(&self, addresses: &NodeAddresses) -> Vec<String> {
+        self.certificates.as_ref().map(|certificates| certificates.faults(addresses)).unwrap_or_default()
     }
 
     /// Returns `world` with a network that encrypts the connections with these peers, and signs requests as a node.
@@ -174,6 +169,10 @@ pub(crate) fn command_world(world: &World) -> anyhow::Result<World> {
 impl ClientLogin {
     pub(crate) fn with_token(self, token: Option<String>) -> Self {
         if token.is_some() { Self { token, acl_key_file: None, ..self } } else { self }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.token.is_none() && self.acl_key_file.is_none() && self.ca_file.is_none()
     }
 
     pub(crate) fn of_environment() -> Self {

@@ -14,7 +14,7 @@ use anyhow::Context;
 use futures_util::future::BoxFuture;
 use raftmq_message::kv::{KvChange, KvConfig};
 use raftmq_namesrv::{KvChangeFuture, KvStore, Namesrv};
-use raftmq_tls::PeerKind;
+use raftmq_tls::{NodeAddresses, PeerKind};
 use raftmq_world::{Listener, Network, OsNetwork, Stream, World};
 use tokio::time::sleep;
 
@@ -55,7 +55,7 @@ impl NameServerPort {
         let started = self.socket.try_clone().context("duplicate its socket").and_then(|socket| {
             let world = World { network: Arc::new(SocketNetwork(socket)), ..world.clone() };
             let security = Security::load(security, &world)?;
-            security.keep_current(&world, None);
+            security.keep_current(&world, NodeAddresses::default());
             let world = security.secured(&world, PeerKind::Clients);
             raftmq_namesrv::start(&security.namesrv_config(self.address), Arc::new(UnavailableKv), &world)
         });

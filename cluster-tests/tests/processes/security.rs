@@ -410,6 +410,11 @@ fn node_with_another_key_is_not_ready() {
     node.folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "data/security/acl.key");
     wait_until("the reason", || node.folder.run(&ready).1.contains("decrypts no user's secret"));
     node.folder.expect(&ready, 1, "acl_key_file");
+    let admin = node.address(PortKind::Admin);
+    let (_, overview) = node.folder.run(&format!("cluster overview --addr {admin}"));
+    assert!(overview.contains("Node 1 is not ready: its acl_key_file"), "{overview}");
+    let metrics = node.folder.expect(&format!("admin --addr {admin} metrics"), 0, "raftmq_member_ready{");
+    assert!(metrics.lines().any(|line| line.starts_with("raftmq_member_ready{") && line.ends_with(" 0")));
     stop(broker);
 }
 
@@ -439,6 +444,7 @@ fn enforcing_node_refuses_plain_text_and_serves_through_stalled_handshakes_and_a
     node.folder.expect("cert --dir data/security --days 3 elsewhere.example", 0, "wrote");
     let refusal = "is not for 127.0.0.1, but for elsewhere.example";
     wait_until("the new certificate", || node.folder.run(&send_command).1.contains(refusal));
+    assert!(!node.folder.run(&send_command).1.contains("raftmq dev"), "the name server runs");
     let warnings = ["other members cannot connect", "certificate expires"];
     wait_until("its warnings", || warnings.iter().all(|text| node.folder.read("output").contains(text)));
     let raft = node.address(PortKind::Raft);
@@ -454,8 +460,11 @@ fn enforcing_node_refuses_plain_text_and_serves_through_stalled_handshakes_and_a
         assert!(warnings.iter().all(|text| output.contains(text)), "{command}: {output}");
     }
     runtime.block_on(store(&open, send("Orders")));
-    node.folder.expect("cert --dir data/security 127.0.0.1", 0, "wrote");
+    node.folder.expect("cert --dir data/security --days 3 127.0.0.1", 0, "wrote");
     wait_until("the next certificate", || node.folder.run(&send_command).0 == 0);
+    let (_, overview) =
+        node.folder.run(&format!("cluster overview --addr {}", node.address(PortKind::Admin)));
+    assert!(overview.contains("The certificate of node 1 expires within 72 hours."), "{overview}");
 }
 
 #[test]

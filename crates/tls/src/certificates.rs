@@ -59,6 +59,13 @@ pub enum PeerKind {
     Members,
 }
 
+/// The addresses at which others reach a node, as far as its settings name them.
+#[derive(Clone, Debug, Default)]
+pub struct NodeAddresses {
+    pub for_members: Option<String>,
+    pub for_clients: Option<String>,
+}
+
 /// The current certificates of a node or a client.
 pub struct Certificates {
     files: TlsFiles,
@@ -129,29 +136,40 @@ impl Certificates {
         Ok(true)
     }
 
-    /// Starts a task that reloads the files until these certificates are dropped, and warns before they expire.
-    /// It also warns of a certificate that is not for `member_address`.
-    pub fn keep_current(self: &Arc<Self>, world: &World, member_address: Option<String>) {
-        tokio::spawn(watch_files(Arc::downgrade(self), world.clone(), member_address));
+    /// Starts a task that reloads the files until these certificates are dropped, and warns of their
+    /// [faults](Self::faults).
+    pub fn keep_current(self: &Arc<Self>, world: &World, addresses: NodeAddresses) {
+        tokio::spawn(watch_files(Arc::downgrade(self), world.clone(), addresses));
     }
 
-    /// Returns the reason and the remedy if members that connect to `address` would refuse the certificate.
-    /// A node starts with such a one, as it may have no other members, or they may use another address.
-    pub fn host_mismatch(&self, address: &str) -> Option<String> {
+    /// Describes the faults of a node's certificate with which it still runs, each as the predicate of a
+    /// sentence. A missing host does no harm without other members, or if the clients verify nothing.
+    pub fn faults(&self, addresses: &NodeAddresses) -> Vec<String> {
+        let peers =
+            [("other members", &addresses.for_members), ("clients that verify it", &addresses.for_clients)];
+        let lacking_hosts = peers.into_iter().filter_map(|(peers, address)| {
+            let address = address.as_deref()?;
+            let host = self.lacking_host(address)?;
+            Some(format!("is not for {host}, so {peers} cannot connect to {address}"))
+        });
+        let expiry = self.expires_soon().map(|left| match left.as_secs().div_ceil(3600) {
+            0 => "has expired, so new connections fail".to_owned(),
+            1 => "expires within an hour".to_owned(),
+            hours => format!("expires within {hours} hours"),
+        });
+        lacking_hosts.chain(expiry).collect()
+    }
+
+    /// Returns the host of `address` if the node's certificate is not for it.
+    fn lacking_host(&self, address: &str) -> Option<String> {
         let current = self.current.read().clone();
         let certificate = ParsedCertificate::try_from(&current.incoming.as_ref()?.chain[0]).ok()?;
         let host = server_name_of(address).ok()?;
-        verify_server_name(&certificate, &host).is_err().then(|| {
-            format!(
-                "this node's certificate is not for {}, so other members cannot connect to {address}: \
-                 issue one with that host",
-                host.to_str()
-            )
-        })
+        verify_server_name(&certificate, &host).is_err().then(|| host.to_str().into_owned())
     }
 
     /// Returns the time until the node's certificate expires, if that is soon.
-    pub fn expires_soon(&self) -> Option<Duration> {
+    fn expires_soon(&self) -> Option<Duration> {
         let current = self.current.read().clone();
         let Incoming { chain, verifier, .. } = current.incoming.as_ref()?;
         let now = self.time.since_epoch();
@@ -190,24 +208,21 @@ pub(crate) fn server_name_of(address: &str) -> Result<ServerName<'static>, Inval
     ServerName::try_from(host.to_owned())
 }
 
-fn warn_of_faults(certificates: &Certificates, member_address: Option<&str>) {
-    if let Some(left) = certificates.expires_soon() {
-        let hours = left.as_secs() / 3600;
-        tracing::warn!(event = "certificate", hours, "this node's certificate expires soon");
-    }
-    if let Some(mismatch) = member_address.and_then(|address| certificates.host_mismatch(address)) {
-        tracing::warn!(event = "certificate", "{mismatch}");
-    }
+/// Turns one of [`Certificates::faults`] into a warning for the node's own operator.
+pub fn fault_warning(fault: &str) -> String {
+    format!("this node's certificate {fault}: issue a new one")
 }
 
-async fn watch_files(certificates: Weak<Certificates>, world: World, member_address: Option<String>) {
+async fn watch_files(certificates: Weak<Certificates>, world: World, addresses: NodeAddresses) {
     // A failure is reported when it is seen for the second time, as a certificate and its key are not replaced at one instant.
     let (mut failure, mut failed_checks) = (None, 0_u64);
     let mut have_changed = false;
     for check in 0_u64.. {
         let Some(current) = certificates.upgrade() else { return };
         if std::mem::take(&mut have_changed) || check % CHECKS_PER_WARNING == 0 {
-            warn_of_faults(&current, member_address.as_deref());
+            for fault in current.faults(&addresses) {
+                tracing::warn!(event = "certificate", "{}", fault_warning(&fault));
+            }
         }
         match world.threads.run(move || current.reload()).await {
             Some(Err(error)) => {

@@ -31,7 +31,9 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub use certificates::{Certificates, ClientAuth, PeerKind, TlsFiles, install_default_provider};
+pub use certificates::{
+    Certificates, ClientAuth, NodeAddresses, PeerKind, TlsFiles, fault_warning, install_default_provider,
+};
 pub use explain::TlsError;
 #[cfg(any(test, feature = "issuing"))]
 pub use issuing::{Authority, CertificateRequest, KeyType, PemPair};

@@ -185,12 +185,28 @@ async fn changed_files_are_used_unless_they_are_invalid() {
     let site = Site::new();
     let certificates = site.node(&["db.example"], ClientAuth::None);
     let server = network(certificates.clone(), TlsMode::Enforcing, PeerKind::Clients);
-    assert_eq!((certificates.reload(), certificates.expires_soon()), (Ok(false), None));
-    assert!(certificates.host_mismatch("127.0.0.1:1").unwrap().contains("is not for 127.0.0.1"));
+    assert_eq!(certificates.reload(), Ok(false));
+    assert_eq!(certificates.faults(&NodeAddresses::default()), [""; 0]);
+    let addresses = NodeAddresses {
+        for_members: Some("127.0.0.1:1".to_owned()),
+        for_clients: Some("db.example:2".to_owned()),
+    };
+    assert_eq!(
+        certificates.faults(&addresses),
+        ["is not for 127.0.0.1, so other members cannot connect to 127.0.0.1:1"]
+    );
     let files = site.issue("node", &["127.0.0.1"], 2);
     assert_eq!(certificates.reload(), Ok(true));
-    assert_eq!(certificates.host_mismatch("127.0.0.1:1"), None);
-    assert_eq!(certificates.expires_soon(), Some(Duration::from_secs(2 * 24 * 3600)));
+    assert_eq!(
+        certificates.faults(&addresses),
+        [
+            "is not for db.example, so clients that verify it cannot connect to db.example:2",
+            "expires within 48 hours"
+        ]
+    );
+    site.clock.0.store(NOW_MS + 3 * DAY_MS, Ordering::Relaxed);
+    assert_eq!(certificates.faults(&NodeAddresses::default()), ["has expired, so new connections fail"]);
+    site.clock.0.store(NOW_MS, Ordering::Relaxed);
     std::fs::copy(site.issue("other", &[], 2).key.unwrap(), files.key.unwrap()).unwrap();
     assert_fails(certificates.reload(), "is not the key of");
     connect(&site.client(site.trust_only()), &server).await.0.unwrap();

@@ -14,7 +14,7 @@ use crate::cli::config::group_differences;
 use crate::config::{BrokerArgs, Config};
 use crate::http::group_client::{AdminClient, ClusterResponse};
 use crate::node::occupied::client_addresses;
-use crate::security::{command_world, world_of_node};
+use crate::security::{ClientLogin, command_world, world_of_node};
 use crate::storage::archive_bucket;
 use crate::storage::probe::Probe;
 
@@ -28,6 +28,7 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     let mut states = member_states(args, &as_node).await;
     // A secured trial group has no settings that the doctor would find.
     if states.is_empty()
+        && !ClientLogin::of_environment().is_empty()
         && let Ok(as_operator) = command_world(world)
     {
         states = member_states(args, &as_operator).await;

@@ -107,7 +107,7 @@ pub(super) static FAMILIES: &[Family] = &[
     node(("raftmq_member_running", Gauge, &["cluster", "broker_name"]), "1 if this node's member of the group runs",
         |n, out| n.members.iter().try_for_each(|([cluster, name], figures)| out.number(&[cluster, name], figures.is_some().into()))),
     member(("raftmq_member_ready", Gauge, &[]), "1 if the group can count on this member, as /health/ready says",
-        |m, out| out.number(&[], m.status.is_ready_to_store().into())),
+        |m, out| out.number(&[], m.is_ready.into())),
     member(("raftmq_leader", Gauge, &[]), "1 if this member is the leader",
         |m, out| out.number(&[], (m.status.role == Role::Leader).into())),
     member(("raftmq_lease_held", Gauge, &[]), "1 if this member serves as the leader, with leases from a majority",

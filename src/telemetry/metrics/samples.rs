@@ -28,6 +28,7 @@ pub(super) struct NodeFigures {
 pub(super) struct MemberFigures {
     pub(super) cluster: String,
     pub(super) broker_name: String,
+    pub(super) is_ready: bool,
     pub(super) holds_lease: bool,
     pub(super) status: GroupStatus,
     pub(super) raft: RaftCounters,
@@ -45,6 +46,7 @@ impl NodeFigures {
                 MemberFigures {
                     cluster,
                     broker_name,
+                    is_ready: status.is_ready_to_store() && member.obstacle().is_none(),
                     holds_lease: running.group.role().ready,
                     status,
                     raft: running.group.counters(),

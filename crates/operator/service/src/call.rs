@@ -142,6 +142,8 @@ pub(crate) struct MemberReport {
     /// Earlier releases report none.
     #[serde(default)]
     pub(crate) stalls: Vec<Stall>,
+    #[serde(default)]
+    pub(crate) certificate_faults: Vec<String>,
     pub(crate) history: Vec<Throughput>,
     pub(crate) archive: Option<Archive>,
     #[serde(default)]

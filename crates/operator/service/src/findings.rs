@@ -222,6 +222,10 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
         let text = format!("The task {task} of node {node} makes no progress, so {effect}: {cause}");
         found.push(Finding::new(Critical, text, remedy));
     }
+    for fault in report.iter().flat_map(|report| &report.certificate_faults) {
+        let text = format!("The certificate of node {node} {fault}.");
+        found.push(Finding::new(Warning, text, "Renew it, as docs/operate/tls.md describes."));
+    }
     if let Some(parts) = report.map(|report| report.corrupt_parts).filter(|parts| *parts > 0) {
         let text = format!("The log of node {node} has {}.", counted(parts, "corrupt part"));
         found.push(Finding::new(

@@ -19,6 +19,8 @@ pub struct NodeParts {
     pub access: Option<Arc<AccessControl>>,
     /// Describes what the node leaves open to strangers.
     pub exposure: Option<String>,
+    /// Returns what is wrong with the node's certificate now, as predicates of sentences.
+    pub certificate_faults: Box<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
 impl NodeParts {
@@ -44,6 +46,9 @@ pub trait NodeMember: Send + Sync {
     /// # Errors
     /// The member does not run, for this reason.
     fn server(&self) -> Result<BrokerServer, String>;
+
+    /// Returns a reason outside Raft why the member is not ready.
+    fn obstacle(&self) -> Option<&'static str>;
 }
 
 /// Knows the keys, defaults and meanings of settings.

@@ -35,11 +35,13 @@ impl LocalMember {
         };
         let rejections = rejections.into_iter().filter(|(_, sends)| *sends > 0);
         let losses = retention.unconsumed_losses().into_iter().take(REPORTED_LOSSES_MAX);
+        let member = self.node.members.iter().find(|member| member.broker_name() == self.name());
+        let obstacle = member.and_then(|member| member.obstacle());
         MemberReport {
             node: status.node_id,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             view,
-            waits: status.stopped.or(status.pending_reason),
+            waits: status.stopped.or(status.pending_reason).or(obstacle.map(str::to_owned)),
             corrupt_parts: status.corrupt_frames.len() as u64,
             disk: status.disk.map(|disk| Disk {
                 total_bytes: disk.total_bytes,
@@ -54,6 +56,7 @@ impl LocalMember {
             retention_hold: retention.hold().map(|hold| hold.by.to_string()),
             losses: losses.map(|loss| (loss.group, loss.messages)).collect(),
             stalls: self.broker().replica.tasks().stalls(),
+            certificate_faults: (self.node.certificate_faults)(),
             archive: self.archive_report(),
             archive_settings: self.archive_settings(),
             history: self.history.lock().throughput(),
