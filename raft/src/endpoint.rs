@@ -29,6 +29,8 @@ use crate::server::{AuthenticatedPeer, GroupServer};
 
 /// Limits the accepted connections, including those that have not authenticated yet or are being refused.
 const CONNECTIONS_MAX: usize = 4096;
+/// This many reasons for closed connections are remembered, as refused members take turns.
+const RECENT_REASONS_MAX: usize = 8;
 /// Limits the connections that have not authenticated yet. Each uses less than 8 KiB, or 80 KiB with TLS.
 const PENDING_HANDSHAKES_MAX: usize = 64;
 /// A new connection has to authenticate within this time.
@@ -46,8 +48,8 @@ struct EndpointInner {
     world: World,
     groups: Mutex<RegisteredGroups>,
     pending_handshakes: Mutex<PendingHandshakes>,
-    /// The reason given in the last warning about a closed connection, kept so that the warning is not repeated.
-    last_reason: Mutex<String>,
+    /// The reasons of the last warnings about closed connections, kept so that the warnings are not repeated.
+    recent_reasons: Mutex<Vec<String>>,
     heartbeats: Arc<Heartbeats>,
     scrub: ScrubThrottle,
 }
@@ -126,7 +128,7 @@ impl Endpoint {
                 address,
                 groups: Mutex::default(),
                 pending_handshakes: Mutex::default(),
-                last_reason: Mutex::default(),
+                recent_reasons: Mutex::default(),
                 heartbeats: Arc::new(Heartbeats::new(world.clock.clone())),
                 scrub: ScrubThrottle::default(),
                 world,
@@ -347,10 +349,11 @@ impl EndpointInner {
             return;
         }
         let reason = error.to_string();
-        let mut last = self.last_reason.lock();
-        if *last != reason {
+        let mut recent = self.recent_reasons.lock();
+        if !recent.contains(&reason) {
             tracing::warn!("the connection from {from} was closed: {reason}");
-            *last = reason;
+            recent.insert(0, reason);
+            recent.truncate(RECENT_REASONS_MAX);
         }
     }
 }

@@ -21,15 +21,14 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use raftmq_store::Store;
+use raftmq_store::{FORK_ADVICE, Store, StoreError};
 use raftmq_world::LogScope;
 use raftmq_world::{Mutation, Stream, Threads};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 use tokio::task::coop::{Unconstrained, unconstrained};
 use tokio::time::{Instant, sleep};
 
-use crate::api::StopReason;
 use crate::clock::Clocks;
 use crate::leadership::disk_space::GroupDiskSpace;
 use crate::leadership::followers::Followers;
@@ -432,7 +431,8 @@ pub(crate) struct RequestHandler {
     pub(crate) threads: Arc<dyn Threads>,
     pub(crate) stream_handler: Arc<SetOnce<StreamHandler>>,
     pub(crate) snapshot_installer: Arc<SnapshotInstaller>,
-    pub(crate) stop_reason: watch::Sender<Option<StopReason>>,
+    /// Setting this stops the directory for good.
+    pub(crate) fork_reason: Arc<SetOnce<String>>,
 }
 
 impl RemoteMember {
@@ -536,15 +536,21 @@ impl RemoteMember {
                         "a snapshot from a member that is not this member's leader",
                     ));
                 }
+                self.request_handler.check_leaders_log(&chunk.vote, [chunk.last_log_id].into_iter())?;
                 let (snapshot_installer, received) =
                     (self.request_handler.snapshot_installer.clone(), self.snapshot_buffer.clone());
-                let threads = self.request_handler.threads.clone();
+                let request_handler = self.request_handler.clone();
                 Box::pin(async move {
-                    let accepted = threads
+                    let accepted = request_handler
+                        .threads
                         .run(move || snapshot_installer.receive_chunk(&mut received.lock(), &chunk))
                         .await?;
                     match accepted {
                         Ok(accepted) => wire::put_chunk_reply(&mut out, id, accepted),
+                        Err(StoreError::Divergence(evidence)) => {
+                            let fork = request_handler.report_fork(&evidence);
+                            wire::put_refusal(&mut out, id, &fork.to_string());
+                        }
                         Err(error) => wire::put_refusal(&mut out, id, &error.to_string()),
                     }
                     Some(out)
@@ -597,19 +603,26 @@ impl RequestHandler {
         if vote.leader_id.term < self.leases.vote().leader_id.term.max(committed.term) {
             return Ok(());
         }
-        let reason = format!(
-            "the group has lost committed entries: this member has committed entry {} of term {}, but its \
-             leader, node {}, has entry {} of term {}. A majority has returned with older copies of its \
-             directories, or has lost power with flush = \"async\". Move this directory aside, as only it \
-             may have the lost messages, and start the node with an empty one",
+        Err(self.report_fork(&format!(
+            "it has committed entry {} of term {}, but its leader, node {}, has entry {} of term {}",
             committed.index,
             committed.term,
             node_of(vote.leader_id.voted_for),
             theirs.index,
             theirs.term
+        )))
+    }
+
+    /// Stops this directory for good, and returns the error for the leader.
+    fn report_fork(&self, evidence: &str) -> io::Error {
+        let directory = self.store.path_of("");
+        let reason = format!(
+            "the group's log has forked, as the directory {} shows: {evidence}. {FORK_ADVICE}",
+            directory.display()
         );
-        StopReason::without_restart(&reason).publish(&self.stop_reason);
-        Err(io::Error::other(reason))
+        // The first reason stays.
+        let _ = self.fork_reason.set(reason.clone());
+        io::Error::other(reason)
     }
 
     fn last_log_id(&self) -> Option<LogId> {

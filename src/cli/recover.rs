@@ -166,14 +166,16 @@ async fn check_recovery(
             );
         }
     }
+    let has_majority = reachable > voters / 2 && !(others.is_empty() && args.force_new_quorum);
     ensure!(
-        reachable <= voters / 2 || others.is_empty() && (args.force_new_quorum || recovery.is_retired()),
-        "{reachable} of {voters} voters are reachable, which is a majority: start this node, and no message is lost"
-    );
-    ensure!(
-        args.force_new_quorum || !recovery.is_retired(),
+        !recovery.is_retired() || args.force_new_quorum && !has_majority,
         "this directory does not start any more. To go on with it, stop the group that has its name for \
          good, and use --force-new-quorum"
+    );
+    ensure!(
+        !has_majority,
+        "{reachable} of {voters} voters are reachable, which is a majority: start this node, and no message \
+         is lost"
     );
     if !args.force_new_quorum {
         bail!(

@@ -3,6 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The causes and the remedy if a member and its leader have committed different entries.
+pub const FORK_ADVICE: &str = "A majority has returned with older copies of its directories, or has lost \
+    power with flush = \"async\". Keep this directory, as it may have the only copy of some messages: \
+    docs/reference/returning-nodes.md#a-forked-log says how to go on";
+
 /// An error of the store. Every variant except `TooLarge`, `Archive` and `Illegal` stops the node.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {

@@ -37,7 +37,7 @@ mod worker;
 
 pub use dispatch::snapshot::SegmentSnapshot;
 pub use dispatch::snapshots::StateEncoder;
-pub use error::{StoreError, UnreadableReason};
+pub use error::{FORK_ADVICE, StoreError, UnreadableReason};
 pub use files::directory::Identity;
 pub use files::mapped_file_queue::{MappedFileQueue, PositionedFile};
 pub use files::open_files::OpenFiles;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_world::{World, in_current_scope};
+use tokio::sync::SetOnce;
 
 use super::doubt_recorder::record_doubts;
 use super::handle::GroupInner;
@@ -32,6 +33,7 @@ impl GroupInner {
     pub(super) fn spawn_tasks(self: &Arc<Self>, endpoint: &Endpoint, handshake: Handshake, own: Member) {
         self.stop_on_store_failure();
         let foreign_hellos = handshake.foreign_hellos.clone();
+        let fork_reason = Arc::new(SetOnce::new());
         let membership_reconciler = Arc::new(self.membership_reconciler());
         self.spawn(self.log_purger().run());
         self.spawn(self.missed_expiry().run());
@@ -41,7 +43,11 @@ impl GroupInner {
             self.threads.clone(),
         ));
         self.spawn(membership_reconciler.clone().run());
-        let server = GroupServer::new(handshake, membership_reconciler.clone(), self.request_handler());
+        let server = GroupServer::new(
+            handshake,
+            membership_reconciler.clone(),
+            self.request_handler(fork_reason.clone()),
+        );
         self.endpoint_registration.start_serving(server);
         self.spawn(self.proposer.clone().run(self.raft.clone()));
         self.spawn(self.role_tracker().run());
@@ -62,7 +68,7 @@ impl GroupInner {
         raftmq_world::spawn(self.clone().stop_on_failure());
         let group_discovery =
             self.group_discovery(own, membership_reconciler, foreign_hellos, endpoint.world());
-        self.spawn_group_discovery(group_discovery);
+        self.spawn_group_discovery(group_discovery, fork_reason);
     }
 
     /// Starts a task that ends when the member stops.
@@ -80,10 +86,10 @@ impl GroupInner {
     }
 
     /// Spawns the task that finds and joins this member's group. The member stops if it cannot join, or needs a new Raft id.
-    fn spawn_group_discovery(&self, group_discovery: GroupDiscovery) {
+    fn spawn_group_discovery(&self, group_discovery: GroupDiscovery, fork_reason: Arc<SetOnce<String>>) {
         let stop_sender = self.stop_reason.clone();
         self.spawn(async move {
-            let stop_reason = match group_discovery.run().await {
+            let stop_reason = match group_discovery.run(&fork_reason).await {
                 Ok(RaftIdChange(reason)) => StopReason { reason, should_restart: true },
                 Err(error) => StopReason::without_restart(error),
             };
@@ -127,7 +133,7 @@ impl GroupInner {
         }
     }
 
-    fn request_handler(&self) -> RequestHandler {
+    fn request_handler(&self, fork_reason: Arc<SetOnce<String>>) -> RequestHandler {
         RequestHandler {
             raft: self.raft.clone(),
             transport: self.transport.clone(),
@@ -139,7 +145,7 @@ impl GroupInner {
             threads: self.threads.clone(),
             stream_handler: self.stream_handler.clone(),
             snapshot_installer: self.snapshot_installer.clone(),
-            stop_reason: self.stop_reason.clone(),
+            fork_reason,
         }
     }
 

@@ -240,6 +240,7 @@ impl SnapshotInstaller {
     ///
     /// # Errors
     /// The chunk does not continue the earlier ones, or the complete snapshot is invalid.
+    /// [`StoreError::Divergence`] if it would replace committed entries.
     pub(crate) fn receive_chunk(
         &self,
         received: &mut BytesMut,
@@ -269,6 +270,18 @@ impl SnapshotInstaller {
                 "a snapshot of entry {:?} was announced as one of {}",
                 snapshot.last_entry(),
                 chunk.last_log_id
+            )));
+        }
+        // Invariant 1: a log that is committed beyond the snapshot's start has the entry before that start.
+        let committed_end = self.store.committed_end();
+        let last = snapshot.last_entry();
+        if committed_end > snapshot.start() && !self.has_entry(last.index, last.term)? {
+            return Err(StoreError::Divergence(format!(
+                "its log is committed up to physical offset {committed_end}, but lacks entry {} of term {}, \
+                 which its leader has before {}",
+                last.index,
+                last.term,
+                snapshot.start()
             )));
         }
         let reason = format!(

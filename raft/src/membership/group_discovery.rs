@@ -34,7 +34,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use raftmq_store::StoreError;
 use raftmq_world::{Mutation, Random, Threads};
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::api::{Member, NameLookup, NameLookupResult, Role, RoleState};
@@ -135,9 +135,10 @@ struct PossibleAddress {
 
 impl GroupDiscovery {
     /// Runs until the task is cancelled, this directory has to restart with another Raft id, or it must not serve any more.
-    pub(crate) async fn run(self) -> Result<RaftIdChange, StoreError> {
+    pub(crate) async fn run(self, fork_reason: &SetOnce<String>) -> Result<RaftIdChange, StoreError> {
         tokio::select! {
             biased;
+            reason = fork_reason.wait() => Err(self.stop_for_good(reason.clone()).await),
             reason = self.wait_for_name_conflict() => Err(self.stop_for_good(reason).await),
             ended = self.maintain_membership() => ended,
             () = self.detect_name_conflicts() => Err(StoreError::Stopped("the search for name conflicts has ended".into())),

@@ -472,8 +472,10 @@ impl PeerRegistry {
         }
         let (seen, address) = self.last_boot(theirs)?;
         is_older_copy(theirs.boot, seen).then(|| {
+            let which = if theirs.boot.0 == seen.0 { "another" } else { "its" };
             format!(
-                "the directory of node {} at {} is an older copy: this is its start {}, and the group has seen its start {} at {address}",
+                "the directory of node {} at {} is an older copy: this is its start {}, and the group has \
+                 seen {which} start {} at {address}",
                 theirs.node(),
                 theirs.raft,
                 theirs.boot.0,

@@ -100,43 +100,74 @@ async fn member_with_the_longest_log_leads_after_all_lost_entries() {
     stop_all(&restarted).await;
 }
 
-/// Two members return from older copies and elect a leader while the third is down. Only the third still has
-/// the later messages, so it must keep them, and acknowledge nothing that takes their place.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_stops_if_its_leader_lacks_committed_entries() {
-    let dir = tempfile::tempdir().unwrap();
-    let members = members();
-    let groups = start_all(&members, dir.path()).await;
+/// Commits `lost` and stops all members. Returns nodes 1 and 2, which then run on copies that lack it.
+async fn fork_log(dir: &Path, members: &[Member], lost: &[String]) -> [RunningMember; 2] {
+    let groups = start_all(members, dir).await;
     let first = wait_for_leader(&groups).await;
     send_messages(&first, 0, &bodies("before", 1)).await;
-    // Node 3 is to know nothing more of the others than their copies do.
     for group in &groups {
         wait_until("the first message", || read_all(group, 0).len() == 1).await;
     }
-    save_dirs(dir.path(), &groups).await;
-    for body in bodies("lost", 20) {
-        send_messages(&first, 0, &[body]).await;
+    // The members are not restarted, so node 3 cannot recognize the copies by their numbers of starts.
+    save_dirs(dir, &groups).await;
+    for body in lost {
+        send_messages(&first, 0, std::slice::from_ref(body)).await;
     }
-    wait_until("every message", || read_all(&groups[2], 0).len() == 21).await;
+    wait_until("every message", || read_all(&groups[2], 0).len() == 1 + lost.len()).await;
     for group in groups.iter().rev() {
         group.shutdown().await;
     }
-    (1..=2).for_each(|node| restore_dir(dir.path(), node));
-    let restored = [start(1, &members, dir.path()).await, start(2, &members, dir.path()).await];
+    (1..=2).for_each(|node| restore_dir(dir, node));
+    [start(1, members, dir).await, start(2, members, dir).await]
+}
+
+/// Only node 3 still has the lost messages, so it must keep them, and acknowledge nothing in their place.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_stops_for_good_if_its_leader_lacks_committed_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = members();
+    let restored = fork_log(dir.path(), &members, &bodies("lost", 20)).await;
     let next = wait_for_leader(&restored).await;
     send_messages(&next, 0, &bodies("after", 1)).await;
 
-    for _ in 0..2 {
-        let third = start(3, &members, dir.path()).await;
-        let stop = timeout(TIMEOUT, third.wait_until_stopped()).await.unwrap();
-        assert!(stop.reason.contains("has lost committed entries") && !stop.should_restart, "{stop:?}");
-        assert_eq!(read_all(&third, 0)[1..], bodies("lost", 20));
-        third.shutdown().await;
-    }
+    let third = start(3, &members, dir.path()).await;
+    let stop = timeout(TIMEOUT, third.wait_until_stopped()).await.unwrap();
+    assert!(stop.reason.contains("log has forked") && !stop.should_restart, "{stop:?}");
+    assert_eq!(read_all(&third, 0)[1..], bodies("lost", 20));
+    third.shutdown().await;
+    // After another start it could serve its messages, win an election, or lose its log to a snapshot.
+    let again = try_start(group_config(3, &members, dir.path()), 1, World::system()).await;
+    assert!(again.err().unwrap().to_string().contains("log has forked"));
 
     remove_dir(dir.path(), 3);
     let emptied = start(3, &members, dir.path()).await;
     wait_until("the group's messages", || read_all(&emptied, 0).len() == 2).await;
     stop_all(&restored).await;
     emptied.shutdown().await;
+}
+
+/// The leader has deleted the entries that would contradict node 3's, so only the offsets show the fork.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_of_a_forked_log_replaces_no_committed_entries() {
+    const SEGMENT_BYTES: u64 = 1 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let members = members();
+    let lost = vec!["x".repeat(100_000); 15];
+    let restored = fork_log(dir.path(), &members, &lost).await;
+    let next = wait_for_leader(&restored).await;
+    for _ in 0..120 {
+        send_messages(&next, 0, &["y".repeat(10_000)]).await;
+    }
+    for member in &restored {
+        wait_until("every message", || read_all(member, 0).len() == 121).await;
+        member.config().views.queues().expire(SEGMENT_BYTES);
+        wait_until("the log begins later", || member.store().min_physical_offset() == SEGMENT_BYTES).await;
+    }
+
+    let third = start(3, &members, dir.path()).await;
+    let stop = timeout(TIMEOUT, third.wait_until_stopped()).await.unwrap();
+    assert!(stop.reason.contains("is committed up to physical offset") && !stop.should_restart, "{stop:?}");
+    assert_eq!(read_all(&third, 0)[1..], lost);
+    third.shutdown().await;
+    stop_all(&restored).await;
 }

@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use parking_lot::{Mutex, RwLock};
 use raftmq_world::{Mutation, PAGE_BYTES};
 
-use crate::error::StoreError;
+use crate::error::{FORK_ADVICE, StoreError};
 use crate::files::block_set::BlockSet;
 use crate::log::frame::{FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameHeader, FrameKind, VerifiedFrame};
 use crate::log::frame_index::{EntryPosition, FrameIndex};
@@ -336,7 +336,7 @@ impl CommitLog {
         if header.physical_offset != placement.start || header.chain != placement.chain {
             return Err(StoreError::Divergence(format!(
                 "entry {} of term {} stands at physical offset {} behind checksum {:08x} in the leader's \
-                 log; here it would stand at {} behind {:08x}",
+                 log; here it would stand at {} behind {:08x}. So the group's log has forked. {FORK_ADVICE}",
                 id.index, id.term, header.physical_offset, header.chain, placement.start, placement.chain
             )));
         }
