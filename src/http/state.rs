@@ -31,7 +31,13 @@ pub(super) struct SharedState {
 
 impl SharedState {
     fn status(&self) -> GroupStatus {
-        (self.source)()
+        let status = (self.source)();
+        match (self.obstacle)() {
+            Some(obstacle) => {
+                GroupStatus { ready: false, pending_reason: Some(obstacle.to_owned()), ..status }
+            }
+            None => status,
+        }
     }
 }
 
@@ -131,10 +137,10 @@ fn ignores_disks(brokers: &[Arc<SharedState>], uri: &Uri) -> bool {
 }
 
 fn not_ready_reason(shared: &SharedState, ignores_disks: bool) -> Option<String> {
-    let status = shared.status();
     if let Some(obstacle) = (shared.obstacle)() {
         return Some(obstacle.to_owned());
     }
+    let status = (shared.source)();
     view::not_ready_reason(&status).filter(|_| !status.ready || !ignores_disks)
 }
 

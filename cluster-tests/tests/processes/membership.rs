@@ -145,6 +145,10 @@ fn node_is_not_ready_while_it_stops() {
     kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
     wait_until("the reason", || folder.run(&ready).1.contains("it is stopping"));
     folder.expect(&ready, 1, "it is stopping");
+    let admin = ports.addr(PortKind::Admin);
+    let state = folder.expect(&format!("admin --addr {admin} cluster"), 0, "it is stopping");
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&state).unwrap()["ready"], false);
+    folder.expect(&format!("doctor --id 4 --admin {admin}"), 1, "is not ready: it is stopping");
     node.kill().unwrap();
     node.wait().unwrap();
 }

@@ -393,6 +393,8 @@ fn doctor_without_settings_examines_a_node_with_the_login_of_the_environment() {
     let node = SecureNode::start("");
     let (_, output) = node.folder.run(&format!("doctor --admin {}", node.address(PortKind::Admin)));
     assert!(output.contains("broker-a") && !output.contains("does not run"), "{output}");
+    let (_, output) = Folder::new().run(&format!("doctor --admin {}", node.address(PortKind::Admin)));
+    assert!(output.contains("cannot be examined") && !output.contains("does not run"), "{output}");
 }
 
 #[test]

@@ -27,13 +27,24 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     let mut as_node = world_of_node(&args.security, world);
     let mut states = member_states(args, &as_node).await;
     // A secured trial group has no settings that the doctor would find.
-    if states.is_empty()
+    if states.is_err()
         && !ClientLogin::of_environment().is_empty()
         && let Ok(as_operator) = command_world(world)
     {
         states = member_states(args, &as_operator).await;
         as_node = as_operator;
     }
+    let states = match (states, world.network.occupant(args.admin)) {
+        (Err(error), Some(Occupant::Known { process_id, name })) if name.starts_with("raftmq") => {
+            let text = format!(
+                "a node runs at {} as process {process_id}, but cannot be examined: {error:#}. If it is \
+                 another node, choose other ports",
+                args.admin
+            );
+            return vec![Finding::failure("node", text)];
+        }
+        (states, _) => states.unwrap_or_default(),
+    };
     let Some(first) = states.first() else {
         let peers = args.peers.iter().map(|peer| (peer.id, peer.raft.clone())).collect();
         let mut findings = vec![Finding::ok("node", format_args!("node {} does not run", args.id))];
@@ -53,15 +64,15 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
     findings
 }
 
-/// Returns the state of each of the node's members, or none if the node does not answer.
-async fn member_states(args: &BrokerArgs, world: &World) -> Vec<ClusterResponse> {
+/// Returns the state of each of the node's members, or none if another node answers.
+async fn member_states(args: &BrokerArgs, world: &World) -> anyhow::Result<Vec<ClusterResponse>> {
     let addr = args.local_admin_address().to_string();
     let node = AdminClient { network: &*world.network, addr, broker: None };
     let mut states = Vec::new();
-    for (_, group) in node.groups().await.unwrap_or_default() {
+    for (_, group) in node.groups().await? {
         states.extend(group.fetch_cluster(&group.addr).await.ok().filter(|state| state.node_id == args.id));
     }
-    states
+    Ok(states)
 }
 
 async fn is_missing(bucket: &dyn Bucket, key: &str) -> bool {

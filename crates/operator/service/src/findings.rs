@@ -237,6 +237,22 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
     found
 }
 
+/// Names the members that run, but whose reports have failed. Those at the addresses `late` may still answer.
+pub(crate) fn of_unreported_members(broker: &Broker, late: &[String]) -> Vec<Finding> {
+    let has_failed = |member: &&Member| {
+        member.state != MemberState::Absent
+            && member.version.is_none()
+            && member.client_address.as_ref().is_some_and(|address| !late.contains(address))
+    };
+    let remedy = "If this stays, read the node's log, and give all nodes the same acl_key_file. Earlier \
+                  releases do not report.";
+    let finding = |member: &Member| {
+        let text = format!("{}: Node {} does not report to this node.", broker.name, member.node);
+        Finding { broker: Some(broker.name.clone()), ..Finding::new(Warning, text, remedy) }
+    };
+    broker.members.iter().filter(has_failed).map(finding).collect()
+}
+
 fn has_new_dead_letter(group: &GroupSummary, now_ms: i64) -> bool {
     group.last_dead_letter_ms.is_some_and(|stored_ms| now_ms - stored_ms < DEAD_LETTER_REPORT_MS)
 }
@@ -486,6 +502,27 @@ mod tests {
         let found = of_member(&Broker::default(), &member, Some(&Arc::new(report)));
         assert_eq!(found[0].text, "The task timers of node 3 makes no progress, so all is late: no space");
         assert_eq!(found[0].remedy, "Free it.");
+    }
+
+    #[test]
+    fn running_member_without_a_report_is_named_unless_it_is_late() {
+        let member = |node: u64, state, version: Option<&str>| Member {
+            node,
+            state,
+            version: version.map(str::to_owned),
+            client_address: Some(format!("host:{node}")),
+            ..Member::default()
+        };
+        let members = vec![
+            member(1, MemberState::Leader, Some("0.2.0")),
+            member(2, MemberState::Absent, None),
+            member(3, MemberState::Follower, None),
+            member(4, MemberState::Follower, None),
+        ];
+        let broker = Broker { name: "a".to_owned(), members, ..Broker::default() };
+        let found = of_unreported_members(&broker, &["host:3".to_owned()]);
+        let texts: Vec<_> = found.iter().map(|finding| &finding.text).collect();
+        assert_eq!(texts, ["a: Node 4 does not report to this node."]);
     }
 
     #[test]

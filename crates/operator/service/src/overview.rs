@@ -120,6 +120,9 @@ impl Reports {
         let brokers: Vec<_> = reports.iter().map(BrokerReports::broker).collect();
         let mut findings = findings::of_node(node);
         findings.extend(findings::of_brokers(brokers.iter().zip(reports.iter().map(|all| &all.reports[..]))));
+        for (broker, all) in brokers.iter().zip(&reports) {
+            findings.extend(findings::of_unreported_members(broker, &all.late));
+        }
         findings.extend(findings::of_groups(groups, now_ms));
         for (address, routed) in name_servers.iter().zip(routes) {
             findings.extend(routed.iter().flat_map(|routed| missing_routes(address, routed, &brokers)));
