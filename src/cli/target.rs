@@ -32,7 +32,7 @@ pub(crate) const DEFAULT_TRIAL_FOLDER: &str = ".cluster";
 // The flags that name a cluster.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TargetArgs {
-    /// The HTTP addresses of nodes; the first that answers is used. Default: see `raftmq context show`
+    /// The HTTP addresses of nodes; the first that serves is used. Default: see `raftmq context show`
     #[arg(long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) addr: Vec<String>,
     /// Use the addresses and the login of this context

@@ -1,11 +1,11 @@
 //! Tests `raftmq recover`, which turns one surviving member into a new group after a majority of the members is lost for good.
 
-use raftmq_cluster_tests::harness::{Group, GroupOptions, raftmq_binary};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, PortKind, raftmq_binary};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::released::released_binary;
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 
-use crate::folder::Folder;
+use crate::folder::{Folder, wait_until};
 use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
 
 #[test]
@@ -61,7 +61,10 @@ fn last_member_forces_new_group_and_others_rejoin() {
     for node in [2, 3] {
         group.remove_node_dir(node).unwrap();
         group.start_node(node).unwrap();
-        group.run_member_command(1, &format!("add {node}")).unwrap();
+        // The new node answers first, but cannot serve yet.
+        let [new, survivor] = [node, 1].map(|id| group.node(id).addr(PortKind::Admin));
+        wait_until("the new node", || Folder::new().run(&format!("admin --addr {new} health")).0 == 0);
+        Folder::new().expect(&format!("member add {node} --addr {new},{survivor}"), 0, "");
     }
     group.wait_voters(&[1, 2, 3], TIMEOUT).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();

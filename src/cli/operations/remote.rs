@@ -8,12 +8,14 @@ use raftmq_api::{HttpRequest, Problem, ProblemKind, Request, Service};
 use raftmq_world::Network;
 use serde_json::Value;
 use tokio::sync::OnceCell;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::http::client::{exchange, problem_of};
 
 /// The next address is tried too if the one before has not answered in this time.
 const NEXT_NODE_DELAY: Duration = Duration::from_millis(50);
+/// The search for a node that serves takes this long at most, as one of them may hang.
+const SERVING_NODE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The errors that say so end a request that a node has not understood.
 pub(crate) const EARLIER_RELEASE: &str = "an earlier release";
@@ -27,15 +29,24 @@ fn with_remedy(Problem { kind, detail }: Problem) -> Problem {
     Problem { kind, detail: if detail.starts_with("connect to") { detail + remedy } else { detail } }
 }
 
-/// Returns the first node that serves. An action must go to a single node, so a query makes the choice.
+/// Returns the first node that serves, or else the first that answers. An action must go to a single node, so
+/// a query makes the choice.
 pub(crate) async fn first_answering(network: &dyn Network, addresses: &[String]) -> Result<String, Problem> {
     if let [only] = addresses {
         return Ok(only.clone());
     }
+    // A node that has not joined its group, or is cut off, answers too.
+    match timeout(SERVING_NODE_PATIENCE, first_available(network, addresses, "/health/serving")).await {
+        Ok(Ok(serving)) => Ok(serving),
+        _ => first_available(network, addresses, "/api/v1/session").await,
+    }
+}
+
+async fn first_available(network: &dyn Network, addresses: &[String], path: &str) -> Result<String, Problem> {
     let probes = addresses.iter().zip(0..).map(|(address, turn)| {
         Box::pin(async move {
             sleep(NEXT_NODE_DELAY * turn).await;
-            match exchange(network, ("GET", address, "/api/v1/session"), "").await.map_err(with_remedy)? {
+            match exchange(network, ("GET", address, path), "").await.map_err(with_remedy)? {
                 (502..=504, body) => Err(problem_of(address, 503, &String::from_utf8_lossy(&body))),
                 _ => Ok(address.clone()),
             }
