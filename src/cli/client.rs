@@ -65,8 +65,8 @@ pub(crate) fn kind_of(error: &ClientError) -> ProblemKind {
 pub(crate) fn explain(error: ClientError) -> Problem {
     kind_of(&error).with(match &error {
         ClientError::NoRoute { topic, .. } => format!(
-            "there is no topic {topic}; its first message creates it, unless the brokers have \
-             autoCreateTopicEnable off"
+            "there is no topic {topic}, or none of its brokers has a leader: see `raftmq cluster overview`. \
+             A topic's first message creates it, unless the brokers have autoCreateTopicEnable off"
         ),
         ClientError::NameServer { reason } if kind_of(&error) == ProblemKind::Forbidden => {
             let refusal = reason.rsplit_once("? ").map_or(&**reason, |(_, refusal)| refusal);

@@ -22,7 +22,7 @@ pub(crate) fn stop_time(drain: u64) -> Duration {
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
-    /// `None` if the process was started to outlive its terminal, as by `nohup`.
+    /// `None` if the process was started to outlive its terminal, as by `nohup`, and after the first one.
     hangup: Option<Signal>,
 }
 
@@ -50,7 +50,11 @@ impl Signals {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
-            Some(_) = OptionFuture::from(self.hangup.as_mut().map(Signal::recv)) => "SIGHUP",
+            Some(_) = OptionFuture::from(self.hangup.as_mut().map(Signal::recv)) => {
+                // A closing terminal sends it twice, which must not count as a request to hurry.
+                self.hangup = None;
+                "SIGHUP"
+            }
         }
     }
 }

@@ -83,8 +83,11 @@ fn bare_name(name: &str) -> String {
 pub(crate) fn explain_certificate(problem: &CertificateError) -> String {
     match problem {
         CertificateError::ExpiredContext { time, not_after } => {
-            let hours = time.as_secs().saturating_sub(not_after.as_secs()) / 3600;
-            format!("expired {hours} hours ago: renew it, for example with `raftmq cert`")
+            let when = match time.as_secs().saturating_sub(not_after.as_secs()) / 3600 {
+                0 | 1 => "a short time".to_owned(),
+                hours => format!("{hours} hours"),
+            };
+            format!("expired {when} ago: renew it, for example with `raftmq cert`")
         }
         CertificateError::Expired => "has expired: renew it, for example with `raftmq cert`".to_owned(),
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {

@@ -506,6 +506,10 @@ impl Cluster<'_> {
             return Ok(print_line(format_args!("no group was started in {dir}: nothing to stop"))?);
         }
         self.dir.terminate(&NODES, true).await?;
+        // A `cluster restart` beside this command may have started one meanwhile.
+        while !self.dir.running_nodes().is_empty() {
+            self.dir.terminate(&NODES, true).await?;
+        }
         match running[..] {
             [] => print_line(format_args!("no node was running in {dir}"))?,
             _ => print_line(format_args!("stopped node {}", listed(&running)))?,
