@@ -148,7 +148,8 @@ fn node_is_not_ready_while_it_stops() {
     let admin = ports.addr(PortKind::Admin);
     let state = folder.expect(&format!("admin --addr {admin} cluster"), 0, "it is stopping");
     assert_eq!(serde_json::from_str::<serde_json::Value>(&state).unwrap()["ready"], false);
-    folder.expect(&format!("doctor --id 4 --admin {admin}"), 1, "is not ready: it is stopping");
+    let doctor = format!("doctor --id 4 --dir data --join {admin} {}", address_flags(&ports));
+    folder.expect(&doctor, 1, "is not ready: it is stopping");
     node.kill().unwrap();
     node.wait().unwrap();
 }
