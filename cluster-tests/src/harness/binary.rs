@@ -15,6 +15,11 @@ pub fn raftmq_binary() -> Result<PathBuf> {
 }
 
 fn find_or_build_binary() -> Result<PathBuf> {
+    // The commands of the tests would inherit a login, or the addresses of a real cluster.
+    for (name, value) in std::env::vars_os() {
+        let is_inherited = name.to_string_lossy().starts_with("RAFTMQ_CLIENT_") && !value.is_empty();
+        ensure!(!is_inherited, "{} would apply to the tests' commands: unset it", name.display());
+    }
     if let Some(binary) = std::env::var_os("RAFTMQ_BIN") {
         let binary = PathBuf::from(binary);
         ensure!(binary.is_file(), "RAFTMQ_BIN is {}, which is no file", binary.display());
