@@ -31,7 +31,12 @@ pub(super) struct SharedState {
 
 impl SharedState {
     fn status(&self) -> GroupStatus {
-        let status = (self.source)();
+        (self.source)()
+    }
+
+    /// Returns the status for answers that say whether the member is ready.
+    fn status_with_obstacle(&self) -> GroupStatus {
+        let status = self.status();
         match (self.obstacle)() {
             Some(obstacle) => {
                 GroupStatus { ready: false, pending_reason: Some(obstacle.to_owned()), ..status }
@@ -77,14 +82,15 @@ fn group_routes() -> Router<Arc<SharedState>> {
 }
 
 async fn list_brokers(State(brokers): AllGroupStatesArg) -> Json<Page<BrokerView>> {
-    let view = |shared: &Arc<SharedState>| BrokerView::new(&shared.broker_name, shared.status());
+    let view =
+        |shared: &Arc<SharedState>| BrokerView::new(&shared.broker_name, shared.status_with_obstacle());
     Json(Page::single_page(brokers.iter().map(view).collect()))
 }
 
 /// Handles `GET /cluster`: describes the broker group as this member sees it.
 async fn cluster(State(shared): GroupStateArg) -> Json<ClusterView> {
     let names = (shared.cluster.as_str(), shared.broker_name.as_str());
-    Json(ClusterView::new(names, (shared.name_servers)(), shared.status()))
+    Json(ClusterView::new(names, (shared.name_servers)(), shared.status_with_obstacle()))
 }
 
 /// Answers the health check of one broker group, which fails if its member on this node has stopped.
@@ -140,7 +146,7 @@ fn not_ready_reason(shared: &SharedState, ignores_disks: bool) -> Option<String>
     if let Some(obstacle) = (shared.obstacle)() {
         return Some(obstacle.to_owned());
     }
-    let status = (shared.source)();
+    let status = shared.status();
     view::not_ready_reason(&status).filter(|_| !status.ready || !ignores_disks)
 }
 

@@ -34,17 +34,18 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
         states = member_states(args, &as_operator).await;
         as_node = as_operator;
     }
-    let states = match (states, world.network.occupant(args.admin)) {
-        (Err(error), Some(Occupant::Known { process_id, name })) if name.starts_with("raftmq") => {
-            let text = format!(
-                "a node runs at {} as process {process_id}, but cannot be examined: {error:#}. If it is \
-                 another node, choose other ports",
-                args.admin
-            );
-            return vec![Finding::failure("node", text)];
-        }
-        (states, _) => states.unwrap_or_default(),
-    };
+    if let Err(error) = &states
+        && let Some(Occupant::Known { process_id, name }) = world.network.occupant(args.admin)
+        && name.starts_with("raftmq")
+    {
+        let text = format!(
+            "a node runs at {} as process {process_id}, but cannot be examined: {error:#}. If it is another \
+             node, choose other ports",
+            args.admin
+        );
+        return vec![Finding::failure("node", text)];
+    }
+    let states = states.unwrap_or_default();
     let Some(first) = states.first() else {
         let peers = args.peers.iter().map(|peer| (peer.id, peer.raft.clone())).collect();
         let mut findings = vec![Finding::ok("node", format_args!("node {} does not run", args.id))];
