@@ -39,6 +39,11 @@ const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The reason why a member is not ready while its node serves the last clients.
 pub(crate) const STOPPING_REASON: &str = "it is stopping";
 
+/// A member that Raft counts as ready is still not ready unless it serves clients.
+pub(crate) fn serving_obstacle(is_serving: bool) -> Option<&'static str> {
+    (!is_serving).then_some("it cannot connect to its leader, or waits for its first users")
+}
+
 /// The resources that all members of a node share.
 pub(crate) struct NodeResources {
     pub(crate) args: BrokerArgs,
@@ -173,8 +178,7 @@ impl Member {
                  of the key set the secrets again",
             );
         }
-        (!running.server.is_serving())
-            .then_some("it cannot connect to its leader, or waits for its first users")
+        serving_obstacle(running.server.is_serving())
     }
 
     /// Subscribes to the member's Raft role. The subscription stays valid when the member restarts.

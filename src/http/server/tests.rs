@@ -95,7 +95,7 @@ impl TestServer {
                 broker_name: name.into(),
                 name_servers: Box::new(|| vec!["127.0.0.1:9876".into()]),
                 is_serving: Box::new(move || is_serving),
-                obstacle: Box::new(move || (!is_serving).then_some("it is cut off")),
+                obstacle: Box::new(move || crate::node::member::serving_obstacle(is_serving)),
                 source: Box::new(source),
             }
         };
@@ -191,7 +191,8 @@ async fn node_serves_while_any_member_does() {
     let admin = TestServer::start_with(&["cut-off"]).await;
     assert_eq!((admin.get("/health/serving").await.0, admin.get("/health/ready").await.0), (503, 503));
     let (_, cluster) = admin.get("/cluster").await;
-    assert_eq!((&cluster["ready"], &cluster["waits"]), (&json!(false), &json!("it is cut off")));
+    let reason = "it cannot connect to its leader, or waits for its first users";
+    assert_eq!((&cluster["ready"], &cluster["waits"]), (&json!(false), &json!(reason)));
     let admin = TestServer::start_with(&["a", "cut-off"]).await;
     for (prefix, status) in [("", 200), ("/brokers/a", 200), ("/brokers/cut-off", 503)] {
         assert_eq!(admin.get(&format!("{prefix}/health/serving")).await.0, status);
