@@ -1,13 +1,18 @@
 //! Runs the program's commands in a temporary folder, as a user would.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use raftmq_cluster_tests::attack::encode_request;
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard, raftmq_binary};
+use raftmq_remoting::codes::request;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::TIMEOUT;
@@ -116,4 +121,12 @@ pub(crate) fn addresses(ports: &PortBlock) -> [(&'static str, String); 4] {
 /// Returns the four addresses of a node as flags.
 pub(crate) fn address_flags(ports: &PortBlock) -> String {
     addresses(ports).map(|(key, address)| format!("--{key} {address}")).join(" ")
+}
+
+/// Connects to a broker and waits for its first answer, so that a stopping node counts the client as active.
+pub(crate) fn connect_active_client(broker: impl ToSocketAddrs) -> TcpStream {
+    let mut client = TcpStream::connect(broker).unwrap();
+    client.write_all(&encode_request(request::GET_BROKER_CONFIG, &json!({}), b"")).unwrap();
+    client.read_exact(&mut [0]).unwrap();
+    client
 }

@@ -1,6 +1,6 @@
 //! Nodes join a group and leave it while producers send.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::process::Child;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use raftmq_remoting::codes::request;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use crate::folder::{Folder, address_flags, wait_until};
+use crate::folder::{Folder, address_flags, connect_active_client, wait_until};
 use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
 
 /// The group grows from nodes 1 to 3 to five nodes, and ends up with nodes 4 to 6. Node 1 is removed while it is the leader.
@@ -139,9 +139,7 @@ fn node_is_not_ready_while_it_stops() {
     let mut node = start_draining_node(&mut group, &folder, &ports, &guard);
     let ready = format!("admin --addr {} ready", ports.addr(PortKind::Admin));
     wait_until("the node", || folder.run(&ready).0 == 0);
-    let mut client = TcpStream::connect(ports.addr(PortKind::Client)).unwrap();
-    client.write_all(&attack::encode_request(request::GET_BROKER_CONFIG, &json!({}), b"")).unwrap();
-    client.read_exact(&mut [0]).unwrap();
+    let _client = connect_active_client(ports.addr(PortKind::Client));
     kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
     wait_until("the reason", || folder.run(&ready).1.contains("it is stopping"));
     folder.expect(&ready, 1, "it is stopping");

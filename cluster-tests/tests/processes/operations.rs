@@ -1,8 +1,8 @@
 //! The commands and paths for running nodes: `raftmq dev`, `cluster`, `config` and `doctor`, the metrics and the log.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead, BufReader, Read};
+use std::net::TcpListener;
 use std::process::Stdio;
 
 use raftmq_cluster_tests::attack;
@@ -12,7 +12,7 @@ use raftmq_remoting::codes::request;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::folder::{Folder, address_flags, addresses, stop, wait_until};
+use crate::folder::{Folder, address_flags, addresses, connect_active_client, stop, wait_until};
 use crate::{TIMEOUT, share_machine};
 
 #[test]
@@ -205,9 +205,7 @@ fn start_trial_node_that_is_still_stopping(folder: &Folder, offset: u16) {
     let guard = ProcessGroupGuard::new().unwrap();
     let ready = format!("admin --addr 127.0.0.1:{} ready", 8083 + offset);
     let first_pid = folder.read(".cluster/n3.pid");
-    let mut client = TcpStream::connect(("127.0.0.1", 11111 + offset)).unwrap();
-    client.write_all(&attack::encode_request(request::GET_BROKER_CONFIG, &json!({}), b"")).unwrap();
-    client.read_exact(&mut [0]).unwrap();
+    let _client = connect_active_client(("127.0.0.1", 11111 + offset));
     let mut stopping = folder.start("cluster stop 3", &guard);
     wait_until("the stop", || folder.read("output").contains("still serves clients"));
     let mut starting =
