@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::clock::Clocks;
 use crate::leadership::disk_space::GroupDiskSpace;
+use crate::leadership::election::decide_vote;
 use crate::leadership::followers::Followers;
 use crate::leadership::lease::{GrantedNodeLease, Leases};
 use crate::log::log_purger::SnapshotInstaller;
@@ -485,7 +486,7 @@ impl RemoteMember {
                 let (clocks, peer_registry) =
                     (self.request_handler.clocks.clone(), self.peer_registry.clone());
                 Box::pin(async move {
-                    let response = raft.append_entries(request).await.ok()?;
+                    let response = AppendResponse::from(raft.append_entries(request).await.ok()?);
                     if !matches!(response, AppendResponse::HigherVote(_)) {
                         peer_registry.note_append();
                     }
@@ -667,13 +668,10 @@ impl RequestHandler {
         if self.is_behind_possible_loss(&election_request) {
             return Some(VoteResponse::new(self.leases.vote(), self.last_log_id(), false));
         }
-        let mut request = election_request.vote_request;
-        let Some(pending_vote) = self.leases.try_begin_vote(request.leadership_transfer) else {
+        let Some(pending_vote) = self.leases.try_begin_vote(election_request.is_transfer) else {
             return Some(VoteResponse::new(self.leases.vote(), self.last_log_id(), false));
         };
-        // This flag makes openraft ignore its own lease. The real lease was checked by `try_begin_vote`.
-        request.leadership_transfer = true;
-        let response = self.raft.vote(request).await.ok()?;
+        let response = decide_vote(&self.raft, &pending_vote, election_request.vote_request).await?;
         pending_vote.record_decision(&response.vote, response.vote_granted);
         Some(response)
     }

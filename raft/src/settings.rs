@@ -15,7 +15,7 @@ use crate::tables::table::FeatureLevel;
 
 /// Election timeouts above this limit are refused, because a typo could otherwise prevent all elections.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 60_000;
-/// openraft waits this long for a reply to its own heartbeat.
+/// openraft logs one of its own heartbeats as failed after this time. It still accepts a later reply.
 const CORE_HEARTBEAT_MS: u64 = 1000;
 /// openraft waits at most this long for the reply to a vote request or a leadership transfer request.
 const VOTE_MS_MAX: u64 = 10_000;
@@ -97,15 +97,14 @@ pub(crate) fn raft_config(config: &GroupConfig) -> Result<Config, StartError> {
     }
     Config {
         cluster_name: format!("{}/{}", config.cluster, config.broker_name),
-        // With ticks disabled, this value serves as the timeout of openraft's heartbeats, which the `lease_renewal` module
-        // triggers. Unreachable members are detected by the `heartbeats` module instead.
-        heartbeat_interval: CORE_HEARTBEAT_MS,
+        // openraft's timer for heartbeats is off. The module `lease_renewal` triggers its heartbeats, and the module `heartbeats`
+        // detects unreachable members.
         enable_tick: false,
+        heartbeat_interval: CORE_HEARTBEAT_MS,
         // Elections are started by the modules `election` and `lease`, not by openraft. It still uses the two timeouts below: the
         // minimum is how long it waits for a vote, which can be long on a slow disk, and the maximum is the length of its own
         // leases.
         enable_elect: false,
-        enable_pre_vote: Some(false),
         election_timeout_min: VOTE_MS_MAX,
         election_timeout_max: 2 * VOTE_MS_MAX,
         // A restarted leader does not resume its leadership. It has to win an election like any other member.
@@ -128,7 +127,7 @@ pub(crate) fn raft_config(config: &GroupConfig) -> Result<Config, StartError> {
         // connection time (`network/hello.rs`) does not detect.
         allow_log_reversion: Some(true),
         max_payload_entries: 256,
-        backoff: "50ms".into(),
+        backoff: Some("50ms".into()),
         ..Config::default()
     }
     .validate()

@@ -28,7 +28,7 @@ pub(crate) type Membership = openraft::Membership<NodeId, BasicNode>;
 /// Time of the last answer that the leader's openraft instance got from each member, if there was one.
 pub(crate) type CoreHeartbeats =
     BTreeMap<NodeId, Option<openraft::type_config::alias::SerdeInstantOf<TypeConfig>>>;
-pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, NodeId, BasicNode>;
+pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
 
 /// openraft's type parameters.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
@@ -42,6 +42,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, BasicNode>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = Runtime;
@@ -218,8 +220,7 @@ impl fmt::Display for Payload {
 
 impl RaftPayload for Payload {
     type D = Proposal;
-    type NodeId = NodeId;
-    type Node = BasicNode;
+    type Membership = Membership;
 
     fn blank() -> Self {
         Self::Blank
@@ -299,10 +300,6 @@ impl RaftEntry for Entry {
 
     fn log_id_parts(&self) -> (&CommittedLeaderId, u64) {
         (&self.log_id.leader_id, self.log_id.index)
-    }
-
-    fn set_log_id(&mut self, new: LogId) {
-        self.log_id = new;
     }
 
     fn get_membership(&self) -> Option<Membership> {

@@ -18,15 +18,28 @@ use raftmq_world::Mutation;
 use tokio::time::{sleep, timeout};
 
 use crate::leadership::joint_config::JointConfig;
-use crate::leadership::lease::Leases;
+use crate::leadership::lease::{Leases, PendingVote};
 use crate::network::transport::Transport;
-use crate::network::wire::{ElectionRequest, VoteRequest};
+use crate::network::wire::{ElectionRequest, VoteRequest, VoteResponse};
 use crate::state::member_identity::node_of;
 use crate::state::state_machine::RaftCore;
 use crate::types::{NodeId, Vote};
 
 /// A pre-vote ends after this time, with the answers that have arrived by then.
 const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Has the Raft core decide on a vote request, without regard to openraft's own lease. The [`PendingVote`] proves that this
+/// member's real lease allows a vote. Returns `None` once the Raft core has ended.
+pub(crate) async fn decide_vote(
+    raft: &RaftCore,
+    _allowed: &PendingVote,
+    mut request: VoteRequest,
+) -> Option<VoteResponse> {
+    // openraft ignores its lease if the request names the vote that the Raft core has now. If the Raft core begins to follow
+    // another leader between these two calls, it refuses the request, which is right.
+    request.leadership_transfer_from = Some(raft.with_raft_state(|state| *state.vote_ref()).await.ok()?);
+    raft.vote(request).await.ok()
+}
 
 /// Task that starts elections for this member.
 pub(crate) struct Elections {
@@ -131,7 +144,8 @@ impl Elections {
         let last = self.raft.data_metrics().borrow_watched().last_log;
         let leader_id = openraft::vote::RaftLeaderId::new(self.next_term(), self.node_id);
         let request = VoteRequest::new(Vote { leader_id, committed: false }, last);
-        let election_request = ElectionRequest { vote_request: request, all_answered: had_all_answers };
+        let election_request =
+            ElectionRequest { vote_request: request, is_transfer: false, all_answered: had_all_answers };
         let mut answers = FuturesUnordered::new();
         let others: Vec<_> = joint_config.voters().into_iter().filter(|id| *id != self.node_id).collect();
         for id in others.iter().copied() {

@@ -28,6 +28,7 @@ use tokio::time::timeout;
 use crate::api::Role;
 use crate::clock::Clocks;
 use crate::leadership::disk_space::GroupDiskSpace;
+use crate::leadership::election::decide_vote;
 use crate::leadership::followers::Followers;
 use crate::leadership::joint_config::JointConfig;
 use crate::leadership::lease::Leases;
@@ -111,9 +112,8 @@ impl LeadershipTransfer {
         let Some(pending_vote) = self.leases.try_begin_vote(true) else { return };
         let last = self.raft.data_metrics().borrow_watched().last_log;
         let leader_id = openraft::vote::RaftLeaderId::new(term + 1, target);
-        let mut request = VoteRequest::new(Vote { leader_id, committed: false }, last);
-        request.leadership_transfer = true;
-        if let Ok(response) = self.raft.vote(request).await {
+        let request = VoteRequest::new(Vote { leader_id, committed: false }, last);
+        if let Some(response) = decide_vote(&self.raft, &pending_vote, request).await {
             // Passing `false` lets this member campaign without first waiting for the unresponsive successor to win.
             pending_vote.record_decision(&response.vote, false);
         }

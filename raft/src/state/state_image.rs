@@ -37,7 +37,7 @@ pub(crate) struct StateImage {
 }
 
 /// openraft's description of a snapshot.
-pub(crate) type StateSnapshotMeta = SnapshotMeta<CommittedLeaderId, NodeId, openraft::BasicNode>;
+pub(crate) type StateSnapshotMeta = SnapshotMeta<CommittedLeaderId, Membership>;
 
 /// Returns `(term, index)`.
 fn log_id_to_pair(id: LogId) -> (u64, u64) {

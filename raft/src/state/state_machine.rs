@@ -24,7 +24,7 @@ use crate::state::member_identity::{MemberIdentity, node_of};
 use crate::state::state_image::{StateImage, StateSnapshotMeta};
 use crate::tables::table::{Outcomes, TableImage, Tables};
 use crate::types::{
-    CommittedLeaderId, Entry, LogId, NodeId, Payload, StoredMembership, TypeConfig, entry_id,
+    CommittedLeaderId, Entry, LogId, Membership, Payload, StoredMembership, TypeConfig, entry_id,
 };
 
 /// A changed state is checkpointed at least this often.
@@ -348,7 +348,7 @@ fn change_raft_id_after_loss(
     }
 }
 
-type StateSnapshot = Snapshot<CommittedLeaderId, NodeId, openraft::BasicNode, SnapshotContent>;
+type StateSnapshot = Snapshot<CommittedLeaderId, Membership, SnapshotContent>;
 
 /// Wraps a snapshot of the store in openraft's snapshot type.
 fn snapshot_of(snapshot: Arc<SegmentSnapshot>) -> Result<StateSnapshot, StoreError> {

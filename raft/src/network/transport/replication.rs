@@ -11,7 +11,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderError, TransferLeaderResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderResponse,
 };
 use openraft::{BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::{Instant, timeout};
@@ -25,7 +26,7 @@ use crate::network::wire::{
 };
 use crate::state::member_identity::node_of;
 use crate::state::state_machine::SnapshotContent;
-use crate::types::{CommittedLeaderId, LogId, NodeId, TypeConfig, Vote};
+use crate::types::{CommittedLeaderId, LogId, Membership, NodeId, TypeConfig, Vote};
 
 /// One replication stream has at most this many requests in flight.
 const WINDOW_REQUESTS_MAX: usize = 64;
@@ -76,7 +77,7 @@ where
     S: Stream<Item = AppendRequest> + OptionalSend + Unpin,
 {
     /// Returns the result of the oldest request in flight, or `None` when all are answered and no more requests come.
-    async fn next(&mut self) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
+    async fn next(&mut self) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         while !self.ended {
             if self.requests.is_none() && self.in_flight.is_empty() {
                 return None;
@@ -140,7 +141,7 @@ where
         }
     }
 
-    async fn send_held_notice(&mut self) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
+    async fn send_held_notice(&mut self) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         let notice = self.commit_notices.release();
         self.send_if_any(notice).await
     }
@@ -149,7 +150,7 @@ where
     async fn send_if_any(
         &mut self,
         request: Option<AppendRequest>,
-    ) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
+    ) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         self.send(request?).await.err().map(|e| Err(unreachable_error(&e)))
     }
 
@@ -187,7 +188,7 @@ where
 
     /// Handles a reply. Returns `Ok(None)` for a leftover reply to a request that an earlier `AppendStream` sent on this
     /// connection.
-    fn on_reply(&mut self, message: Message) -> RpcResult<Option<StreamAppendResult<TypeConfig>>> {
+    fn on_reply(&mut self, message: Message) -> RpcResult<Option<AppendResult<TypeConfig>>> {
         let Some(oldest) = self.in_flight.front() else { return Ok(None) };
         if message.kind == MessageKind::AppendReply && message.id < oldest.id {
             return Ok(None);
@@ -208,12 +209,15 @@ where
             oldest.began_at.elapsed(),
         );
         self.bytes -= oldest.bytes;
-        if oldest.prev.is_none() && response == AppendResponse::Conflict {
-            return Err(unreachable_error(&io::Error::other(
-                "the member reports a conflict, but no entry precedes the request",
-            )));
-        }
-        Ok(Some(response.into_stream_result(oldest.prev, oldest.last)))
+        Ok(Some(match (response, oldest.prev) {
+            (AppendResponse::Success, _) => Ok(oldest.last),
+            (AppendResponse::HigherVote(vote), _) => Err(AppendError::HigherVote(vote)),
+            (AppendResponse::Conflict, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+            (AppendResponse::Conflict, None) => {
+                let what = "the member reports a conflict, but no entry precedes the request";
+                return Err(unreachable_error(&io::Error::other(what)));
+            }
+        }))
     }
 }
 
@@ -224,21 +228,17 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         request: AppendRequest,
         option: RPCOption,
-    ) -> RpcResult<AppendResponse> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let requests = futures_util::stream::once(std::future::ready(request));
         let mut replies = self.stream_append(Box::pin(requests), option).await?;
-        match replies.next().await {
-            Some(Ok(result)) => Ok(result.into()),
-            Some(Err(e)) => Err(e),
-            None => Err(unreachable_error(&io::ErrorKind::UnexpectedEof.into())),
-        }
+        replies.next().await.unwrap_or_else(|| Err(unreachable_error(&io::ErrorKind::UnexpectedEof.into())))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -262,8 +262,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
     async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
         let all_answered = self.transport.all_answered.load(Ordering::Relaxed) == request.vote.leader_id.term;
-        self.call_vote(MessageKind::Vote, ElectionRequest { vote_request: request, all_answered }, &option)
-            .await
+        let is_transfer = request.leadership_transfer_from.is_some();
+        let election_request = ElectionRequest { vote_request: request, is_transfer, all_answered };
+        self.call_vote(MessageKind::Vote, election_request, &option).await
     }
 
     /// Sends a snapshot to a member whose log ends before this log begins. The member then restarts with it, and the call fails.
@@ -271,7 +272,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: openraft::Snapshot<CommittedLeaderId, NodeId, BasicNode, SnapshotContent>,
+        snapshot: openraft::Snapshot<CommittedLeaderId, Membership, SnapshotContent>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {

@@ -23,7 +23,10 @@ const LEASE_REPLY_BYTES: usize = 38;
 /// A vote request or pre-vote request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ElectionRequest {
+    /// The candidate's vote and last entry. The field `leadership_transfer_from` is not sent.
     pub(crate) vote_request: VoteRequest,
+    /// True if the leader of the term before has named the candidate as its successor.
+    pub(crate) is_transfer: bool,
     /// True if every voter has answered the candidate and no log is ahead of the candidate's log.
     pub(crate) all_answered: bool,
 }
@@ -35,22 +38,22 @@ pub(crate) fn put_election_request(
     id: u64,
     election_request: &ElectionRequest,
 ) {
-    let ElectionRequest { vote_request: request, all_answered } = election_request;
+    let ElectionRequest { vote_request: request, is_transfer, all_answered } = election_request;
     put_message(out, kind, id, |out| {
         put_vote(out, &request.vote);
         put_log_id(out, request.last_log_id);
-        out.put_u8(u8::from(request.leadership_transfer));
+        out.put_u8(u8::from(*is_transfer));
         out.put_u8(u8::from(*all_answered));
     });
 }
 
 pub(crate) fn read_election_request(message: Message) -> Result<ElectionRequest, WireError> {
     let mut reader = message.reader();
-    let mut request = VoteRequest::new(reader.vote()?, reader.log_id("last entry")?);
-    request.leadership_transfer = reader.flag("transfer flag")?;
+    let request = VoteRequest::new(reader.vote()?, reader.log_id("last entry")?);
+    let is_transfer = reader.flag("transfer flag")?;
     let all_answered = reader.flag("all-answered flag")?;
     reader.expect_end()?;
-    Ok(ElectionRequest { vote_request: request, all_answered })
+    Ok(ElectionRequest { vote_request: request, is_transfer, all_answered })
 }
 
 /// Appends the reply to the vote or pre-vote request with this `id`.

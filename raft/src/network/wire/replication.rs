@@ -3,6 +3,7 @@
 //! A *frame* is a log entry as stored on disk.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use openraft::raft::{AppendError, AppendResult};
 use raftmq_store::{EntryId, FrameKind, VerifiedFrame};
 
 use super::fields::{INDEX_MAX, TERM_MAX, put_log_id, put_vote};
@@ -10,7 +11,27 @@ use super::message::{Message, MessageKind, WireError, put_head, put_message, set
 use crate::types::{Entry, Frame, FrameBytes, LogId, Payload, TypeConfig, Vote, entry_id, log_id};
 
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
-pub(crate) type AppendResponse = openraft::raft::AppendEntriesResponse<TypeConfig>;
+
+/// A member's reply to an append request. It does not repeat the ids of entries, which the leader knows from its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AppendResponse {
+    /// The member has stored all entries of the request.
+    Success,
+    /// The member's log does not have the entry that precedes the request.
+    Conflict,
+    /// The member has this vote, which is later than the leader's vote.
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for AppendResponse {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
 
 /// Writes an append request to `out` without the frames of its entries, and returns these frames. The caller has to send them
 /// right after it. The written part includes the length of each frame.
@@ -103,10 +124,6 @@ pub(crate) fn put_append_reply(out: &mut BytesMut, id: u64, response: &AppendRes
         out.put_i64_le(clock_ms);
         match response {
             AppendResponse::Success => out.put_u8(0),
-            AppendResponse::PartialSuccess(matching) => {
-                out.put_u8(1);
-                put_log_id(out, *matching);
-            }
             AppendResponse::Conflict => out.put_u8(2),
             AppendResponse::HigherVote(vote) => {
                 out.put_u8(3);
@@ -122,7 +139,6 @@ pub(crate) fn read_append_reply(message: Message) -> Result<(AppendResponse, i64
     let clock_ms = reader.u64("clock")?.cast_signed();
     let response = match reader.u8("outcome")? {
         0 => AppendResponse::Success,
-        1 => AppendResponse::PartialSuccess(reader.log_id("matching entry")?),
         2 => AppendResponse::Conflict,
         3 => AppendResponse::HigherVote(reader.vote()?),
         _ => return Err(WireError::Bad { kind: MessageKind::AppendReply, what: "outcome" }),

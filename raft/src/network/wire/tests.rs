@@ -64,19 +64,12 @@ fn append_request_reads_back_with_its_frames() {
 #[test]
 fn replies_and_votes_read_back() {
     let mut out = BytesMut::new();
-    for response in [
-        AppendResponse::Success,
-        AppendResponse::PartialSuccess(id(1, 2)),
-        AppendResponse::PartialSuccess(None),
-        AppendResponse::Conflict,
-        AppendResponse::HigherVote(vote()),
-    ] {
+    for response in [AppendResponse::Success, AppendResponse::Conflict, AppendResponse::HigherVote(vote())] {
         put_append_reply(&mut out, 1, &response, -7);
         assert_eq!(read_append_reply(take_only_message(&mut out)).unwrap(), (response, -7));
     }
-    let mut request = VoteRequest::new(vote(), id(4, 4));
-    request.leadership_transfer = true;
-    let election_request = ElectionRequest { vote_request: request, all_answered: true };
+    let request = VoteRequest::new(vote(), id(4, 4));
+    let election_request = ElectionRequest { vote_request: request, is_transfer: true, all_answered: true };
     put_election_request(&mut out, MessageKind::PreVote, 2, &election_request);
     assert_eq!(read_election_request(take_only_message(&mut out)).unwrap(), election_request);
     let response = VoteResponse::new(vote(), None, true);
