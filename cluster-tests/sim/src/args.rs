@@ -66,7 +66,6 @@ pub(crate) struct ManyArgs {
     pub(crate) faults: FaultArgs,
 }
 
-#[cfg(feature = "mutations")]
 #[derive(Args, Debug)]
 pub(crate) struct MutationArgs {
     /// The most seeds to run for each mutation

@@ -236,7 +236,6 @@ impl FaultKind {
 
     /// Returns the kinds that are most likely to reveal a mutation (a deliberate bug that tests the simulator's checks). The list
     /// is empty if any kind can reveal it.
-    #[cfg(feature = "mutations")]
     pub fn kinds_that_reveal(mutation: raftmq_world::Mutation) -> &'static [Self] {
         use raftmq_world::Mutation;
         match mutation {

@@ -12,7 +12,6 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use raftmq_sim::{Breach, Promise, Report, ScenarioOptions, entropy, run, start_log};
 
-#[cfg(feature = "mutations")]
 use crate::args::MutationArgs;
 use crate::args::{DEFAULT_TIME_LIMIT_S, ManyArgs, OneArgs};
 
@@ -30,7 +29,6 @@ enum CliCommand {
     /// Run many seeds, several at a time. Reduce the faults of those that fail, and print the commands that repeat them
     Many(ManyArgs),
     /// Check that the checkers work: run seeds with each deliberate fault in the code until one is detected
-    #[cfg(feature = "mutations")]
     Mutations(MutationArgs),
 }
 
@@ -38,7 +36,6 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         CliCommand::One(args) => run_one_seed(&args),
         CliCommand::Many(args) => many::run_many_seeds(&args),
-        #[cfg(feature = "mutations")]
         CliCommand::Mutations(args) => many::test_mutations(&args),
     };
     match result {
@@ -56,6 +53,12 @@ fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
     // The seed has to be set first, because it does not change random numbers that were drawn before.
     entropy::seed(args.seed);
     start_log();
+    let named = std::env::var("RAFTMQ_MUTATION").unwrap_or_default();
+    for mutation in raftmq_world::Mutation::ALL {
+        if named.eq_ignore_ascii_case(&format!("{mutation:?}")) {
+            anyhow::ensure!(mutation.turn_on(), "mutations need a build with assertions: use --profile sim");
+        }
+    }
     limit_real_time(args);
     // In production a panic ends the process, so a panic in any task is recorded here and fails the run.
     static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());

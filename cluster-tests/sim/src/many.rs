@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use raftmq_sim::{Breach, FaultKind, Promise, Report};
 
-#[cfg(feature = "mutations")]
 use crate::args::MutationArgs;
 use crate::args::{FaultArgs, ManyArgs};
 
@@ -191,7 +190,6 @@ fn print_failure(promise: Promise, reports: &[Report], args: &ManyArgs) -> anyho
 }
 
 /// Runs seeds with each mutation until one of them breaks a promise. Returns true if every mutation was detected.
-#[cfg(feature = "mutations")]
 pub(crate) fn test_mutations(args: &MutationArgs) -> anyhow::Result<bool> {
     let mut all = true;
     for mutation in raftmq_world::Mutation::ALL {

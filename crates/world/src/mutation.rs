@@ -1,8 +1,12 @@
 //! Deliberate faults in the code, which prove that the simulator's checkers detect such faults.
 //!
-//! They exist only with the feature `mutations`, which only builds of the simulator enable.
+//! Only the simulator turns a fault on. Builds without assertions, such as a release, do not contain the faulty code.
 
-/// A deliberate fault. The environment variable `RAFTMQ_MUTATION` names the one that is on.
+use std::sync::OnceLock;
+
+static ENABLED_MUTATION: OnceLock<Mutation> = OnceLock::new();
+
+/// A deliberate fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
     /// An append is acknowledged before it is synced.
@@ -116,18 +120,16 @@ impl Mutation {
         Self::CountArchiveTwice,
     ];
 
-    /// Returns true if the environment variable `RAFTMQ_MUTATION` names this fault.
-    #[cfg(feature = "mutations")]
-    pub fn is_on(self) -> bool {
-        static ENABLED_MUTATION: std::sync::OnceLock<String> = std::sync::OnceLock::new();
-        let named = ENABLED_MUTATION.get_or_init(|| std::env::var("RAFTMQ_MUTATION").unwrap_or_default());
-        named.eq_ignore_ascii_case(&format!("{self:?}"))
+    /// Turns this fault on for the rest of the process. Returns false if it stays off, because this build has no assertions or
+    /// another fault is on.
+    #[must_use]
+    pub fn turn_on(self) -> bool {
+        cfg!(debug_assertions) && *ENABLED_MUTATION.get_or_init(|| self) == self
     }
 
-    /// Returns false: this build has no deliberate faults.
-    #[cfg(not(feature = "mutations"))]
-    #[inline(always)]
-    pub const fn is_on(self) -> bool {
-        false
+    /// Returns true if the simulator has turned this fault on.
+    #[inline]
+    pub fn is_on(self) -> bool {
+        cfg!(debug_assertions) && ENABLED_MUTATION.get() == Some(&self)
     }
 }
