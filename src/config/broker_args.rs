@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use raftmq_broker::archive::{ArchiveOptions, Bucket};
-use raftmq_broker::delay::DelayLevels;
-use raftmq_broker::dynamic_config::DynamicConfig;
+use raftmq_broker::metadata::dynamic_config::DynamicConfig;
+use raftmq_broker::produce::delay::DelayLevels;
 use raftmq_broker::state::DedupWindow;
 use raftmq_raft::{FlushMode, Member};
 use raftmq_tls::NodeAddresses;

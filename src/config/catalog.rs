@@ -70,7 +70,7 @@ impl SettingCatalog for Catalog {
 
 #[cfg(test)]
 mod tests {
-    use raftmq_broker::dynamic_config::DynamicConfig;
+    use raftmq_broker::metadata::dynamic_config::DynamicConfig;
 
     use super::*;
 

@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use raftmq_access::AddressPattern;
-use raftmq_broker::delay::{DEFAULT_LEVELS, DelayLevels};
-use raftmq_broker::dynamic_config::{self, GroupSetting};
-use raftmq_broker::setting_format::Format;
+use raftmq_broker::metadata::dynamic_config::{self, GroupSetting};
+use raftmq_broker::metadata::setting_format::Format;
+use raftmq_broker::produce::delay::{DEFAULT_LEVELS, DelayLevels};
 use raftmq_raft::FlushMode;
 
 use super::broker_args::BrokerArgs;

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Parser;
-use raftmq_broker::dynamic_config::DynamicConfig;
+use raftmq_broker::metadata::dynamic_config::DynamicConfig;
 use raftmq_broker::state::DedupWindow;
 use raftmq_world::World;
 

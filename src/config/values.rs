@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-pub(crate) use raftmq_broker::setting_format::{number, size};
+pub(crate) use raftmq_broker::metadata::setting_format::{number, size};
 use raftmq_client::parse_name_servers;
 use raftmq_message::topic::validate_topic;
 use raftmq_raft::Member;

@@ -6,7 +6,7 @@ use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, NameError};
 use raftmq_raft::{ChangeError, ProposeError};
 use raftmq_store::UnreadableReason;
 
-use crate::filter::FilterError;
+use crate::consume::filter::FilterError;
 
 /// The reasons for which this member refuses a request that only a leader can handle.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -17,8 +17,8 @@ use tokio::sync::{oneshot, watch};
 
 use crate::error::{Error, NotServing};
 use crate::limits::{ARCHIVE_WAIT_MAX, MESSAGE_VISIBILITY_WAIT_MAX};
+use crate::observe::tasks::TaskMonitor;
 use crate::state::{CONFIRMATION_FEATURE_LEVEL, State, SubscriptionGroup};
-use crate::tasks::TaskMonitor;
 
 /// A proposal that takes longer than this gets the result "outcome unknown", as clients do not wait longer
 /// for a response.

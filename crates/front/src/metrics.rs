@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_broker::clients::Client;
-use raftmq_broker::dynamic_config::DynamicConfig;
-use raftmq_broker::lag::{TopicLag, consumer_lags};
-use raftmq_broker::retention::{UnconsumedLoss, is_routine_hold};
-use raftmq_broker::traffic::TopicTraffic;
+use raftmq_broker::metadata::dynamic_config::DynamicConfig;
+use raftmq_broker::observe::lag::{TopicLag, consumer_lags};
+use raftmq_broker::observe::traffic::TopicTraffic;
+use raftmq_broker::retain::retention::{UnconsumedLoss, is_routine_hold};
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_world::{HistogramCounts, InodeUsage};

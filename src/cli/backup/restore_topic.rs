@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use raftmq_api::text::counted;
 use raftmq_api::{ChangeTopic, CreateTopic, ProblemKind, Service, TopicPermission};
-use raftmq_broker::perm;
+use raftmq_broker::metadata::perm;
 use raftmq_broker::state::Topic;
 use raftmq_client::{
     Client, ClientConfig, Message, MessageExt, MessageQueue, Producer, PullConsumer, PullOptions,

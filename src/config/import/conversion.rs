@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::path::Path;
 
-use raftmq_broker::setting_format::with_unit;
+use raftmq_broker::metadata::setting_format::with_unit;
 use raftmq_message::java_properties::Property;
 
 use super::outcome::Outcome;

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
-use raftmq_broker::archiving::ArchiveStatus;
-use raftmq_broker::lag::TopicLag;
+use raftmq_broker::observe::lag::TopicLag;
+use raftmq_broker::observe::traffic::{TopicTraffic, TopicTrafficKind};
+use raftmq_broker::retain::archiving::ArchiveStatus;
 use raftmq_broker::state::FEATURE_LEVEL;
-use raftmq_broker::traffic::{TopicTraffic, TopicTrafficKind};
 use raftmq_front::BudgetUsage;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, is_system_group, is_system_topic};
 use raftmq_raft::{DiskStatus, MemberStatus, Role};

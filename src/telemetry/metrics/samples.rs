@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use prometheus_client::encoding::{EncodeLabel, EncodeLabelSet, LabelSetEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-use raftmq_broker::archiving::ArchiveStatus;
+use raftmq_broker::retain::archiving::ArchiveStatus;
 use raftmq_front::BrokerMetrics;
 use raftmq_raft::{GroupStatus, RaftCounters};
 use raftmq_world::{HistogramCounts, ProcessUsage, World};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::filter::{Filter, FilterError, SUB_ALL, is_tag_type};
+use crate::consume::filter::{Filter, FilterError, SUB_ALL, is_tag_type};
 
 /// A client's connection. The server that accepts connections implements this.
 pub trait Connection: Send + Sync + 'static {
@@ -187,7 +187,7 @@ impl Subscription {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::filter::TagsCodeMatch;
+    use crate::consume::filter::TagsCodeMatch;
 
     #[test]
     fn subscription_uses_tags_that_its_client_has_parsed() {

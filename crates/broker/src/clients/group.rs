@@ -5,7 +5,7 @@ use raftmq_world::hash::{HashMap, HashSet, hash_of};
 
 use super::data::{Connection, ConsumeSettings, ConsumerData, MessageModel, Subscription};
 use super::members::Members;
-use crate::filter::{Filter, FilterError, SUB_ALL, is_tag_type, split_tags};
+use crate::consume::filter::{Filter, FilterError, SUB_ALL, is_tag_type, split_tags};
 use crate::limits::SQL_OPERATIONS_PER_GROUP_MAX;
 
 /// A consumer group's filter for one topic.

@@ -3,8 +3,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
+use crate::consume::filter::Filter;
 use crate::error::LimitReached;
-use crate::filter::Filter;
 use crate::limits::{CLIENT_EXPIRY, Limits};
 
 /// The id of the only connection with another address.

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use raftmq_access::{AccessControl, PlainAcl};
-use raftmq_broker::delay::DelayLevels;
-use raftmq_broker::dynamic_config::DynamicConfig;
+use raftmq_broker::metadata::dynamic_config::DynamicConfig;
+use raftmq_broker::produce::delay::DelayLevels;
 
 use crate::group::stand_in_users::StandInUsers;
 

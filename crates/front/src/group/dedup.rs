@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use raftmq_broker::clients::accepting_broker;
 use raftmq_broker::limits::MESSAGE_VISIBILITY_WAIT_MAX;
-use raftmq_broker::send::{SendTimes, StoredDuplicate};
+use raftmq_broker::produce::send::{SendTimes, StoredDuplicate};
 use raftmq_world::RecentMap;
 use raftmq_world::hash::hash_of;
 use tokio::sync::MutexGuard;

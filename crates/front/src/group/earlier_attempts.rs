@@ -1,7 +1,7 @@
 //! Finds the messages that earlier attempts of a send have stored, including attempts that are still in flight.
 
 use raftmq_broker::limits::MESSAGE_VISIBILITY_WAIT_MAX;
-use raftmq_broker::send::{RecordBuffer, StoredDuplicate};
+use raftmq_broker::produce::send::{RecordBuffer, StoredDuplicate};
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use tokio::sync::MutexGuard;

@@ -1,7 +1,7 @@
 //! Changes subscriptions to lite topics for both protocols, and tells the clients that lose one.
 
 use raftmq_broker::Error;
-use raftmq_broker::lite::{Eviction, SubscriptionChange};
+use raftmq_broker::consume::lite::{Eviction, SubscriptionChange};
 use raftmq_broker::state::Subscriber;
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::request::NOTIFY_UNSUBSCRIBE_LITE;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use raftmq_broker::clients::{ConsumeSettings, ConsumeType, ConsumerData, Subscription};
-use raftmq_broker::pop::AnswerReport;
+use raftmq_broker::consume::pop::AnswerReport;
 use raftmq_broker::state::attempt_number;
 use raftmq_broker::{Error, LimitReached};
 use raftmq_grpc::Request;

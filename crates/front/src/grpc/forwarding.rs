@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_broker::clients::remote_connection_id;
-use raftmq_broker::pop::AnswerReport;
+use raftmq_broker::consume::pop::AnswerReport;
 use raftmq_grpc::pb::Code;
 use raftmq_grpc::{Metadata, Method, ProtoMessage, Request};
 use raftmq_remoting::codes::response;

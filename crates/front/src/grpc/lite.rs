@@ -1,6 +1,6 @@
 //! Handles subscriptions to lite topics, and checks that a consumer is of the kind that its group needs.
 
-use raftmq_broker::lite::{ChildPosition, SubscriptionChange};
+use raftmq_broker::consume::lite::{ChildPosition, SubscriptionChange};
 use raftmq_broker::state::Subscriber;
 use raftmq_broker::{ChildError, Error};
 use raftmq_grpc::name_of;

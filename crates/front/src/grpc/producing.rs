@@ -1,9 +1,9 @@
 //! Handles the calls of producers: sends, the ends of transactions, and recalls.
 
 use raftmq_broker::Error;
-use raftmq_broker::send::{RecordBuffer, SendError, SendRequest, TopicCache};
+use raftmq_broker::produce::send::{RecordBuffer, SendError, SendRequest, TopicCache};
+use raftmq_broker::produce::transactions::PRODUCER_ID_PROPERTY;
 use raftmq_broker::state::{MessageType, Topic};
-use raftmq_broker::transactions::PRODUCER_ID_PROPERTY;
 use raftmq_grpc::pb::{self, Code, TransactionResolution};
 use raftmq_grpc::records::{SentRecord, queue_of_message_group};
 use raftmq_grpc::{ProtoMessage, name_of};

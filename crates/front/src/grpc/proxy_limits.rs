@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use raftmq_broker::rocketmq_limits::proxy::{
+use raftmq_broker::metadata::rocketmq_limits::proxy::{
     DELAY_MAX, INVISIBLE_TIME_MAX, MESSAGE_GROUP_BYTES_MAX, PROPERTIES_MAX, PROPERTY_BYTES_MAX,
     TRANSACTION_RECOVERY_MAX,
 };

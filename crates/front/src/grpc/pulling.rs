@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_broker::Error;
-use raftmq_broker::offsets::CommitOutcome;
-use raftmq_broker::pull::{PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult};
+use raftmq_broker::consume::offsets::CommitOutcome;
+use raftmq_broker::consume::pull::{
+    PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult,
+};
 use raftmq_grpc::pb::pull_message_response::Content;
 use raftmq_grpc::pb::{self, Code, QueryOffsetPolicy};
 use raftmq_grpc::{ProtoMessage, name_of, timestamp_ms};

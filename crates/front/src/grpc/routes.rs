@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use raftmq_broker::config_manager::TopicToCreate;
+use raftmq_broker::metadata::config_manager::TopicToCreate;
 use raftmq_broker::state::{MessageType, Topic};
 use raftmq_grpc::pb::{self, Code, Endpoints, Permission};
 use raftmq_grpc::{ProtoMessage, name_of};

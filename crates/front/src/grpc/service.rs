@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use raftmq_broker::pop::AnswerReport;
+use raftmq_broker::consume::pop::AnswerReport;
 use raftmq_grpc::framing::{self, Response, ResponseBody, RpcStatus};
 use raftmq_grpc::pb::{self, Code};
 use raftmq_grpc::{Metadata, Method, ProtoMessage, ReceiptHandle, Request};

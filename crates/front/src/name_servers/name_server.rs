@@ -16,7 +16,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_broker::perm;
+use raftmq_broker::metadata::perm;
 use raftmq_broker::state::{TableChanges, Topic};
 use raftmq_remoting::body::{DataVersion, RegisterBrokerBody};
 use raftmq_remoting::codes::{request, response};

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use raftmq_broker::pop::AnswerReport;
+use raftmq_broker::consume::pop::AnswerReport;
 use raftmq_world::hash::HashMap;
 
 use crate::limits::GRPC_ASSIGNMENTS_MAX;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use raftmq_broker::send::{EncodedSend, RecordBuffer, SendTimes, StoredDuplicate, TopicCache};
+use raftmq_broker::produce::send::{EncodedSend, RecordBuffer, SendTimes, StoredDuplicate, TopicCache};
 use raftmq_message::RecordView;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{SendBackHeader, SendHeader};

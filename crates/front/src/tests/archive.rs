@@ -8,8 +8,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use raftmq_broker::archive::{ArchiveOptions, Bucket, BucketError, BucketFuture, DEFAULT_CACHE_BYTES, Parts};
-use raftmq_broker::lag::consumer_lags;
-use raftmq_broker::owed::{Fate, fate_of};
+use raftmq_broker::consume::owed::{Fate, fate_of};
+use raftmq_broker::observe::lag::consumer_lags;
 use raftmq_broker::state::{Topic, TopicCommand, Topics};
 use raftmq_message::RecordView;
 use raftmq_remoting::body::QueryConsumeQueueResponse;
@@ -213,8 +213,9 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
             )
             .await;
     }
-    let is_held =
-        || broker.retention.hold().is_some_and(|hold| hold.by == raftmq_broker::retention::CHILDREN_HOLD);
+    let is_held = || {
+        broker.retention.hold().is_some_and(|hold| hold.by == raftmq_broker::retain::retention::CHILDREN_HOLD)
+    };
     wait_until(|| broker.retention.request_scan().is_ok() && is_held()).await;
     assert_eq!(read(client, pull("%LMQ%q", 0, 0, "*")).await.len(), LARGE_BYTES);
     cluster.stop().await;

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use raftmq_broker::dynamic_config::{TransactionCheckTimes, TransactionSettings};
+use raftmq_broker::metadata::dynamic_config::{TransactionCheckTimes, TransactionSettings};
 use raftmq_message::RecordView;
 use raftmq_message::record::{patch_positions, sys_flag};
 use raftmq_message::topic::{TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC};

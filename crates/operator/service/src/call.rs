@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raftmq_api::{
     Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
 };
-use raftmq_broker::tasks::Stall;
+use raftmq_broker::observe::tasks::Stall;
 use raftmq_front::Refusal;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};

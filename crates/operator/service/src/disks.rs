@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use raftmq_api::Severity::{Critical, Warning};
 use raftmq_api::text::format_bytes;
 use raftmq_api::{Broker, Disk, Finding, Member};
-use raftmq_broker::retention::PAUSED_HOLD;
+use raftmq_broker::retain::retention::PAUSED_HOLD;
 
 const DISK_WARNING_PERCENT: u64 = 85;
 /// By default, messages are deleted early once a log takes this share of the space that other files leave to it.

@@ -8,8 +8,8 @@ use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::text::{counted, format_number, format_rate};
 use raftmq_api::time::format_duration;
 use raftmq_api::*;
-use raftmq_broker::retention::{PAUSED_HOLD, is_routine_hold};
-use raftmq_broker::tasks::Stall;
+use raftmq_broker::observe::tasks::Stall;
+use raftmq_broker::retain::retention::{PAUSED_HOLD, is_routine_hold};
 use raftmq_message::topic::RETRY_PREFIX;
 
 use crate::archive;
@@ -418,7 +418,7 @@ fn cause_of_lag(group: &Group) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use raftmq_broker::retention::{CHILDREN_HOLD, UNARCHIVED_HOLD};
+    use raftmq_broker::retain::retention::{CHILDREN_HOLD, UNARCHIVED_HOLD};
 
     use super::*;
 

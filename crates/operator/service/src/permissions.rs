@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use raftmq_access::{AccessControl, Action, Actions, Denial, Need, Principal, Role};
 use raftmq_api::text::name_of;
 use raftmq_api::{ChangeGroup, CreateGroup, Message, Permission, Request, UserRole};
-use raftmq_broker::retry_queues::{Pair, is_retry_queue, require_topic};
+use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue, require_topic};
 use raftmq_broker::state::lite_attributes::binding_need;
 use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;

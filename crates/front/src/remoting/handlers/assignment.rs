@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raftmq_broker::names::check_group_name;
-use raftmq_broker::pop::assignment::Strategy;
+use raftmq_broker::consume::pop::assignment::Strategy;
+use raftmq_broker::metadata::names::check_group_name;
 use raftmq_broker::state::RequestMode;
 use raftmq_message::topic::{RETRY_PREFIX, validate_topic};
 use raftmq_remoting::body::{

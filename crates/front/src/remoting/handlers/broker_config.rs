@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_broker::config_manager::AUTO_CREATED_TOPIC_QUEUES_MAX;
-use raftmq_broker::dynamic_config::GroupSetting;
+use raftmq_broker::metadata::config_manager::AUTO_CREATED_TOPIC_QUEUES_MAX;
+use raftmq_broker::metadata::dynamic_config::GroupSetting;
 use raftmq_message::java_properties;
 use raftmq_message::topic::TRACE_TOPIC;
 use raftmq_raft::{FlushMode, Role};
@@ -30,7 +30,7 @@ const FIXED_SETTINGS: [(&str, &str); 11] = [
     ("filterServerNums", "0"),
     ("longPollingEnable", "true"),
     ("msgTraceTopicName", TRACE_TOPIC),
-    ("regionId", raftmq_broker::send::REGION_NAME),
+    ("regionId", raftmq_broker::produce::send::REGION_NAME),
     // Always true, because reading from followers is configured per consumer group.
     ("slaveReadEnable", "true"),
     ("timerWheelEnable", "true"),

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_broker::clients::Connection;
-use raftmq_broker::owed::{LiteLag, bound_groups};
-use raftmq_broker::retry_queues::is_retry_queue_of;
+use raftmq_broker::consume::owed::{LiteLag, bound_groups};
+use raftmq_broker::consume::retry_queues::is_retry_queue_of;
+use raftmq_broker::observe::traffic::TrafficKind;
 use raftmq_broker::state::Topic;
-use raftmq_broker::traffic::TrafficKind;
 use raftmq_message::child::is_light_queue;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::{

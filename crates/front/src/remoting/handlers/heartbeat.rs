@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use raftmq_broker::Error;
 use raftmq_broker::clients::{Client, Connection, ConsumerData};
-use raftmq_broker::filter::is_tag_type;
-use raftmq_broker::names::{check_group_name, check_producer_group};
+use raftmq_broker::consume::filter::is_tag_type;
+use raftmq_broker::metadata::names::{check_group_name, check_producer_group};
 use raftmq_message::topic::{GROUP_NAME_LEN_MAX, is_system_group};
 use raftmq_remoting::body::{
     CheckClientRequest, ConsumerIdList, HeartbeatData, ProducerData, SubscriptionData,

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
-use raftmq_broker::owed::{ChildBacklog, child_backlogs};
+use raftmq_broker::consume::owed::{ChildBacklog, child_backlogs};
 use raftmq_broker::state::lite_attributes::EXPIRATION;
 use raftmq_broker::state::{LiteGroup, Subscriber, SubscriptionGroup, Topic};
 use raftmq_broker::{ChildError, Error};

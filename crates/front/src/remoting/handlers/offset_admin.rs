@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use raftmq_broker::owed::is_bound;
-use raftmq_broker::resets::OffsetTarget;
+use raftmq_broker::consume::owed::is_bound;
+use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::OffsetTable;
 use raftmq_remoting::codes::response;

@@ -13,10 +13,10 @@ use raftmq_store::Boundary;
 
 use crate::group::group_context::GroupContext;
 use crate::reply::{HandlerResult, Refusal, Reply};
-use raftmq_broker::names::check_group_name;
-use raftmq_broker::offsets::{CommitOutcome, initial_offset};
-use raftmq_broker::owed::is_bound;
-use raftmq_broker::whole_queue::WholeQueue;
+use raftmq_broker::consume::offsets::{CommitOutcome, initial_offset};
+use raftmq_broker::consume::owed::is_bound;
+use raftmq_broker::metadata::names::check_group_name;
+use raftmq_broker::queue::whole_queue::WholeQueue;
 
 /// No connection has this id.
 const NO_CONNECTION: u64 = u64::MAX;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_broker::pop::{Popped, PoppedBatch, Receive, StartAt};
-use raftmq_broker::retry_queues::{Pair, is_retry_queue, popped_topic};
+use raftmq_broker::consume::pop::{Popped, PoppedBatch, Receive, StartAt};
+use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue, popped_topic};
 use raftmq_broker::state::{PopQueue, Receipt, attempt_number};
 use raftmq_broker::{Error, LimitReached};
 use raftmq_remoting::body::{BatchAck, BatchAckRequest};

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use raftmq_broker::Error;
-use raftmq_broker::pull::{PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult};
+use raftmq_broker::consume::pull::{
+    PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult,
+};
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::write_pull_response_header;

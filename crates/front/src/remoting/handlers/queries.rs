@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use raftmq_broker::limits::PULL_BYTES_MAX;
-use raftmq_broker::message_search::{ArchiveSearch, KeyQuery};
-use raftmq_broker::queues::units_in;
-use raftmq_broker::whole_queue::WholeQueue;
+use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery};
+use raftmq_broker::queue::queues::units_in;
+use raftmq_broker::queue::whole_queue::WholeQueue;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::{ConsumeQueueData, QueryConsumeQueueResponse};
 use raftmq_remoting::codes::response;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raftmq_broker::Error;
-use raftmq_broker::delay::TimerMessage;
+use raftmq_broker::produce::delay::TimerMessage;
 use raftmq_broker::state::RecallOutcome;
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::response;

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftmq_broker::send::{REGION_NAME, RecordBuffer, SendError, TopicCache, remove_broker_properties};
+use raftmq_broker::produce::send::{
+    REGION_NAME, RecordBuffer, SendError, TopicCache, remove_broker_properties,
+};
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, names};
 use raftmq_raft::MessagePosition;

@@ -20,7 +20,7 @@ use crate::network::buffers;
 use crate::network::channel::Channel;
 use crate::network::in_flight::InFlightGuard;
 use crate::reply::Refusal;
-use raftmq_broker::send::{BufferPosition, EncodedSend, REGION_NAME, RecordBuffer};
+use raftmq_broker::produce::send::{BufferPosition, EncodedSend, REGION_NAME, RecordBuffer};
 
 /// Encoded sends that are not submitted to the log yet.
 #[derive(Default)]

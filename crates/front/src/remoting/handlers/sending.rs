@@ -3,8 +3,10 @@
 
 use std::net::SocketAddr;
 
-use raftmq_broker::config_manager::TopicToCreate;
-use raftmq_broker::send::{EncodedSend, MissingTarget, RecordBuffer, SendBack, SendError, SendRequest};
+use raftmq_broker::metadata::config_manager::TopicToCreate;
+use raftmq_broker::produce::send::{
+    EncodedSend, MissingTarget, RecordBuffer, SendBack, SendError, SendRequest,
+};
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{SendBackHeader, SendHeader};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_broker::names::check_group_name;
+use raftmq_broker::metadata::names::check_group_name;
 use raftmq_broker::state::{FilterType, GroupSubscription, RetryPolicy, SubscriptionGroup, Topic};
 use raftmq_message::child::reserved_part;
 use raftmq_message::topic::{is_system_topic, validate_topic};

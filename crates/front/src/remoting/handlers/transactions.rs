@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raftmq_broker::clients::{Client, Connection};
-use raftmq_broker::transactions::{
+use raftmq_broker::produce::transactions::{
     CheckMessage, EndTransaction, PRODUCER_ID_PROPERTY, PendingTransaction, TransactionCheck,
 };
-use raftmq_broker::whole_queue::WholeQueue;
+use raftmq_broker::queue::whole_queue::WholeQueue;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::{RecordView, sys_flag};
 use raftmq_message::topic::TRANS_HALF_TOPIC;

@@ -1,6 +1,6 @@
 //! Tests that a segment leaves the disks only after two members have found its objects.
 
-use raftmq_broker::archiving::ArchiveStatus;
+use raftmq_broker::retain::archiving::ArchiveStatus;
 
 use super::*;
 

@@ -2,8 +2,8 @@
 
 use pb::LiteSubscriptionAction::{CompleteAdd, PartialAdd, PartialRemove};
 use pb::offset_option::{Policy, Position};
-use raftmq_broker::lite::SubscriptionChange::{self, Add, Replace};
-use raftmq_broker::owed::LiteLag;
+use raftmq_broker::consume::lite::SubscriptionChange::{self, Add, Replace};
+use raftmq_broker::consume::owed::LiteLag;
 use raftmq_broker::state::Subscriber;
 use raftmq_broker::state::lite_attributes::{BIND_TOPIC, CLIENT_QUOTA, MODEL, RESET_ON_EVICTION, WILDCARD};
 

@@ -59,7 +59,7 @@ async fn receipts_and_attempts_outlive_their_segments() {
     expire_all(&f).await;
     let f = f.restart().await;
     let mut client = f.client().await;
-    let lag = raftmq_broker::lag::consumer_lags(&f.broker.context.replica).remove(0);
+    let lag = raftmq_broker::observe::lag::consumer_lags(&f.broker.context.replica).remove(0);
     assert!(lag.in_flight == 3 && lag.age_ms > Some(0), "{lag:?}");
     assert_eq!(f.broker.context.broker.consume_progress.queue_progress("G", "T", 0).consumed, 4 - 3);
     client.call_ok(held[0].acknowledgement()).await;

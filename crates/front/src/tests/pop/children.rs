@@ -1,6 +1,6 @@
 //! Tests light queues and lite topics over remoting.
 
-use raftmq_broker::owed::{Fate, fate_of};
+use raftmq_broker::consume::owed::{Fate, fate_of};
 use raftmq_broker::state::{SubscriptionGroup, Topic};
 use raftmq_message::properties::names::{MULTI_DISPATCH, MULTI_QUEUE_OFFSET};
 use raftmq_message::{RecordIter, RecordView};

@@ -27,7 +27,7 @@ async fn put_three_priorities(f: &Fixture) {
 }
 
 fn lag_by_priority(f: &Fixture, topic: &str) -> Vec<u64> {
-    let lags = raftmq_broker::lag::consumer_lags(&f.broker.context.replica);
+    let lags = raftmq_broker::observe::lag::consumer_lags(&f.broker.context.replica);
     let own = lags.into_iter().find(|lag| lag.group == "G" && lag.topic == topic);
     own.map(|lag| lag.by_priority).unwrap_or_default()
 }

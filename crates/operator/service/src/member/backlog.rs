@@ -1,9 +1,9 @@
 //! The unconsumed messages of a consumer group in one queue.
 
 use raftmq_broker::clients::MessageModel;
-pub(super) use raftmq_broker::owed::Backlog;
-use raftmq_broker::owed::is_bound;
-use raftmq_broker::retry_queues::{Pair, retry_queue_count};
+pub(super) use raftmq_broker::consume::owed::Backlog;
+use raftmq_broker::consume::owed::is_bound;
+use raftmq_broker::consume::retry_queues::{Pair, retry_queue_count};
 use raftmq_broker::state::Topic;
 
 use super::local::LocalMember;

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use raftmq_api::*;
 use raftmq_broker::archive::optional;
-use raftmq_broker::message_search::{KeyQuery, find_archived};
-use raftmq_broker::send::{RecordBuffer, SendError};
-use raftmq_broker::whole_queue::WholeQueue;
+use raftmq_broker::produce::send::{RecordBuffer, SendError};
+use raftmq_broker::queue::message_search::{KeyQuery, find_archived};
+use raftmq_broker::queue::whole_queue::WholeQueue;
 use raftmq_message::RecordView;
 use raftmq_message::child::light_queues_in;
 use raftmq_message::id::OffsetMessageId;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
-use raftmq_broker::owed::lease_of;
-use raftmq_broker::pop::attempts_of;
+use raftmq_broker::consume::owed::lease_of;
+use raftmq_broker::consume::pop::attempts_of;
+use raftmq_broker::queue::whole_queue::{WholeQueue, record_at};
 use raftmq_broker::state::{LeaseTerms, PopQueue, Receipt, short_id};
-use raftmq_broker::whole_queue::{WholeQueue, record_at};
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::RETRY_PREFIX;

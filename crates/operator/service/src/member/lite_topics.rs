@@ -1,7 +1,7 @@
 //! Lists the lite topics and light queues of one broker, and a consumer group's backlog in them.
 
 use raftmq_api::*;
-use raftmq_broker::owed::{self, ChildBacklog, LiteLag};
+use raftmq_broker::consume::owed::{self, ChildBacklog, LiteLag};
 use raftmq_broker::state::{LiteGroup, SubscriptionGroup, short_id};
 use raftmq_message::child::{LIGHT_QUEUE_PREFIX, is_light_queue};
 use raftmq_store::{ChildQueue, FIRST_CHILD_ID, NO_PARENT, StoreError};

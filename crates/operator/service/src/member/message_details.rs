@@ -1,7 +1,7 @@
 //! Shows one message with its consumer groups and its timeline.
 
 use raftmq_api::*;
-use raftmq_broker::owed::{Fate, fate_of, is_bound, lite_place};
+use raftmq_broker::consume::owed::{Fate, fate_of, is_bound, lite_place};
 
 use super::local::LocalMember;
 use super::messages::BODY_BYTES_MAX;

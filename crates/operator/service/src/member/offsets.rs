@@ -2,11 +2,11 @@
 
 use raftmq_api::time::Position;
 use raftmq_api::*;
-use raftmq_broker::lite::ChildPosition;
-use raftmq_broker::owed::{ChildBacklog, child_backlogs, is_bound};
-use raftmq_broker::queues::read_all;
-use raftmq_broker::resets::OffsetTarget;
-use raftmq_broker::retry_queues::Pair;
+use raftmq_broker::consume::lite::ChildPosition;
+use raftmq_broker::consume::owed::{ChildBacklog, child_backlogs, is_bound};
+use raftmq_broker::consume::resets::OffsetTarget;
+use raftmq_broker::consume::retry_queues::Pair;
+use raftmq_broker::queue::queues::read_all;
 use raftmq_broker::state::SubscriptionGroup;
 
 use super::lite_topics::LISTED_CHILDREN_MAX;
@@ -155,7 +155,7 @@ impl LocalMember {
             return Err(ProblemKind::Refused.with(reason));
         }
         if !self.state().groups.has(&copy.group) {
-            raftmq_broker::names::check_group_name(&copy.group)
+            raftmq_broker::metadata::names::check_group_name(&copy.group)
                 .map_err(|error| ProblemKind::Invalid.with(error))?;
             self.broker()
                 .config_manager

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use raftmq_api::*;
-use raftmq_broker::retry_queues::{is_retry_queue, is_retry_queue_of};
+use raftmq_broker::consume::retry_queues::{is_retry_queue, is_retry_queue_of};
+use raftmq_broker::queue::whole_queue::{WholeQueue, record_at};
 use raftmq_broker::state::{Recall, RecallOutcome};
-use raftmq_broker::whole_queue::{WholeQueue, record_at};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use raftmq_api::time::format_duration;
 use raftmq_api::{Expiry, PreviewSetting, Problem, ProblemKind, REMOVED_ATTRIBUTE};
+use raftmq_broker::queue::whole_queue::WholeQueue;
 use raftmq_broker::state::{RESERVE_TIME, RETENTION_MS, Topic};
-use raftmq_broker::whole_queue::WholeQueue;
 
 use super::local::{LocalMember, problem_of};
 
@@ -102,7 +102,7 @@ impl LocalMember {
 #[cfg(test)]
 mod tests {
     use raftmq_api::{ChangeTopic, Request};
-    use raftmq_broker::dynamic_config::RetentionSettings;
+    use raftmq_broker::metadata::dynamic_config::RetentionSettings;
 
     use super::*;
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_api::*;
 use raftmq_broker::archive::optional;
-use raftmq_broker::message_search::{ArchiveSearch, KeyQuery, find_archived};
-use raftmq_broker::owed::lease_of;
-use raftmq_broker::pop::attempts_of;
-use raftmq_broker::retry_queues::{Pair, addressee, is_retry_queue, popped_topic};
+use raftmq_broker::consume::owed::lease_of;
+use raftmq_broker::consume::pop::attempts_of;
+use raftmq_broker::consume::retry_queues::{Pair, addressee, is_retry_queue, popped_topic};
+use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery, find_archived};
 use raftmq_broker::state::{Recall, short_id};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;

@@ -2,8 +2,10 @@
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
-use raftmq_broker::traffic::TrafficKind;
-use raftmq_broker::{owed, perm, state};
+use raftmq_broker::consume::owed;
+use raftmq_broker::metadata::perm;
+use raftmq_broker::observe::traffic::TrafficKind;
+use raftmq_broker::state;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX};
 use raftmq_remoting::body::TopicConfig as WireConfig;
 

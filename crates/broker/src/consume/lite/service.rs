@@ -1,0 +1,162 @@
+//! Moves a group's offsets in lite topics.
+//!
+//! *Invariant 15* of ARCHITECTURE.md: a new child may get the id of a removed one. So an operation holds
+//! `Retries::copying` from its lookup of an id until its proposal, and every removal takes that lock too.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raftmq_raft::{Change, Purpose};
+use raftmq_store::StoreError;
+use raftmq_world::hash::HashMap;
+use tokio::time::Instant;
+
+use crate::consume::owed::{ChildBacklog, Retries, child_backlogs};
+use crate::consume::pop::PopService;
+use crate::error::{ChildError, Error, LimitReached, NotServing};
+use crate::limits::{CHILD_OFFSETS_MAX, CHILDREN_PER_COMMAND_MAX};
+use crate::metadata::dynamic_config::DynamicConfigStore;
+use crate::replica::Replica;
+use crate::state::{PopCommand, Pops, Subscriber, SubscriptionGroup};
+
+/// Exclusive groups share this many locks, by the hash of their names.
+const TURN_LOCKS: usize = 256;
+
+/// A place in a lite topic. One outside of its messages stands for the nearest end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChildPosition {
+    Offset(u64),
+    /// This many messages before the group's offset, or before the end if it has none.
+    Back(u64),
+    /// The first message that was stored at this time or later, in ms since the epoch.
+    Time(i64),
+}
+
+impl ChildPosition {
+    pub const FIRST: Self = Self::Offset(0);
+    pub const END: Self = Self::Offset(u64::MAX);
+
+    /// May block on the disk.
+    pub fn offset_in(
+        self,
+        ChildBacklog { child, committed, .. }: &ChildBacklog<'_>,
+    ) -> Result<u64, StoreError> {
+        let offset = match self {
+            Self::Offset(offset) => offset,
+            Self::Back(count) => committed.unwrap_or(child.offsets().end).saturating_sub(count),
+            Self::Time(timestamp_ms) => child.offset_at_time(timestamp_ms)?,
+        };
+        Ok(child.unexpired_from(offset, true)?)
+    }
+}
+
+/// The operations on lite topics, other than sends and pops. Only the leader executes them.
+pub struct LiteService {
+    pub(super) replica: Arc<Replica>,
+    pub(super) dynamic_config: Arc<DynamicConfigStore>,
+    pub(super) retries: Arc<Retries>,
+    pub(super) pops: Arc<PopService>,
+    /// The time since which each of these subscribers has neither been in its group nor subscribed.
+    pub(super) absent_since: Mutex<HashMap<Arc<Subscriber>, Instant>>,
+    /// The subscriptions of an exclusive group change one request at a time.
+    pub(super) turns: Vec<Arc<tokio::sync::Mutex<()>>>,
+}
+
+impl LiteService {
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        dynamic_config: Arc<DynamicConfigStore>,
+        retries: Arc<Retries>,
+        pops: Arc<PopService>,
+    ) -> Self {
+        let turns = std::iter::repeat_with(Arc::default).take(TURN_LOCKS).collect();
+        Self { replica, dynamic_config, retries, pops, absent_since: Mutex::default(), turns }
+    }
+
+    /// Moves a group in the lite topics with these names, or in all that it is owed, and ends its leases
+    /// there. Unless `is_force` is set, it moves only backwards. Returns the number of those in which it has
+    /// moved.
+    pub async fn seek(
+        self: &Arc<Self>,
+        group: &Arc<SubscriptionGroup>,
+        names: Option<Vec<String>>,
+        position: ChildPosition,
+        is_force: bool,
+    ) -> Result<usize, Error> {
+        if names.as_ref().is_some_and(Vec::is_empty) {
+            return Ok(0);
+        }
+        let own = self.clone();
+        let group = group.clone();
+        // Receives have to learn of a move even if the caller has stopped waiting.
+        let moving =
+            raftmq_world::spawn(async move { own.move_offsets(&group, names, position, is_force).await });
+        moving.await.unwrap_or(Err(NotServing::Stopping.into()))
+    }
+
+    async fn move_offsets(
+        &self,
+        group: &Arc<SubscriptionGroup>,
+        names: Option<Vec<String>>,
+        position: ChildPosition,
+        is_force: bool,
+    ) -> Result<usize, Error> {
+        let lite = group.lite().ok_or_else(|| ChildError::Unbound(group.name.clone()))?;
+        // A move to the end must pass every message that is acknowledged so far.
+        self.replica.wait_until_visible().await;
+        let term = self.replica.leader_term()?;
+        let purpose = if names.is_some() { Purpose::Consumption } else { Purpose::FreeingSpace };
+        let _ids_stay = self.retries.copying.lock().await;
+        let group = group.clone();
+        let moves = self.read(move |replica| find_moves(replica, &group, names, position, is_force)).await?;
+        let offsets = &self.replica.state().offsets;
+        let new = || moves.iter().filter(|own| offsets.get(lite.name, lite.parent, own.0).is_none()).count();
+        let room = CHILD_OFFSETS_MAX.saturating_sub(offsets.children.count());
+        if moves.len() > room && new() > room {
+            return Err(LimitReached::ChildOffsets(CHILD_OFFSETS_MAX).into());
+        }
+        for moves in moves.chunks(CHILDREN_PER_COMMAND_MAX) {
+            let seek = PopCommand::Seek {
+                group: lite.name.into(),
+                topic: lite.parent.into(),
+                offsets: moves.to_vec(),
+            };
+            let outcome = self.replica.group().propose_for(purpose, term, Change::new::<Pops>(&seek)?).await;
+            outcome.map_err(|error| self.replica.store_error(&error))?;
+            self.pops.wake_children(lite, moves.iter().map(|(queue_id, _)| *queue_id));
+        }
+        Ok(moves.len())
+    }
+
+    /// Runs `read` on a thread that may block.
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Replica) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, Error> {
+        let replica = self.replica.clone();
+        self.retries.on_thread(move |_| read(&replica).map_err(|error| Error::Store(error.to_string()))).await
+    }
+}
+
+/// Returns the queue id and the new offset of each lite topic in which the group has to move.
+fn find_moves(
+    replica: &Replica,
+    group: &SubscriptionGroup,
+    names: Option<Vec<String>>,
+    position: ChildPosition,
+    is_force: bool,
+) -> Result<Vec<(u32, u64)>, StoreError> {
+    let Some(lite) = group.lite() else { return Ok(Vec::new()) };
+    let all = names.is_none().then(|| child_backlogs(replica, lite)).into_iter().flatten();
+    let named = names.iter().flatten().filter_map(|name| replica.store().children().find(lite.parent, name));
+    let mut moves = Vec::new();
+    for backlog in all.chain(named.map(|child| ChildBacklog::new(replica, lite, child))) {
+        let backlog = backlog?;
+        let offset = position.offset_in(&backlog)?;
+        let is_there = offset == backlog.next && backlog.in_flight.is_empty();
+        if offset < backlog.oldest_offset() || is_force && !is_there {
+            moves.push((backlog.child.queue_id, offset));
+        }
+    }
+    Ok(moves)
+}

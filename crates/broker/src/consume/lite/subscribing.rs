@@ -1,0 +1,263 @@
+//! Changes the subscriptions of a client. Only differences are proposed, as clients repeat their whole list.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use raftmq_message::child::is_lite_name;
+use raftmq_raft::{Change, Purpose};
+use raftmq_world::hash::hash_of;
+
+use super::service::{ChildPosition, LiteService};
+use crate::consume::pop::MembersOf;
+use crate::error::{ChildError, Error, NotServing};
+use crate::limits::{CHILDREN_PER_COMMAND_MAX, CLIENT_ID_LEN_MAX};
+use crate::state::{LiteGroup, LiteSubscriptionCommand, LiteSubscriptions, Subscriber, SubscriptionGroup};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubscriptionChange {
+    /// In an exclusive group, this takes the names from other clients. The group moves to the position first.
+    Add(Option<ChildPosition>),
+    Remove,
+    /// In an exclusive group, this leaves out the names that another member has.
+    Replace,
+}
+
+/// A subscription that a client has lost to another one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Eviction {
+    pub client_id: String,
+    pub name: String,
+}
+
+impl LiteService {
+    /// Returns the subscriptions that clients have lost or were denied, of which they have to be told.
+    pub(crate) async fn subscribe(
+        self: &Arc<Self>,
+        subscriber: &Subscriber,
+        change: SubscriptionChange,
+        names: &[String],
+        members_of: MembersOf<'_>,
+    ) -> Result<Vec<Eviction>, Error> {
+        let term = self.replica.leader_term()?;
+        let group = self.group_of(subscriber)?;
+        let turn = if group.lite().is_some_and(|lite| lite.is_exclusive) {
+            Some(self.turns[hash_of(&group.name) as usize % self.turns.len()].clone().lock_owned().await)
+        } else {
+            None
+        };
+        let difference = self.plan(subscriber, &group, change, names, members_of)?;
+        self.absent_since.lock().remove(subscriber);
+        let own = self.clone();
+        let subscriber = subscriber.clone();
+        // The next request and the receives have to see the change even if the caller has stopped waiting.
+        let changing = raftmq_world::spawn(async move {
+            let _turn = turn;
+            Box::pin(own.apply(term, &subscriber, &group, change, difference)).await
+        });
+        changing.await.unwrap_or(Err(NotServing::Stopping.into()))
+    }
+
+    /// Returns the error with which [`Self::subscribe`] would refuse a request now.
+    pub(crate) fn check_subscription(
+        &self,
+        subscriber: &Subscriber,
+        change: SubscriptionChange,
+        names: &[String],
+        members_of: MembersOf<'_>,
+    ) -> Result<(), Error> {
+        let group = self.group_of(subscriber)?;
+        self.plan(subscriber, &group, change, names, members_of).map(drop)
+    }
+
+    fn group_of(&self, Subscriber { group, .. }: &Subscriber) -> Result<Arc<SubscriptionGroup>, Error> {
+        self.replica.state().groups.get(group).ok_or_else(|| Error::NoGroup(group.clone()))
+    }
+
+    /// Checks a request, and changes nothing.
+    fn plan(
+        &self,
+        subscriber: &Subscriber,
+        group: &SubscriptionGroup,
+        change: SubscriptionChange,
+        names: &[String],
+        members_of: MembersOf<'_>,
+    ) -> Result<Difference, Error> {
+        let lite = group.lite_for(&*self.replica.state().topics.existing_topic(&subscriber.parent)?)?;
+        if !(1..=CLIENT_ID_LEN_MAX).contains(&subscriber.client_id.len()) {
+            return Err(Error::ClientId(subscriber.client_id.len()));
+        } else if !names.iter().all(|name| is_lite_name(name)) {
+            return Err(ChildError::IllegalName.into());
+        } else if lite.is_wildcard && matches!(change, SubscriptionChange::Add(_)) {
+            return Err(ChildError::Wildcard(group.name.clone()).into());
+        }
+        let names = names.iter().filter(|_| !lite.is_wildcard).map(String::as_str).collect();
+        let difference = self.difference(subscriber, lite, change, &names, members_of);
+        self.check_limits(subscriber, lite, difference.added.len(), difference.removed.len())?;
+        Ok(difference)
+    }
+
+    async fn apply(
+        self: &Arc<Self>,
+        term: u64,
+        subscriber: &Subscriber,
+        group: &Arc<SubscriptionGroup>,
+        change: SubscriptionChange,
+        difference: Difference,
+    ) -> Result<Vec<Eviction>, Error> {
+        let Difference { kept, added, removed, mut evictions } = difference;
+        let lite = group.lite().ok_or_else(|| ChildError::Unbound(group.name.clone()))?;
+        self.unsubscribe(term, subscriber, &removed).await?;
+        // Offsets move while no client has a name, so that the new one alone gets messages from the new
+        // place.
+        let wanted = [kept, added.clone()].concat();
+        let evicted = self.evict_rivals(term, subscriber, lite, &wanted).await?;
+        if let SubscriptionChange::Add(Some(position)) = change {
+            self.seek(group, Some(wanted), position, true).await?;
+        } else if lite.resets_on_eviction {
+            let taken = evicted.iter().map(|own| own.name.clone()).collect();
+            self.seek(group, Some(taken), ChildPosition::FIRST, true).await?;
+        }
+        evictions.extend(evicted);
+        for names in added.chunks(CHILDREN_PER_COMMAND_MAX) {
+            self.add(term, subscriber, lite, names).await?;
+            self.pops.wake_children(lite, self.ids_of(lite, names));
+        }
+        if change == SubscriptionChange::Remove && lite.resets_on_unsubscribe {
+            self.seek(group, Some(removed), ChildPosition::FIRST, true).await?;
+        }
+        Ok(evictions)
+    }
+
+    fn ids_of(&self, lite: LiteGroup<'_>, names: &[String]) -> impl Iterator<Item = u32> {
+        names
+            .iter()
+            .filter_map(move |name| Some(self.replica.store().children().find(lite.parent, name)?.queue_id))
+    }
+
+    async fn unsubscribe(&self, term: u64, subscriber: &Subscriber, names: &[String]) -> Result<(), Error> {
+        for names in names.chunks(CHILDREN_PER_COMMAND_MAX) {
+            let remove =
+                LiteSubscriptionCommand::Remove { subscriber: subscriber.clone(), names: names.to_vec() };
+            self.replica
+                .change_table_in_term::<LiteSubscriptions>(Purpose::Consumption, term, &remove)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn evict_rivals(
+        &self,
+        term: u64,
+        subscriber: &Subscriber,
+        lite: LiteGroup<'_>,
+        names: &[String],
+    ) -> Result<Vec<Eviction>, Error> {
+        let mut by_rival: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for name in names {
+            for rival in self.rivals(subscriber, lite, name) {
+                by_rival.entry(rival).or_default().push(name.clone());
+            }
+        }
+        let mut evictions = Vec::new();
+        for (client_id, names) in by_rival {
+            let rival = Subscriber { client_id, ..subscriber.clone() };
+            self.unsubscribe(term, &rival, &names).await?;
+            let queue_ids = self.ids_of(lite, &names).collect();
+            self.pops.limit_leases(&rival, queue_ids).await?;
+            evictions
+                .extend(names.into_iter().map(|name| Eviction { client_id: rival.client_id.clone(), name }));
+        }
+        Ok(evictions)
+    }
+
+    fn difference(
+        &self,
+        subscriber: &Subscriber,
+        lite: LiteGroup<'_>,
+        change: SubscriptionChange,
+        names: &BTreeSet<&str>,
+        members_of: MembersOf<'_>,
+    ) -> Difference {
+        let known = self.replica.state().lite_subscriptions.names_of(subscriber);
+        let named = names.iter().map(|name| name.to_string());
+        let (kept, mut added): (Vec<_>, _) = named.partition(|name| known.contains(name.as_str()));
+        match change {
+            SubscriptionChange::Add(_) => Difference { kept, added, ..Difference::default() },
+            SubscriptionChange::Remove => Difference { removed: kept, ..Difference::default() },
+            SubscriptionChange::Replace => {
+                let members = LazyCell::new(|| BTreeSet::from_iter(members_of(lite.name)));
+                let is_held = |name: &mut String| {
+                    self.rivals(subscriber, lite, name).iter().any(|id| members.contains(id))
+                };
+                let denied = |name| Eviction { client_id: subscriber.client_id.clone(), name };
+                let evictions = added.extract_if(.., is_held).map(denied).collect();
+                let removed = known.iter().filter(|name| !names.contains(&***name));
+                Difference { kept, added, removed: removed.map(|name| name.to_string()).collect(), evictions }
+            }
+        }
+    }
+
+    /// Returns the ids of the other clients that have a name, if the group is exclusive.
+    fn rivals(&self, subscriber: &Subscriber, lite: LiteGroup<'_>, name: &str) -> Vec<String> {
+        let table = &self.replica.state().lite_subscriptions;
+        let all = lite.is_exclusive.then(|| table.subscribers_of(lite.parent, name)).into_iter().flatten();
+        let others = all.filter(|own| own.group == lite.name && own.client_id != subscriber.client_id);
+        others.map(|other| other.client_id.clone()).collect()
+    }
+
+    fn check_limits(
+        &self,
+        subscriber: &Subscriber,
+        lite: LiteGroup<'_>,
+        added: usize,
+        removed: usize,
+    ) -> Result<(), ChildError> {
+        let table = &self.replica.state().lite_subscriptions;
+        let max = self.dynamic_config.current().tables.lite_subscriptions;
+        let exceeds =
+            |count: usize, limit: usize| added > 0 && (count + added).saturating_sub(removed) > limit;
+        if exceeds(table.names_of(subscriber).len(), lite.quota) {
+            Err(ChildError::ClientQuota(lite.quota))
+        } else if exceeds(table.count(), max) {
+            Err(ChildError::TooManySubscriptions(max))
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn add(
+        &self,
+        term: u64,
+        subscriber: &Subscriber,
+        lite: LiteGroup<'_>,
+        names: &[String],
+    ) -> Result<(), Error> {
+        let max = self.dynamic_config.current().tables.lite_subscriptions;
+        let add = LiteSubscriptionCommand::Add {
+            subscriber: subscriber.clone(),
+            names: names.to_vec(),
+            quota: lite.quota,
+            max,
+        };
+        let change = Change::new::<LiteSubscriptions>(&add)?;
+        // There is no timeout, as the turn has to last while the command may still be committed.
+        let outcomes = self.replica.group().propose_for(Purpose::Consumption, term, change).await;
+        let outcomes = outcomes.map_err(|error| self.replica.store_error(&error))?;
+        if outcomes.first::<LiteSubscriptions>() == Some(true) {
+            return Ok(());
+        }
+        // Concurrent requests can pass the first check together.
+        self.check_limits(subscriber, lite, names.len(), 0)?;
+        Err(ChildError::TooManySubscriptions(max).into())
+    }
+}
+
+#[derive(Default)]
+struct Difference {
+    /// The names in the request that the client has already, and keeps.
+    kept: Vec<String>,
+    added: Vec<String>,
+    removed: Vec<String>,
+    evictions: Vec<Eviction>,
+}

@@ -1,0 +1,27 @@
+//! How consumers get their messages: pull, pop, offsets, resets, retries and locks.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`pull`] | answers to pull requests, and long polling |
+//! | [`pop`] | leases of single messages, their acknowledgement and their expiry |
+//! | [`lite`] | subscriptions, offsets and expiry of lite topics |
+//! | [`filter`], [`filter_cache`] | subscription filters by tag or SQL92 expression, and a cache of them |
+//! | [`offsets`], [`resets`] | commits of consumer offsets, and offset resets by operators |
+//! | [`locks`] | queue locks of orderly consumers |
+//! | [`owed`] | the backlog and the retries of each consumer group |
+//! | [`retry_queues`] | the owners of retry queues |
+//! | `readers` | the topics that consumer groups pull and pop |
+//! | [`pullers`] | the connection that has last pulled each queue |
+
+pub mod filter;
+pub mod filter_cache;
+pub mod lite;
+pub mod locks;
+pub mod offsets;
+pub mod owed;
+pub mod pop;
+pub mod pull;
+pub mod pullers;
+pub(crate) mod readers;
+pub mod resets;
+pub mod retry_queues;

@@ -1,0 +1,756 @@
+//! Commits of consumer offsets. They are collected here and proposed to the Raft log in batches. One *round* of proposals
+//! writes all offsets collected so far. For reads, a collected (*pending*) offset takes precedence over the replicated one.
+//!
+//! *Invariant 8* of ARCHITECTURE.md has two parts. An offset whose commit was acknowledged to a client is in the log. And an
+//! older offset never enters the log after a newer one: only one round of proposals runs at a time, and a new term discards the
+//! offsets that were collected in the previous one, because another leader may have committed newer ones.
+//!
+//! After an operator has reset an offset, the reset stays in the replicated state until a consumer pulls from the new
+//! offset. The consumer has then *applied* the reset. This module decides which pull counts as applying it.
+
+use raftmq_world::hash::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use raftmq_raft::{Change, Purpose, Role, RoleState};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::Instant;
+
+use crate::consume::readers::{Protocol, Readers};
+use crate::consume::retry_queues::is_retry_queue_of;
+use crate::error::{Error, LimitReached};
+use crate::limits::{Limits, OFFSETS_BATCH_DELAY, OFFSETS_COMMAND_BYTES};
+use crate::metadata::dynamic_config::DynamicConfigStore;
+use crate::observe::tasks::Task;
+use crate::replica::Replica;
+use crate::state::{
+    AppliedReset, OffsetCommand, OffsetCommit, Offsets, PendingReset, PopCommand, Pops, RETRIES_FEATURE_LEVEL,
+};
+
+/// In a replicated command, a consumer offset takes at most this many bytes besides its group and topic names. These are four
+/// varints: the lengths of the two names, the queue id and the offset.
+const OFFSET_NUMBERS_BYTES_MAX: usize = 32;
+/// The number of committed offsets is cached for this long, because counting them visits every topic of every group.
+const OFFSET_COUNT_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// Consumer offsets that are not in the log yet.
+pub struct PendingOffsets {
+    table: Mutex<PendingOffsetTable>,
+    role: watch::Receiver<RoleState>,
+    /// Wakes the idle `run` task when there is something to propose.
+    added: Notify,
+    /// Notified to start the next round of proposals without waiting for `OFFSETS_BATCH_DELAY`.
+    urgent: Notify,
+    /// Held during a round of proposals, so that only one runs at a time.
+    round_lock: tokio::sync::Mutex<()>,
+    /// The replicated offsets.
+    committed: Arc<Offsets>,
+    dynamic_config: Arc<DynamicConfigStore>,
+    max: usize,
+    pub(crate) readers: Readers,
+}
+
+/// Consumer offsets that the leader has accepted but not yet replicated.
+#[derive(Default)]
+struct PendingOffsetTable {
+    /// The term in which all entries of this table were added.
+    term: u64,
+    /// Offsets by group, topic and queue id.
+    offsets: HashMap<String, HashMap<String, HashMap<u32, u64>>>,
+    len: usize,
+    /// Requests that wait for the outcome of the next round of proposals.
+    waiters: Vec<oneshot::Sender<Result<(), Error>>>,
+    /// The progress of pending offset resets.
+    resets: HashMap<GroupQueue, ResetState>,
+    /// A cached count of the committed and pending offsets, with the time when it was taken. It may be an overestimate.
+    committed_count: Option<(Instant, usize)>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct GroupQueue {
+    group: String,
+    topic: String,
+    queue_id: u32,
+}
+
+/// The progress of a reset that is pending in the replicated state.
+#[derive(Clone, Copy)]
+struct ResetState {
+    /// The reset's sequence number, which tells it apart from other resets of the same queue.
+    number: u64,
+    progress: ResetProgress,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ResetProgress {
+    /// The broker has sent the new offset to the consumer on the connection with this id.
+    Sent(u64),
+    /// A consumer has applied the reset. The next round of proposals removes it from the replicated state.
+    Clearing,
+}
+
+/// The result of a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommitOutcome {
+    /// The log already has this offset.
+    Committed,
+    /// The offset will be proposed to the log with the next batch.
+    Pending,
+    /// The commit has no effect, because the offset was reset and no consumer has applied the reset yet.
+    Ignored,
+}
+
+/// The offsets and applied resets that one round of proposals writes to the log.
+struct ProposalRound {
+    /// The term in which these offsets and resets were collected.
+    term: u64,
+    waiters: Vec<oneshot::Sender<Result<(), Error>>>,
+    clears: Vec<Vec<AppliedReset>>,
+    commits: Vec<Vec<OffsetCommit>>,
+}
+
+impl PendingOffsets {
+    pub fn new(
+        limits: &Limits,
+        role: watch::Receiver<RoleState>,
+        committed: Arc<Offsets>,
+        dynamic_config: Arc<DynamicConfigStore>,
+    ) -> Self {
+        Self {
+            table: Mutex::default(),
+            role,
+            added: Notify::new(),
+            urgent: Notify::new(),
+            round_lock: tokio::sync::Mutex::default(),
+            committed,
+            dynamic_config,
+            max: limits.pending_offsets,
+            readers: Readers::default(),
+        }
+    }
+
+    /// Locks the table. Clears it first if the term has changed.
+    fn table(&self) -> MutexGuard<'_, PendingOffsetTable> {
+        let term = self.role.borrow().term;
+        let mut table = self.table.lock();
+        if table.term != term {
+            *table = PendingOffsetTable { term, ..PendingOffsetTable::default() };
+        }
+        table
+    }
+
+    /// Records that a group pulls a topic, with a request that may wait this long.
+    pub(crate) fn record_pull(&self, group: &str, topic: &str, wait: Duration) {
+        if self.committed.has_begun(group, topic) || is_retry_queue_of(group, topic) {
+            self.readers.record(Protocol::Pull, group, topic, wait);
+        }
+    }
+
+    /// Adds an offset to the next round of proposals, unless it is committed already.
+    pub(crate) fn commit_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        offset: u64,
+    ) -> Result<CommitOutcome, Error> {
+        if self.is_reset(group, topic, queue_id) {
+            return Ok(CommitOutcome::Ignored);
+        } else if self.readers.has_missed_reset(group, topic) {
+            let why = format!("{group} was reset in {topic}, and pops it: pull before the next commit");
+            return Err(Error::ChangeRejected(why));
+        } else if self.committed.get(group, topic, queue_id) <= Some(offset) {
+            // The leader sees only the commits of a group that pulls from a follower.
+            self.record_pull(group, topic, Duration::ZERO);
+        } else if self.readers.is_mixed(group, topic) {
+            return Err(Error::ChangeRejected(format!(
+                "consumers of {group} that pop {topic} are beyond offset {offset}: reset the group to go back"
+            )));
+        }
+        let mut table = self.table();
+        if table.unapplied_reset(&self.committed, group, topic, queue_id).is_some() {
+            return Ok(CommitOutcome::Ignored);
+        }
+        if let Some(pending) = table.get_mut(group, topic, queue_id) {
+            *pending = offset;
+            return Ok(CommitOutcome::Pending);
+        }
+        let committed = self.committed.get(group, topic, queue_id);
+        if committed == Some(offset) {
+            return Ok(CommitOutcome::Committed);
+        }
+        if table.len >= self.max {
+            return Err(LimitReached::PendingOffsets(self.max).into());
+        }
+        if committed.is_none() {
+            self.count_new_offset(&mut table)?;
+            self.readers.record(Protocol::Pull, group, topic, Duration::ZERO);
+        }
+        table.insert(group, topic, queue_id, offset);
+        if table.len == 1 {
+            self.added.notify_one();
+        }
+        Ok(CommitOutcome::Pending)
+    }
+
+    /// Asks for all pending offsets to be proposed immediately. The returned channel gets the result. If it closes without one,
+    /// the outcome is unknown.
+    pub fn request_flush(&self) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
+        let mut table = self.table();
+        if table.waiters.len() >= self.max {
+            return Err(LimitReached::OffsetRequests(self.max).into());
+        }
+        let (sender, outcome) = oneshot::channel();
+        table.waiters.push(sender);
+        self.urgent.notify_one();
+        self.added.notify_one();
+        Ok(outcome)
+    }
+
+    /// Returns a group's offset for a queue, whether it is pending or committed.
+    pub fn get(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+        let mut table = self.table();
+        let reset = table.unapplied_reset(&self.committed, group, topic, queue_id);
+        let pending = reset.or_else(|| table.get_mut(group, topic, queue_id).copied());
+        pending.or_else(|| self.committed.get(group, topic, queue_id))
+    }
+
+    /// Checks a pull from `offset` against a pending offset reset. Returns the new offset if the consumer has to be told to move
+    /// there, or `None` if the pull can proceed.
+    ///
+    /// The pull applies the reset if it starts at the new offset, or if it comes over the connection to which the new offset was
+    /// last sent.
+    pub fn apply_reset(
+        &self,
+        connection: u64,
+        (group, topic, queue_id): (&str, &str, u32),
+        offset: i64,
+    ) -> Option<u64> {
+        let PendingReset { offset: reset, number } = self.committed.pending_reset(group, topic, queue_id)?;
+        let queue = GroupQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
+        let mut table = self.table();
+        let progress =
+            table.resets.get(&queue).filter(|known| known.number == number).map(|known| known.progress);
+        if progress == Some(ResetProgress::Clearing) {
+            return None;
+        }
+        let is_applied =
+            progress == Some(ResetProgress::Sent(connection)) || u64::try_from(offset) == Ok(reset);
+        let progress = if is_applied { ResetProgress::Clearing } else { ResetProgress::Sent(connection) };
+        table.resets.insert(queue, ResetState { number, progress });
+        if is_applied {
+            self.urgent.notify_one();
+            self.added.notify_one();
+            return None;
+        }
+        Some(reset)
+    }
+
+    /// Returns true if the offset was reset and no consumer has applied the reset yet.
+    pub fn is_reset(&self, group: &str, topic: &str, queue_id: u32) -> bool {
+        let is_pending = self.committed.pending_reset(group, topic, queue_id).is_some();
+        is_pending && self.table().unapplied_reset(&self.committed, group, topic, queue_id).is_some()
+    }
+
+    /// Fails if storing all of `commits` would exceed `maxConsumerOffsetCount`.
+    pub fn check_offset_limit(&self, commits: &[OffsetCommit]) -> Result<(), Error> {
+        let mut table = self.table();
+        let is_new = |own: &&OffsetCommit| self.committed.get(&own.group, &own.topic, own.queue_id).is_none();
+        for (counted, _) in commits.iter().filter(is_new).enumerate() {
+            self.count_new_offset(&mut table).inspect_err(|_| {
+                // A refused request must not keep the room from others.
+                table.committed_count.iter_mut().for_each(|(_, all)| *all = all.saturating_sub(counted));
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Adds one to the number of offsets, for a group's first commit in a queue. Fails if `maxConsumerOffsetCount` is
+    /// reached.
+    fn count_new_offset(&self, table: &mut PendingOffsetTable) -> Result<(), Error> {
+        let max = self.dynamic_config.current().tables.offsets;
+        if table.count_new_offset(&self.committed, max) {
+            Ok(())
+        } else {
+            Err(LimitReached::Offsets(max).into())
+        }
+    }
+
+    /// Discards the pending offsets for the queues in `commits`, even if the offsets differ from those in `commits`.
+    pub fn discard(&self, commits: &[OffsetCommit]) {
+        let mut table = self.table();
+        for OffsetCommit { group, topic, queue_id, .. } in commits {
+            if let Some(&mut offset) = table.get_mut(group, topic, *queue_id) {
+                let (group, topic) = (group.clone(), topic.clone());
+                table.remove_if_unchanged(&OffsetCommit { group, topic, queue_id: *queue_id, offset });
+            }
+        }
+    }
+
+    /// Waits for the current round of proposals to end, and blocks further rounds until the guard is dropped. The offsets of the
+    /// current round therefore precede the caller's proposals in the log.
+    pub async fn pause_proposals(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.round_lock.lock().await
+    }
+
+    /// Discards the pending offsets of a group.
+    pub fn discard_group(&self, group: &str) {
+        let mut table = self.table();
+        if let Some(topics) = table.offsets.remove(group) {
+            table.len -= topics.values().map(HashMap::len).sum::<usize>();
+        }
+    }
+
+    /// Discards the pending offsets for a topic.
+    pub fn discard_topic(&self, topic: &str) {
+        let mut table = self.table();
+        let PendingOffsetTable { offsets, len, .. } = &mut *table;
+        offsets.retain(|_, topics| {
+            *len -= topics.remove(topic).map_or(0, |queues| queues.len());
+            !topics.is_empty()
+        });
+    }
+
+    /// Collects the next round: all pending offsets and applied resets, in batches that each fit into one command, and the
+    /// requests that wait for them. The offsets stay pending until [`PendingOffsets::remove_pending`] is called.
+    fn next_proposal_round(&self) -> ProposalRound {
+        let mut table = self.table();
+        // Forget the resets that are no longer pending in the replicated state, because they were cleared, replaced by a newer
+        // reset, or removed with their topic.
+        table.resets.retain(|queue, reset| {
+            let pending = self.committed.pending_reset(&queue.group, &queue.topic, queue.queue_id);
+            pending.is_some_and(|pending| pending.number == reset.number)
+        });
+        let clearing = table.resets.iter().filter(|(_, reset)| reset.progress == ResetProgress::Clearing);
+        let clears = clearing.map(|(queue, reset)| AppliedReset {
+            group: queue.group.clone(),
+            topic: queue.topic.clone(),
+            queue_id: queue.queue_id,
+            number: reset.number,
+        });
+        let clears = split_by_size(clears, |reset| reset.group.len() + reset.topic.len());
+        let commits = split_into_batches(table.commits());
+        ProposalRound { term: table.term, waiters: std::mem::take(&mut table.waiters), clears, commits }
+    }
+
+    /// Removes pending offsets that are now in the log, unless the offsets have changed meanwhile.
+    fn remove_pending(&self, commits: &[OffsetCommit]) {
+        let mut table = self.table();
+        for commit in commits {
+            table.remove_if_unchanged(commit);
+        }
+    }
+
+    /// Discards all pending offsets, after a change of leader or term. Clients repeat their commits every few seconds.
+    pub fn clear(&self) {
+        *self.table.lock() = PendingOffsetTable::default();
+    }
+
+    /// Returns true if there is nothing to propose and no request is waiting for a proposal.
+    fn is_idle(&self) -> bool {
+        let table = self.table();
+        let clearing = table.resets.values().any(|reset| reset.progress == ResetProgress::Clearing);
+        table.len == 0 && table.waiters.is_empty() && !clearing
+    }
+
+    /// Proposes pending offsets at regular intervals. Runs until the task is dropped.
+    pub async fn run(&self, replica: &Replica) {
+        loop {
+            if self.is_idle() {
+                replica.tasks().rest(Task::Offsets);
+                self.added.notified().await;
+            }
+            tokio::select! {
+                () = tokio::time::sleep(OFFSETS_BATCH_DELAY) => {}
+                () = self.urgent.notified() => {}
+            }
+            let _step = replica.tasks().begin(Task::Offsets);
+            self.flush(replica).await;
+        }
+    }
+
+    /// Proposes all pending offsets. Those that fail stay pending while this member leads. An offset that is too large for
+    /// a command is dropped.
+    pub async fn flush(&self, replica: &Replica) {
+        let _one_at_a_time = self.round_lock.lock().await;
+        let ProposalRound { term, waiters, clears, commits } = self.next_proposal_round();
+        let outcome = self.propose_round(replica, term, clears, commits).await;
+        if let Err(error) = &outcome {
+            replica.tasks().fail(Task::Offsets, error);
+            tracing::debug!(%error, "consumer offsets cannot be committed yet");
+        }
+        for waiter in waiters {
+            // The request that waits for the outcome may have been cancelled.
+            let _ = waiter.send(outcome.clone());
+        }
+    }
+
+    /// Proposes the removal of the offset resets in `clears`, then the offsets in `commits`. Each inner list is one command.
+    async fn propose_round(
+        &self,
+        replica: &Replica,
+        term: u64,
+        clears: Vec<Vec<AppliedReset>>,
+        commits: Vec<Vec<OffsetCommit>>,
+    ) -> Result<(), Error> {
+        // Applied resets are cleared first, because the replicated table ignores commits for a queue with a pending reset.
+        for batch in clears {
+            self.check_leading(replica, term)?;
+            replica
+                .change_table_in_term::<Offsets>(
+                    Purpose::Consumption,
+                    term,
+                    &OffsetCommand::ClearResets(batch),
+                )
+                .await?;
+        }
+        let mut outcome = Ok(());
+        for batch in commits {
+            self.check_leading(replica, term)?;
+            match commit_change(replica, batch.clone()) {
+                Err(error) => {
+                    tracing::warn!(%error, offsets = batch.len(), "too large consumer offsets are dropped");
+                    self.remove_pending(&batch);
+                    outcome = Err(error.into());
+                }
+                // Invariant 8: clients get their acknowledgements only after this proposal has succeeded.
+                Ok(change) => match replica.propose_for(Purpose::Consumption, term, change).await {
+                    Ok(_) => self.remove_pending(&batch),
+                    Err(error) => outcome = Err(error),
+                },
+            }
+        }
+        outcome
+    }
+
+    /// Returns an error unless this member leads in `term`. Pending offsets are kept if this member still leads but cannot
+    /// reach the other members at the moment, and discarded if this member is not the leader any more.
+    fn check_leading(&self, replica: &Replica, term: u64) -> Result<(), Error> {
+        replica.leader_term().inspect_err(|_| {
+            if replica.role().role != Role::Leader {
+                self.clear();
+            }
+        })?;
+        self.check_term(term)
+    }
+
+    /// Fails if the current term is not `term`. *Invariant 8*: in another term a different leader may have committed newer
+    /// offsets.
+    fn check_term(&self, term: u64) -> Result<(), Error> {
+        let now = self.role.borrow().term;
+        if now == term {
+            return Ok(());
+        }
+        Err(Error::TermChanged { of: term, now })
+    }
+}
+
+/// Returns the change that stores offsets. It ends the leases below them, which would set them back later.
+fn commit_change(replica: &Replica, commits: Vec<OffsetCommit>) -> Result<Change, raftmq_raft::ChangeError> {
+    let pops = &replica.state().pops;
+    let has_leases = commits.iter().any(|own| pops.get(&own.group, &own.topic, own.queue_id).is_some());
+    if has_leases && replica.group().feature_level() >= RETRIES_FEATURE_LEVEL {
+        Change::new::<Pops>(&PopCommand::Commit(commits))
+    } else {
+        Change::new::<Offsets>(&OffsetCommand::Commit(commits))
+    }
+}
+
+/// Splits consumer offsets into batches, each of which fits a command.
+pub fn split_into_batches(commits: impl Iterator<Item = OffsetCommit>) -> Vec<Vec<OffsetCommit>> {
+    split_by_size(commits, |commit| commit.group.len() + commit.topic.len())
+}
+
+/// Splits items into batches, each of which fits a command. `names_len` returns the length of the names in an item.
+fn split_by_size<T>(items: impl Iterator<Item = T>, names_len: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    let (mut pieces, mut piece, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for item in items {
+        let size = OFFSET_NUMBERS_BYTES_MAX + names_len(&item);
+        if bytes + size > OFFSETS_COMMAND_BYTES && !piece.is_empty() {
+            pieces.push(std::mem::take(&mut piece));
+            bytes = 0;
+        }
+        bytes += size;
+        piece.push(item);
+    }
+    if !piece.is_empty() {
+        pieces.push(piece);
+    }
+    pieces
+}
+
+impl PendingOffsetTable {
+    /// Returns all pending offsets.
+    fn commits(&self) -> impl Iterator<Item = OffsetCommit> {
+        self.offsets.iter().flat_map(|(group, topics)| {
+            topics.iter().flat_map(move |(topic, queues)| {
+                queues.iter().map(move |(&queue_id, &offset)| OffsetCommit {
+                    group: group.clone(),
+                    topic: topic.clone(),
+                    queue_id,
+                    offset,
+                })
+            })
+        })
+    }
+
+    /// Returns the offset to which a queue was reset, if no consumer has applied the reset yet.
+    fn unapplied_reset(&self, committed: &Offsets, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+        let PendingReset { offset, number } = committed.pending_reset(group, topic, queue_id)?;
+        let queue = GroupQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
+        let known = self.resets.get(&queue);
+        let clearing =
+            known.is_some_and(|known| known.number == number && known.progress == ResetProgress::Clearing);
+        (!clearing).then_some(offset)
+    }
+
+    fn get_mut(&mut self, group: &str, topic: &str, queue_id: u32) -> Option<&mut u64> {
+        self.offsets.get_mut(group)?.get_mut(topic)?.get_mut(&queue_id)
+    }
+
+    /// Adds one to the number of offsets, for a group's first commit in a queue. Returns `false` if there are already `max`
+    /// offsets.
+    fn count_new_offset(&mut self, committed: &Offsets, max: usize) -> bool {
+        let now = Instant::now();
+        let fresh = self.committed_count.filter(|(at, _)| now.duration_since(*at) < OFFSET_COUNT_AGE_MAX);
+        // A pending offset that replaces a committed one is counted twice.
+        let (at, count) = fresh.unwrap_or_else(|| (now, committed.count() + self.len));
+        let admitted = count < max;
+        self.committed_count = Some((at, count + usize::from(admitted)));
+        admitted
+    }
+
+    fn insert(&mut self, group: &str, topic: &str, queue_id: u32, offset: u64) {
+        let topics = self.offsets.entry(group.to_owned()).or_default();
+        let replaced = topics.entry(topic.to_owned()).or_default().insert(queue_id, offset);
+        self.len += usize::from(replaced.is_none());
+    }
+
+    /// Removes a queue's pending offset if it still equals the one in `commit`.
+    fn remove_if_unchanged(&mut self, commit: &OffsetCommit) {
+        let Some(topics) = self.offsets.get_mut(&commit.group) else { return };
+        let Some(queues) = topics.get_mut(&commit.topic) else { return };
+        if queues.get(&commit.queue_id) != Some(&commit.offset) {
+            return;
+        }
+        queues.remove(&commit.queue_id);
+        self.len -= 1;
+        if queues.is_empty() {
+            topics.remove(&commit.topic);
+        }
+        if topics.is_empty() {
+            self.offsets.remove(&commit.group);
+        }
+    }
+}
+
+/// The facts about a queue that [`initial_offset`] needs to decide where a consumer group without a committed offset starts.
+#[derive(Clone, Copy, Debug)]
+pub struct NewGroupQueue {
+    pub min_offset: u64,
+    pub max_offset: u64,
+    /// The size of the log from the queue's first message to the end, in bytes.
+    pub bytes_behind: u64,
+}
+
+/// Returns the offset at which a group without a committed offset starts, by the rule of RocketMQ 4.9. `memory_bytes` is the size
+/// of the machine's RAM.
+///
+/// The result is 0 if the queue's message at offset 0 still exists and is probably in the page cache. It is also 0 if the queue
+/// has never had a message, because a client that starts at the end would skip the messages that arrive before it asks for the
+/// end offset. Otherwise the result is `None`, and the client's `consumeFromWhere` setting decides.
+pub fn initial_offset(queue: Option<NewGroupQueue>, memory_bytes: u64) -> Option<u64> {
+    /// RocketMQ assumes that the tail of the log is cached in this percentage of the RAM.
+    const LOG_PERCENT: u64 = 40;
+    let queue = queue?;
+    let is_recent = queue.bytes_behind <= memory_bytes / 100 * LOG_PERCENT;
+    (queue.max_offset == 0 || queue.min_offset == 0 && is_recent).then_some(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_raft::Table as _;
+
+    use super::*;
+    use crate::limits::TableLimits;
+    use crate::metadata::dynamic_config::DynamicConfig;
+    use crate::state::{State, Topic, TopicCommand};
+
+    fn leader_role(term: u64) -> RoleState {
+        RoleState { role: Role::Leader, term, leader: Some(1), ready: true }
+    }
+
+    /// Returns an empty `PendingOffsets` whose replicated state has one topic, "t", with 8 queues.
+    fn pending_with(
+        limits: &Limits,
+        tables: TableLimits,
+        role: watch::Receiver<RoleState>,
+    ) -> PendingOffsets {
+        let state = State::default();
+        state.topics.apply(TopicCommand::Put(Topic::new("t", 8, 6))).unwrap();
+        let dynamic_config = DynamicConfigStore::new(
+            state.config_overrides,
+            DynamicConfig { tables, ..DynamicConfig::default() },
+        );
+        PendingOffsets::new(limits, role, state.offsets, Arc::new(dynamic_config))
+    }
+
+    /// Returns an empty `PendingOffsets` of a leader, with space for `max` offsets.
+    fn pending(max: usize) -> PendingOffsets {
+        let limits = Limits { pending_offsets: max, ..Limits::default() };
+        pending_with(&limits, TableLimits::default(), watch::channel(leader_role(1)).1)
+    }
+
+    /// Applies a command to the replicated offsets, as if the log had committed it.
+    fn apply(offsets: &PendingOffsets, command: OffsetCommand) {
+        offsets.committed.apply(command).unwrap();
+    }
+
+    /// Returns the batches of offsets that the next round would propose.
+    fn commits(offsets: &PendingOffsets) -> Vec<Vec<OffsetCommit>> {
+        offsets.next_proposal_round().commits
+    }
+
+    #[test]
+    fn read_returns_pending_offset_before_committed_one() {
+        let offsets = pending(10);
+        offsets.commit_offset("g", "t", 0, 5).unwrap();
+        assert_eq!(offsets.get("g", "t", 0), Some(5));
+        let batch = commits(&offsets).remove(0);
+        apply(&offsets, OffsetCommand::Commit(batch.clone()));
+        offsets.commit_offset("g", "t", 0, 7).unwrap();
+        offsets.remove_pending(&batch);
+        assert_eq!(offsets.get("g", "t", 0), Some(7), "a later commit outlives an earlier proposal");
+        let batch = commits(&offsets).remove(0);
+        apply(&offsets, OffsetCommand::Commit(batch.clone()));
+        offsets.remove_pending(&batch);
+        assert!(commits(&offsets).is_empty() && offsets.table.lock().offsets.is_empty());
+        assert_eq!(offsets.get("g", "t", 0), Some(7));
+        offsets.commit_offset("g", "t", 0, 7).unwrap();
+        assert_eq!(offsets.table.lock().len, 0, "an offset that is committed already is not proposed again");
+        offsets.commit_offset("g", "t", 0, 3).unwrap();
+        assert_eq!(offsets.get("g", "t", 0), Some(3), "a commit may decrease the offset");
+    }
+
+    #[test]
+    fn pending_offsets_are_bounded_and_cleared() {
+        let offsets = pending(2);
+        for queue in 0..2 {
+            offsets.commit_offset("g", "t", queue, 1).unwrap();
+        }
+        assert!(matches!(
+            offsets.commit_offset("g", "t", 2, 1),
+            Err(Error::LimitReached(LimitReached::PendingOffsets(2)))
+        ));
+        offsets.commit_offset("g", "t", 1, 2).unwrap();
+        offsets.clear();
+        offsets.commit_offset("g", "t", 2, 1).unwrap();
+    }
+
+    #[test]
+    fn new_term_discards_pending_offsets() {
+        let (role, watched) = watch::channel(leader_role(1));
+        let offsets = pending_with(&Limits::default(), TableLimits::default(), watched);
+        offsets.commit_offset("g", "t", 0, 5).unwrap();
+        let mut outcome = offsets.request_flush().unwrap();
+        let round = offsets.next_proposal_round();
+        offsets.check_term(round.term).unwrap();
+        role.send_replace(leader_role(3));
+        assert!(offsets.check_term(round.term).is_err(), "a round of the old term does not continue");
+        drop(round);
+        assert_eq!(offsets.get("g", "t", 0), None);
+        assert!(commits(&offsets).is_empty());
+        assert_eq!(outcome.try_recv(), Err(oneshot::error::TryRecvError::Closed), "the outcome is unknown");
+    }
+
+    #[test]
+    fn reset_is_sent_once_to_each_connection_until_applied() {
+        let offsets = pending(10);
+        let reset = |offset| vec![OffsetCommit { group: "g".into(), topic: "t".into(), queue_id: 0, offset }];
+        let pull = |connection, offset| offsets.apply_reset(connection, ("g", "t", 0), offset);
+        let commit = |offset| offsets.commit_offset("g", "t", 0, offset).unwrap();
+        assert_eq!(pull(1, 9), None);
+        commit(50);
+        apply(&offsets, OffsetCommand::Reset(reset(10)));
+        assert_eq!(offsets.get("g", "t", 0), Some(10), "the reset replaces the pending offset");
+        offsets.discard(&reset(10));
+        assert!(commits(&offsets).is_empty());
+        assert_eq!((pull(1, 50), commit(51)), (Some(10), CommitOutcome::Ignored));
+        assert_eq!(pull(2, 50), Some(10), "the new offset was not sent over connection 2");
+        apply(&offsets, OffsetCommand::Reset(reset(10)));
+        assert_eq!(pull(2, 50), Some(10), "a second reset is sent again, even with the same offset");
+        assert_eq!(pull(2, 51), None, "a consumer that got the new offset may pull from any other");
+        assert_eq!(
+            (pull(1, 50), commit(52)),
+            (None, CommitOutcome::Pending),
+            "the reset is applied for all connections"
+        );
+        let round = offsets.next_proposal_round();
+        assert_eq!((round.clears.concat().len(), round.commits.concat()[0].offset), (1, 52));
+        apply(&offsets, OffsetCommand::ClearResets(round.clears.concat()));
+        assert!(offsets.next_proposal_round().clears.is_empty());
+        apply(&offsets, OffsetCommand::Reset(reset(30)));
+        assert_eq!(pull(3, 30), None, "a pull from the new offset applies the reset");
+        let clears = offsets.next_proposal_round().clears.concat();
+        assert_eq!(clears.iter().map(|reset| reset.number).collect::<Vec<_>>(), [3]);
+        apply(&offsets, OffsetCommand::Reset(reset(30)));
+        apply(&offsets, OffsetCommand::ClearResets(clears));
+        assert_eq!(pull(3, 31), Some(30), "clearing a reset does not clear a newer one");
+    }
+
+    #[test]
+    fn offset_limit_refuses_new_offsets_and_allows_known_ones() {
+        let tables = TableLimits { offsets: 3, ..TableLimits::default() };
+        let offsets = pending_with(&Limits::default(), tables, watch::channel(leader_role(1)).1);
+        let commit = |queue_id| OffsetCommit { group: "g".into(), topic: "t".into(), queue_id, offset: 1 };
+        apply(&offsets, OffsetCommand::Commit(vec![commit(0)]));
+        for queue in 1..3 {
+            offsets.commit_offset("g", "t", queue, 5).unwrap();
+        }
+        assert_eq!(offsets.commit_offset("g", "t", 3, 5), Err(LimitReached::Offsets(3).into()));
+        for queue in 0..3 {
+            offsets.commit_offset("g", "t", queue, 6).unwrap();
+        }
+    }
+
+    #[test]
+    fn oversized_offset_makes_no_empty_batch() {
+        let offsets = pending(10);
+        let group = "g".repeat(raftmq_raft::CHANGE_BYTES_MAX);
+        offsets.commit_offset(&group, "t", 0, 1).unwrap();
+        let batches = commits(&offsets);
+        assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [1]);
+        assert!(Change::new::<Offsets>(&OffsetCommand::Commit(batches[0].clone())).is_err());
+    }
+
+    #[test]
+    fn offset_batch_fits_a_command() {
+        let offsets = pending(10_000);
+        let group = "g".repeat(200);
+        for queue in 0..2000 {
+            offsets.commit_offset(&group, "topic", queue, u64::MAX / 2).unwrap();
+        }
+        let batches = commits(&offsets);
+        assert_eq!(batches.iter().map(Vec::len).sum::<usize>(), 2000);
+        assert!(batches.len() > 1);
+        for batch in batches {
+            Change::new::<Offsets>(&OffsetCommand::Commit(batch)).unwrap();
+        }
+    }
+
+    #[test]
+    fn new_group_starts_at_first_message_of_recent_queue_only() {
+        let queue =
+            |min_offset, max_offset, bytes_behind| NewGroupQueue { min_offset, max_offset, bytes_behind };
+        assert_eq!(initial_offset(Some(queue(0, 5, 400)), 1000), Some(0));
+        assert_eq!(initial_offset(Some(queue(0, 5, 401)), 1000), None);
+        assert_eq!(
+            initial_offset(Some(queue(0, 0, u64::MAX)), 1000),
+            Some(0),
+            "the group starts with the first message"
+        );
+        assert_eq!(initial_offset(Some(queue(1, 5, 0)), 1000), None);
+        assert_eq!(initial_offset(None, 1000), None);
+    }
+}

@@ -1,0 +1,235 @@
+//! Ends retries and leases together with a skipped backlog, their group or their topic.
+
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
+use raftmq_raft::Change;
+
+use super::backlog::{Backlog, topics_of};
+use super::retries::{Destination, Retries, consumed_topic};
+use crate::consume::retry_queues::{
+    Pair, is_retry_queue_of, is_shared, popped_topic, popping_owners, retry_queue_count,
+};
+use crate::error::Error;
+use crate::queue::whole_queue::WholeQueue;
+use crate::state::{
+    Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, RetryCutoff,
+    RetryCutoffs,
+};
+
+/// One change has at most this many commands that remove a cutoff or a queue's leases.
+const REMOVALS_PER_CHANGE_MAX: usize = 64;
+/// The preview of a reset looks for retries among this many waiting messages of each delay level.
+const COUNTED_PER_LEVEL_MAX: usize = 100_000;
+
+fn commit_of(PopQueue { group, topic, queue_id }: PopQueue, offset: u64) -> OffsetCommit {
+    OffsetCommit { group, topic, queue_id, offset }
+}
+
+impl Retries {
+    /// Deletes a topic with its messages, its offsets and its pop retries.
+    ///
+    /// # Errors
+    /// It holds pop retries that a group is owed, or this member does not lead in `term`.
+    pub async fn delete_topic(self: &Arc<Self>, term: u64, topic: &str) -> Result<(), Error> {
+        let _copying = self.copying.lock().await;
+        let state = self.replica.state();
+        self.replica.wait_until_visible().await;
+        let name = topic.to_owned();
+        self.on_thread(move |own| own.check_nothing_owed(&name)).await?;
+        // One change could not hold the queues of thousands of groups. The topic goes last, so that another
+        // call finishes the work.
+        let mut groups = state.offsets.groups();
+        groups.sort_unstable();
+        for group in &groups {
+            for name in (Pair { group, topic }).queues(state) {
+                self.discard(term, group, &name).await?;
+            }
+            tokio::task::consume_budget().await;
+        }
+        self.config_manager.delete_topic(term, topic).await
+    }
+
+    /// Tools delete `%RETRY%GROUP` together with a group, although that may be a pair's queue as well.
+    fn check_nothing_owed(&self, name: &str) -> Result<(), Error> {
+        let state = self.replica.state();
+        for group in popping_owners(state, name).iter().filter(|group| state.groups.has(group)) {
+            let lag_of = |queue_id| Backlog::replicated(&self.replica, (group, name, queue_id)).lag();
+            let count: u64 = (0..retry_queue_count(state, group, name)).map(lag_of).sum();
+            if count > 0 {
+                let topic = popped_topic(group, name);
+                return Err(Error::ChangeRejected(format!(
+                    "{name} holds {count} retries of the group {group}: let it consume them, or reset it to \
+                     the end of {topic}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes a group, and its offsets, leases and retries if `with_offsets` is set.
+    ///
+    /// # Errors
+    /// This member does not lead in `term`, or the log takes no change.
+    pub async fn delete_group(&self, term: u64, group: &str, with_offsets: bool) -> Result<(), Error> {
+        if !with_offsets {
+            let queue = PopQueue { group: group.to_owned(), topic: retry_topic(group), queue_id: 0 };
+            if is_shared(self.replica.state(), group, &queue.topic) {
+                // Only an offset keeps the retries that it leaves from counting as those of the other owner.
+                self.start(term, queue.key(), self.unread(&queue).start).await?;
+            }
+            return self.config_manager.delete_group(term, group, None).await;
+        }
+        let _copying = self.copying.lock().await;
+        self.cancel_waiting(term, group, None).await?;
+        let mut kept = Vec::new();
+        for name in topics_of(&self.replica, group).iter().filter(|name| is_retry_queue_of(group, name)) {
+            kept.extend(self.discard(term, group, name).await?);
+        }
+        self.config_manager.delete_group(term, group, Some(kept)).await?;
+        self.forget_void_leases(term, group).await
+    }
+
+    /// Removes a retry queue. If it has other owners, the group only moves to its end. It has to keep the
+    /// returned offsets, as they protect its old messages from the others.
+    async fn discard(&self, term: u64, group: &str, name: &str) -> Result<Vec<OffsetCommit>, Error> {
+        if !is_shared(self.replica.state(), group, name) {
+            return self.config_manager.delete_topic(term, name).await.map(|()| Vec::new());
+        }
+        let ends = self.ends_of(group, name);
+        let reset = Change::new::<Offsets>(&OffsetCommand::Reset(ends.clone()))?;
+        self.replica.propose_freeing_space(term, reset).await?;
+        self.forget_void_leases(term, group).await?;
+        Ok(ends)
+    }
+
+    fn ends_of(&self, group: &str, name: &str) -> Vec<OffsetCommit> {
+        let end_of = |queue: PopQueue| commit_of(queue.clone(), self.unread(&queue).end);
+        self.queues_of(group, name).into_iter().map(end_of).collect()
+    }
+
+    /// Removes the leases that a reset or deletion has made void. A commit would make them count again.
+    pub(crate) async fn forget_void_leases(&self, term: u64, group: &str) -> Result<(), Error> {
+        for queues in self.replica.state().pops.void_queues(group).chunks(REMOVALS_PER_CHANGE_MAX) {
+            let touch = |queue| PopCommand::Acknowledge { queue, receipts: Vec::new() };
+            if let Some(change) = Change::from_commands::<Pops>(queues.iter().cloned().map(touch))? {
+                self.replica.propose_freeing_space(term, change).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if [`Self::skip`] needs the archive, and that is away.
+    pub(crate) async fn prepare_skip(self: &Arc<Self>, group: &str) -> Result<(), Error> {
+        for queue in self.queues_of(group, &retry_topic(group)) {
+            self.load_unread(&queue).await?;
+        }
+        Ok(())
+    }
+
+    /// Cancels a pair's waiting retries, and returns the resets that skip its due ones. The caller holds
+    /// `copying` until it has stored them.
+    pub(crate) async fn skip(
+        self: &Arc<Self>,
+        term: u64,
+        pair: Pair<'_>,
+    ) -> Result<Vec<OffsetCommit>, Error> {
+        let Pair { group, topic } = pair;
+        self.cancel_waiting(term, group, Some(topic)).await?;
+        let popped = pair.queues(self.replica.state());
+        let mut resets: Vec<_> = popped.flat_map(|name| self.ends_of(group, &name)).collect();
+        for queue in self.queues_of(group, &retry_topic(group)) {
+            let mut unread = self.unread(&queue);
+            let search = (queue.clone(), topic.to_owned());
+            let last = self
+                .read(move |own| own.due_retries_of(&search.0, &search.1).next_back().transpose())
+                .await?;
+            let Some(last) = last else { continue };
+            unread.end = last + 1;
+            // The retries of other topics before that one go to the end of the queue.
+            while !unread.is_empty() {
+                let others = Destination::Pulled { except: Some(topic.to_owned()) };
+                let copies = self.copy(&queue, unread.clone(), others).await?;
+                unread.start = copies.end;
+                if copies.entry.count > 0 {
+                    self.append(term, copies.entry).await?;
+                }
+            }
+            resets.push(commit_of(queue, unread.end));
+        }
+        Ok(resets)
+    }
+
+    /// Returns the offsets of one topic's unread retries in a queue for pulls.
+    fn due_retries_of(
+        &self,
+        queue: &PopQueue,
+        topic: &str,
+    ) -> impl DoubleEndedIterator<Item = Result<u64, Error>> {
+        let of_topic = move |offset| {
+            self.read_own(queue, offset, |record| {
+                (consumed_topic(self.replica.state(), &queue.group, record)? == topic).then_some(offset)
+            })
+        };
+        self.unread(queue).map(of_topic).filter_map(Result::transpose)
+    }
+
+    /// Counts the messages of a topic that a group has sent back and not got again. May block on the disk.
+    ///
+    /// # Errors
+    /// A message cannot be read.
+    pub fn count_sent_back(&self, Pair { group, topic }: Pair<'_>) -> Result<u64, Error> {
+        let state = self.replica.state();
+        let store = self.replica.store();
+        let pulled = retry_topic(group);
+        let mut count = 0;
+        for queue in self.queues_of(group, &pulled) {
+            self.due_retries_of(&queue, topic).try_for_each(|due| due.map(|_| count += 1))?;
+        }
+        let is_own = |waiting: RecordView<'_>| {
+            waiting.property(names::REAL_TOPIC) == Some(&pulled)
+                && waiting.property(names::RETRY_TOPIC) == Some(topic)
+                && !state.retry_cutoffs.cancel(&waiting)
+        };
+        for queue_id in 0..state.topics.get(SCHEDULE_TOPIC).map_or(0, |levels| levels.queues()) {
+            let end = store.queue(SCHEDULE_TOPIC, queue_id).map_or(0, |queue| queue.max_offset());
+            for offset in (state.delay.next_offset_of_level(queue_id + 1)..end).take(COUNTED_PER_LEVEL_MAX) {
+                let slice = WholeQueue::new(&self.replica, SCHEDULE_TOPIC, queue_id)
+                    .message_at(offset)
+                    .map_err(|error| Error::Store(error.to_string()))?;
+                count += u64::from(slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_own)));
+            }
+        }
+        Ok(count)
+    }
+
+    /// Cancels the messages that a group has sent back and that are not due. All its other retries are
+    /// visible afterwards.
+    async fn cancel_waiting(&self, term: u64, group: &str, topic: Option<&str>) -> Result<(), Error> {
+        self.replica.wait_until_visible().await;
+        let Some(first) = self.first_waiting().filter(|_| self.is_upgraded()) else { return Ok(()) };
+        let cutoff = RetryCutoff::new(group, topic, self.replica.store().max_physical_offset());
+        let earlier = self.replica.state().retry_cutoffs.all().into_iter();
+        let obsolete = earlier.filter(|old| old.below <= first).take(REMOVALS_PER_CHANGE_MAX);
+        let deletions = obsolete.map(|old| NamedCommand::Delete { name: old.name().to_owned() });
+        let change = Change::from_commands::<RetryCutoffs>(deletions.chain([NamedCommand::Put(cutoff)]))?;
+        if let Some(change) = change {
+            self.replica.propose_freeing_space(term, change).await?;
+        }
+        self.replica.wait_until_visible().await;
+        Ok(())
+    }
+
+    /// Returns a physical offset before which no message waits for a delay level; `None` if none does.
+    fn first_waiting(&self) -> Option<u64> {
+        let state = self.replica.state();
+        let first_of = |queue_id: u32| {
+            let queue = WholeQueue::new(&self.replica, SCHEDULE_TOPIC, queue_id);
+            let first = queue.places_from(state.delay.next_offset_of_level(queue_id + 1), 1);
+            first.map_or(Some(0), |places| places.first().map(|place| place.physical_offset))
+        };
+        (0..state.topics.get(SCHEDULE_TOPIC)?.queues()).filter_map(first_of).min()
+    }
+}

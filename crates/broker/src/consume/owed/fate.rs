@@ -1,0 +1,232 @@
+//! Finds the state of one message for one group. An offset beyond the message does not prove that it was
+//! consumed, as a copy may have taken its place. The newest copy then decides.
+
+use raftmq_archive::optional;
+use raftmq_message::RecordView;
+use raftmq_message::child::light_queues_in;
+use raftmq_message::properties::names;
+use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic, retry_topic};
+use raftmq_store::{ChildQueue, IndexFiles, LogSlice, NO_PARENT, StoreError};
+
+use super::backlog::Backlog;
+use super::children::{ChildBacklog, is_bound, is_owed};
+use super::light::light_backlog;
+use crate::consume::retry_queues::{Pair, addressee, popped_topic};
+use crate::produce::send::origin_message_id;
+use crate::queue::message_search::{KeyQuery, find_archived};
+use crate::queue::queues::read_all;
+use crate::queue::whole_queue::WholeQueue;
+use crate::replica::Replica;
+use crate::state::{LeaseTerms, PopQueue};
+
+/// The search for a copy reads at most this many messages of one topic.
+const CANDIDATES_MAX: usize = 1024;
+/// Without a unique key, it reads this many archived messages of one queue.
+const ARCHIVED_CANDIDATES_MAX: u64 = 32;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    Ready,
+    InFlight,
+    Retrying,
+    Dead,
+    /// The message was consumed, filtered out or skipped.
+    Passed,
+}
+
+/// Returns `None` if the state is unknown. May block on the disk.
+pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &RecordView<'_>) -> Option<Fate> {
+    let fate = match lite_place(replica, group, message).ok()? {
+        Some((backlog, offset)) if offset >= backlog.next => Fate::Ready,
+        Some((backlog, offset)) if backlog.in_flight.contains(&offset) => Fate::InFlight,
+        _ if is_bound(replica, group, message.topic()) => Fate::Passed,
+        _ => fate_in_light_queues(replica, group, message)
+            .ok()?
+            .unwrap_or_else(|| fate_in_queue(replica, group, message)),
+    };
+    if fate != Fate::Passed {
+        return Some(fate);
+    }
+    let state = replica.state();
+    let search = CopySearch { replica, index, group, message };
+    let popped = Pair { group, topic: popped_topic(group, message.topic()) };
+    let others = [retry_topic(group), dlq_topic(group), SCHEDULE_TOPIC.to_owned()];
+    let mut copies = Vec::new();
+    for topic in popped.queues(state).chain(others) {
+        copies.extend(search.newest_in(&topic)?);
+    }
+    let Some(newest) = copies.iter().max_by_key(|copy| copy.physical_offset()) else { return Some(fate) };
+    let copy = RecordView::parse(newest).ok()?;
+    let is_waiting = || {
+        let next = state.delay.next_offset_of_level(copy.queue_id().cast_unsigned() + 1);
+        copy.queue_offset().cast_unsigned() >= next && !state.retry_cutoffs.cancel(&copy)
+    };
+    Some(match copy.topic() {
+        SCHEDULE_TOPIC if is_waiting() => Fate::Retrying,
+        SCHEDULE_TOPIC => Fate::Passed,
+        topic if topic == dlq_topic(group) => Fate::Dead,
+        _ => match fate_in_queue(replica, group, &copy) {
+            Fate::Ready => Fate::Retrying,
+            other => other,
+        },
+    })
+}
+
+/// Returns `None` unless the group reads the message through light queues only.
+fn fate_in_light_queues(
+    replica: &Replica,
+    group: &str,
+    message: &RecordView<'_>,
+) -> Result<Option<Fate>, StoreError> {
+    let offsets = &replica.state().offsets;
+    if offsets.get(group, message.topic(), message.queue_id().cast_unsigned()).is_some() {
+        return Ok(None);
+    }
+    let mut fate = None;
+    let named = light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default());
+    for name in named.into_iter().filter(|name| offsets.get(group, name, 0).is_some()) {
+        let Some(backlog) = light_backlog(replica, group, name).transpose()? else { continue };
+        match offset_in(&backlog.child, message)? {
+            Some(offset) if offset >= backlog.next => return Ok(Some(Fate::Ready)),
+            Some(offset) if backlog.in_flight.contains(&offset) => return Ok(Some(Fate::InFlight)),
+            Some(_) => fate = Some(Fate::Passed),
+            None => {}
+        }
+    }
+    Ok(fate)
+}
+
+/// Returns a group's backlog in a message's lite topic, and the message's offset there. It is `None` unless
+/// the group is owed that lite topic. May block on the disk.
+pub fn lite_place<'a>(
+    replica: &'a Replica,
+    group: &str,
+    message: &RecordView<'_>,
+) -> Result<Option<(ChildBacklog<'a>, u64)>, StoreError> {
+    let group = replica.state().groups.get(group);
+    let lite = group.as_ref().and_then(|group| group.lite()).filter(|lite| lite.parent == message.topic());
+    let Some((lite, name)) = lite.zip(message.property(names::LITE_TOPIC)) else { return Ok(None) };
+    let child = replica.store().children().find(lite.parent, name);
+    let Some(child) = child.filter(|child| is_owed(replica, lite, child)) else { return Ok(None) };
+    let Some(offset) = offset_in(&child, message)? else { return Ok(None) };
+    Ok(Some((ChildBacklog::new(replica, lite, child)?, offset)))
+}
+
+/// Finds a group's lease of a message, in its own queue or in a child. Returns the queue and the offset that
+/// the lease has. May block on the disk.
+pub fn lease_of(
+    replica: &Replica,
+    group: &str,
+    message: &RecordView<'_>,
+) -> Result<Option<(PopQueue, u64, LeaseTerms)>, StoreError> {
+    let topic = message.topic();
+    let mut places =
+        vec![(topic, message.queue_id().cast_unsigned(), message.queue_offset().cast_unsigned())];
+    if let Some((backlog, offset)) = lite_place(replica, group, message)? {
+        places.push((topic, backlog.child.queue_id, offset));
+    }
+    for name in light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default()) {
+        if let Some(child) = replica.store().children().find(NO_PARENT, name) {
+            places.extend(offset_in(&child, message)?.map(|offset| (name, 0, offset)));
+        }
+    }
+    let leases = places.into_iter().filter_map(|(topic, queue_id, offset)| {
+        let terms = replica.state().pops.get(group, topic, queue_id)?.get(offset)?;
+        Some((PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id }, offset, terms))
+    });
+    // The list of messages in flight shows the same one of several leases.
+    Ok(leases.max_by_key(|(queue, _, terms)| (queue.topic == topic, terms.visible_ms(), queue.topic.clone())))
+}
+
+/// Returns `None` for a message that an earlier child of this name had.
+fn offset_in(child: &ChildQueue<'_>, message: &RecordView<'_>) -> Result<Option<u64>, StoreError> {
+    let physical_offset = message.physical_offset().cast_unsigned();
+    let offset = child.offset_from(0, physical_offset, true)?;
+    let unit = child.units(offset..offset + 1, true)?.pop();
+    Ok(unit.is_some_and(|unit| unit.physical_offset == physical_offset).then_some(offset))
+}
+
+fn fate_in_queue(replica: &Replica, group: &str, record: &RecordView<'_>) -> Fate {
+    let backlog = Backlog::replicated(replica, (group, record.topic(), record.queue_id().cast_unsigned()));
+    match record.queue_offset().cast_unsigned() {
+        offset if offset >= backlog.next => Fate::Ready,
+        offset if backlog.is_in_flight(offset) => Fate::InFlight,
+        _ => Fate::Passed,
+    }
+}
+
+struct CopySearch<'a> {
+    replica: &'a Replica,
+    index: &'a IndexFiles,
+    group: &'a str,
+    message: &'a RecordView<'a>,
+}
+
+impl CopySearch<'_> {
+    /// Returns the newest copy in a topic if there is one; `None` if that is unknown.
+    fn newest_in(&self, topic: &str) -> Option<Option<LogSlice>> {
+        let positions = self.candidates(topic)?;
+        let mut records = positions.iter().filter_map(|at| self.replica.store().record_at(*at));
+        match records.find(|slice| RecordView::parse(slice).is_ok_and(|other| self.is_copy(topic, &other))) {
+            Some(copy) => Some(Some(copy.into_slice())),
+            None if positions.len() < CANDIDATES_MAX => optional(|| self.newest_archived_in(topic)),
+            None => None,
+        }
+    }
+
+    fn newest_archived_in(&self, topic: &str) -> Option<Option<LogSlice>> {
+        if let Some(key) = self.message.property(names::UNIQ_KEY) {
+            let query = KeyQuery::since(self.message, topic, key, 1);
+            let (mut copies, is_partial) =
+                find_archived(self.replica, &query, |other| self.is_copy(topic, other)).ok()?;
+            return (!is_partial).then(|| copies.pop());
+        }
+        let mut later = Vec::new();
+        for queue_id in 0..self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues()) {
+            let queue = WholeQueue::new(self.replica, topic, queue_id);
+            let Some((_, end)) = queue.archived() else { continue };
+            let first = queue.offset_from(self.message.physical_offset().cast_unsigned()).ok()?;
+            if first + ARCHIVED_CANDIDATES_MAX < end {
+                return None;
+            }
+            later.extend(read_all((first..end).map(|offset| queue.unexpired_message(offset))).ok()?);
+        }
+        let is_copy = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|own| self.is_copy(topic, &own));
+        Some(later.into_iter().flatten().filter(is_copy).max_by_key(LogSlice::physical_offset))
+    }
+
+    /// Returns the positions of later messages in the log that may be copies, the newest first.
+    fn candidates(&self, topic: &str) -> Option<Vec<u64>> {
+        let store = self.replica.store();
+        if let Some(key) = self.message.property(names::UNIQ_KEY) {
+            let since = (self.message.store_timestamp_ms(), i64::MAX);
+            return self.index.query_with_repair(store, (topic, key), since, CANDIDATES_MAX).ok();
+        }
+        let queues = self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues());
+        let mut positions = Vec::new();
+        for queue in (0..queues).filter_map(|queue_id| store.queue(topic, queue_id)) {
+            let later = queue.offset_from(self.message.physical_offset().cast_unsigned()).ok()?;
+            let first = later.max(queue.max_offset().saturating_sub(CANDIDATES_MAX as u64));
+            let units = queue.try_read(first, CANDIDATES_MAX).ok()?;
+            positions.extend(units.iter().map(|unit| unit.physical_offset));
+        }
+        positions.sort_unstable_by(|a, b| b.cmp(a));
+        positions.truncate(CANDIDATES_MAX);
+        Some(positions)
+    }
+
+    fn is_copy(&self, topic: &str, other: &RecordView<'_>) -> bool {
+        let is_for_group = match topic {
+            SCHEDULE_TOPIC => other.property(names::REAL_TOPIC) == Some(&retry_topic(self.group)),
+            _ => addressee(other).is_none_or(|group| group == self.group),
+        };
+        // A client that sends a message back by itself names it by its unique key.
+        let origin = origin_message_id(other);
+        let is_same = origin == origin_message_id(self.message)
+            || self.message.property(names::UNIQ_KEY) == Some(&origin);
+        is_for_group
+            && is_same
+            && other.topic() == topic
+            && other.physical_offset() > self.message.physical_offset()
+    }
+}

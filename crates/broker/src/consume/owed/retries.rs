@@ -1,0 +1,268 @@
+//! Opens retry queues, and copies messages between them.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+use raftmq_message::topic::{DLQ_PREFIX, dlq_topic, retry_topic};
+use raftmq_raft::Purpose;
+use raftmq_world::Threads;
+use tokio::sync::Mutex;
+
+use crate::consume::offsets::PendingOffsets;
+use crate::consume::retry_queues::{Pair, addressee, is_retry_queue, retry_queue_count};
+use crate::error::Error;
+use crate::limits::LEASE_END_BYTES_MAX;
+use crate::metadata::config_manager::ConfigManager;
+use crate::produce::send::{FailedDelivery, SendEncoder};
+use crate::queue::queues::read_all;
+use crate::queue::whole_queue::WholeQueue;
+use crate::replica::{Replica, TermEntry};
+use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
+
+/// One entry moves at most this many messages.
+const MOVED_PER_ENTRY_MAX: usize = 1024;
+/// It moves this many if they are archived.
+const ARCHIVED_PER_ENTRY_MAX: usize = 32;
+
+/// The retries of all groups.
+pub struct Retries {
+    pub(super) replica: Arc<Replica>,
+    pub(super) config_manager: Arc<ConfigManager>,
+    pub(super) offsets: Arc<PendingOffsets>,
+    pub(crate) encoder: Arc<SendEncoder>,
+    threads: Arc<dyn Threads>,
+    /// An entry takes no more copies once it has this many bytes.
+    pub(crate) entry_bytes: usize,
+    /// Held while retries are made, moved or ended, so that no copy lands in a queue that was just emptied.
+    pub(crate) copying: Mutex<()>,
+    /// Held from the planning of a change of leases or cursors until its outcome is known. It is taken after
+    /// `copying`.
+    pub(crate) turn: Mutex<()>,
+}
+
+/// The place to which the retries of a queue are copied.
+#[derive(Clone)]
+pub(super) enum Destination {
+    /// The queue of each message's pair.
+    Popped,
+    /// The topic from which the group pulls its retries. Those of the topic `except` are dropped.
+    Pulled { except: Option<String> },
+}
+
+/// The copies of consecutive messages of a retry queue.
+#[derive(Default)]
+pub(super) struct Copies {
+    pub(super) entry: TermEntry,
+    /// The offset after the last message that was looked at.
+    pub(super) end: u64,
+    queues: BTreeSet<(String, u32)>,
+}
+
+impl Retries {
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        config_manager: Arc<ConfigManager>,
+        offsets: Arc<PendingOffsets>,
+        encoder: Arc<SendEncoder>,
+        threads: Arc<dyn Threads>,
+        entry_bytes: usize,
+    ) -> Self {
+        Self {
+            replica,
+            config_manager,
+            offsets,
+            encoder,
+            threads,
+            entry_bytes,
+            copying: Mutex::default(),
+            turn: Mutex::default(),
+        }
+    }
+
+    /// Returns false while the group may return to a release that knows no spare names and no cutoffs.
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.replica.group().feature_level() >= RETRIES_FEATURE_LEVEL
+    }
+
+    /// Returns the queue for a pair's next retry.
+    pub(crate) fn queue_for(&self, pair: Pair<'_>) -> String {
+        let state = self.replica.state();
+        let usual = pair.usual_name();
+        if !self.is_upgraded() {
+            return usual;
+        }
+        // Another group's retries may have become due there after the topic was deleted.
+        let has_leftovers = !state.topics.has(&usual) && self.replica.store().queue(&usual, 0).is_some();
+        if has_leftovers { pair.spare_name() } else { pair.unshared_queue(state) }
+    }
+
+    /// Creates a topic for a group's retries or dead letters, with all queues up to `queue_id`. A pair gets
+    /// its offsets in the same change and whatever `max_offsets` says, because they are the proof that it is
+    /// owed these messages.
+    pub(crate) async fn open(&self, group: &str, name: &str, queue_id: u32) -> Result<(), Error> {
+        let is_new = Pair::of_queue(group, name).is_some()
+            && retry_queue_count(self.replica.state(), group, name) <= queue_id;
+        let start = is_new.then(|| start_command(group, name, (0..=queue_id).map(|id| (id, 0)).collect()));
+        self.config_manager.create_topic_for_copies(name, queue_id + 1, start).await
+    }
+
+    /// Gives a group an offset in a queue, unless it has one.
+    pub(super) async fn start(&self, term: u64, queue: (&str, &str, u32), offset: u64) -> Result<(), Error> {
+        if self.replica.state().offsets.get(queue.0, queue.1, queue.2).is_none() {
+            let start = start_command(queue.0, queue.1, vec![(queue.2, offset)]);
+            self.replica.change_table_in_term::<Pops>(Purpose::Consumption, term, &start).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs `read` as [`Replica::read`] does.
+    pub(super) async fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> Result<T, Error> + Clone + Send + 'static,
+    ) -> Result<T, Error> {
+        let own = self.clone();
+        self.replica.read(move |_| read(&own)).await?
+    }
+
+    /// Loads the next unread retries of a queue if they are archived. A caller does this before it takes
+    /// `copying`, so that a store which is away holds up no other group.
+    pub(super) async fn load_unread(self: &Arc<Self>, queue: &PopQueue) -> Result<(), Error> {
+        let unread = self.unread(queue);
+        if self.whole(queue).is_archived(unread.start) {
+            let queue = queue.clone();
+            let load = move |own: &Self| {
+                let offsets = unread.take(ARCHIVED_PER_ENTRY_MAX);
+                read_all(offsets.map(|offset| own.read_own(&queue, offset, |_| Some(()))))
+            };
+            self.read(load).await?;
+        }
+        Ok(())
+    }
+
+    fn whole<'a>(&'a self, queue: &'a PopQueue) -> WholeQueue<'a> {
+        WholeQueue::new(&self.replica, &queue.topic, queue.queue_id)
+    }
+
+    /// Limits the messages that one read takes from an offset on, as each archived one may need a block.
+    pub(super) fn read_max(&self, queue: &PopQueue, from: u64, local_max: usize) -> usize {
+        if self.whole(queue).is_archived(from) { ARCHIVED_PER_ENTRY_MAX } else { local_max }
+    }
+
+    /// Runs work that does not wait for the archive.
+    pub(crate) async fn on_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let own = self.clone();
+        let failed = || Error::Store("the thread that reads messages has failed".to_owned());
+        self.threads.run(move || work(&own)).await.ok_or_else(failed)?
+    }
+
+    /// Calls `read` with a message if it exists and is meant for the queue's group. May block on the disk.
+    pub(super) fn read_own<T>(
+        &self,
+        queue: &PopQueue,
+        offset: u64,
+        read: impl FnOnce(&RecordView<'_>) -> Option<T>,
+    ) -> Result<Option<T>, Error> {
+        let slice =
+            self.whole(queue).unexpired_message(offset).map_err(|error| Error::Store(error.to_string()))?;
+        let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
+        Ok(record.filter(|record| addressee(record) == Some(&queue.group)).as_ref().and_then(read))
+    }
+
+    /// Returns copies of the first messages in `offsets`, as many as fit an entry, and opens their queues.
+    pub(super) async fn copy(
+        self: &Arc<Self>,
+        queue: &PopQueue,
+        offsets: Range<u64>,
+        destination: Destination,
+    ) -> Result<Copies, Error> {
+        let source = queue.clone();
+        let copies = self.read(move |own| own.encode(&source, offsets, &destination)).await?;
+        for (topic, queue_id) in &copies.queues {
+            self.open(&queue.group, topic, *queue_id).await?;
+        }
+        Ok(copies)
+    }
+
+    fn encode(&self, queue: &PopQueue, offsets: Range<u64>, to: &Destination) -> Result<Copies, Error> {
+        let mut copies = Copies { end: offsets.start, ..Copies::default() };
+        for offset in offsets.take(self.read_max(queue, copies.end, MOVED_PER_ENTRY_MAX)) {
+            let copy = self.read_own(queue, offset, |record| {
+                let target = self.target_of(&queue.group, record, to)?;
+                self.encoder.copy_failed(&FailedDelivery::of_retry(&queue.group, record), target, record)
+            })?;
+            if let Some(copy) = copy {
+                let bytes = copies.entry.records.len() + copy.record.len() + LEASE_END_BYTES_MAX;
+                if copies.entry.count > 0 && bytes > self.entry_bytes {
+                    break;
+                }
+                copies.entry.records.extend_from_slice(&copy.record);
+                copies.entry.count += 1;
+                copies.queues.insert((copy.topic, copy.queue_id));
+            }
+            copies.end = offset + 1;
+        }
+        Ok(copies)
+    }
+
+    /// Returns the topic for the copy of a retry; `None` if it is dropped.
+    fn target_of(&self, group: &str, record: &RecordView<'_>, to: &Destination) -> Option<String> {
+        let topic = consumed_topic(self.replica.state(), group, record);
+        let topic = topic.as_deref();
+        let can_be_popped = |topic: &&str| !is_retry_queue(topic) && self.replica.state().topics.has(topic);
+        match to {
+            Destination::Pulled { except: Some(except) } if topic == Some(except) => None,
+            Destination::Pulled { .. } => Some(retry_topic(group)),
+            Destination::Popped => Some(match topic.filter(can_be_popped) {
+                Some(topic) => self.queue_for(Pair { group, topic }),
+                None => dlq_topic(group),
+            }),
+        }
+    }
+
+    pub(super) async fn append(&self, term: u64, entry: TermEntry) -> Result<(), Error> {
+        let outcome = self.replica.submit_and_wait(entry, Some(term)).await;
+        outcome.map(drop).map_err(|error| self.replica.store_error(&error))
+    }
+
+    /// Returns the queues of a retry topic.
+    pub(super) fn queues_of(&self, group: &str, topic: &str) -> Vec<PopQueue> {
+        let count = self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues());
+        let queue = |queue_id| PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
+        (0..count).map(queue).collect()
+    }
+
+    /// Returns the offsets in a queue that its group has neither consumed nor popped.
+    pub(super) fn unread(&self, queue: &PopQueue) -> Range<u64> {
+        let stored = self.whole(queue).unexpired();
+        if stored.end == 0 {
+            return stored;
+        }
+        self.replica.state().pops.cursor(queue).unwrap_or(0).max(stored.start)..stored.end
+    }
+}
+
+/// Returns the topic in which a group has first got a retried message. A retry names the producer's topic,
+/// even if the group has read the message among the dead letters of another group.
+pub(super) fn consumed_topic(state: &State, group: &str, retry: &RecordView<'_>) -> Option<String> {
+    if let Some(pair) = Pair::of_retry(retry) {
+        return Some(pair.topic.to_owned());
+    }
+    let named = retry.property(names::RETRY_TOPIC)?;
+    let others =
+        if state.offsets.has_begun(group, named) { Vec::new() } else { state.offsets.of_group(group) };
+    let dead_letters = others
+        .into_iter()
+        .map(|own| own.topic)
+        .find(|topic| topic.starts_with(DLQ_PREFIX) && *topic != dlq_topic(group));
+    Some(dead_letters.unwrap_or_else(|| named.to_owned()))
+}
+
+fn start_command(group: &str, topic: &str, offsets: Vec<(u32, u64)>) -> PopCommand {
+    PopCommand::Start { group: group.to_owned(), topic: topic.to_owned(), offsets }
+}

@@ -1,0 +1,145 @@
+//! The leader's task that moves retries to where their group reads: between the queues for pulls and for
+//! pops, and out of a queue that has got a second owner.
+//!
+//! *Invariant 12* of ARCHITECTURE.md: the copies and the cursor that passes their originals are one entry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_message::topic::retry_topic;
+use raftmq_raft::{Change, Role};
+use tokio::time::{Instant, sleep};
+
+use super::retries::{Destination, Retries};
+use crate::consume::readers::{GroupReads, Protocol};
+use crate::consume::retry_queues::Pair;
+use crate::error::Error;
+use crate::observe::tasks::Task;
+use crate::replica::TermEntry;
+use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops, RequestMode};
+
+const ROUTING_INTERVAL: Duration = Duration::from_secs(1);
+/// A new leader waits this long for the consumers that pull, before it takes their retries away.
+const FIRST_PULL_WAIT: Duration = Duration::from_secs(3);
+/// Clients ask for their request mode at this interval.
+const REBALANCE_INTERVAL: Duration = Duration::from_secs(20);
+
+impl Retries {
+    /// Stores a group's request mode. After a change to pull, its retries move ahead of its consumers.
+    ///
+    /// # Errors
+    /// The mode is not stored.
+    pub async fn set_request_mode(&self, mode: RequestMode) -> Result<(), Error> {
+        let (group, topic) = mode.group_and_topic();
+        let was_pop = self.config_manager.request_mode(group, topic).is_pop;
+        self.config_manager.set_request_mode(mode.clone()).await?;
+        if was_pop && !mode.is_pop {
+            self.offsets.readers.forget(group, topic);
+            self.offsets.record_pull(group, topic, REBALANCE_INTERVAL);
+            self.offsets.record_pull(group, &retry_topic(group), REBALANCE_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Works whenever this member leads, until the task is dropped.
+    pub(crate) async fn run(self: &Arc<Self>) {
+        let mut role = self.replica.watch_role();
+        while let Ok(term) =
+            role.wait_for(|role| role.role == Role::Leader && role.ready).await.map(|role| role.term)
+        {
+            tokio::select! {
+                biased;
+                _ = role.wait_for(|role| role.role != Role::Leader || role.term != term) => {}
+                () = self.lead(term) => {}
+            }
+        }
+    }
+
+    async fn lead(self: &Arc<Self>, term: u64) {
+        let began = Instant::now();
+        let mut orphans = None;
+        loop {
+            let step = self.replica.tasks().begin(Task::Retries);
+            let readers = self.offsets.readers.present();
+            let mut has_more = false;
+            if self.replica.group().feature_level() >= POP_FEATURE_LEVEL {
+                has_more = self.adopt(&step, term, &mut orphans).await;
+                for (group, reads) in &readers {
+                    let fail = |error: Error| step.fail(format!("the consumer group {group}: {error}"));
+                    self.reopen(group).await.unwrap_or_else(fail);
+                    for (queue, to) in self.misplaced(group, reads, began.elapsed() >= FIRST_PULL_WAIT) {
+                        has_more |= self.move_next(term, queue, to).await.map_err(fail) == Ok(true);
+                        step.advance();
+                    }
+                    tokio::task::consume_budget().await;
+                }
+            }
+            drop(step);
+            if !has_more {
+                sleep(ROUTING_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Creates a group's deleted retry topic again, if a retry has become due since the deletion.
+    async fn reopen(&self, group: &str) -> Result<(), Error> {
+        let state = self.replica.state();
+        let name = retry_topic(group);
+        let is_lost = !state.topics.has(&name) && self.replica.store().queue(&name, 0).is_some();
+        if is_lost && state.groups.has(group) { self.open(group, &name, 0).await } else { Ok(()) }
+    }
+
+    /// Returns a group's queues with retries that its consumers would not get there.
+    fn misplaced(&self, group: &str, reads: &GroupReads, knows_pulls: bool) -> Vec<(PopQueue, Destination)> {
+        let pulled = retry_topic(group);
+        let pulls_retries = reads.has(Protocol::Pull, &pulled);
+        let mut moves = Vec::new();
+        let mut add = |name: &str, to: Destination| {
+            let queues = self.queues_of(group, name).into_iter();
+            let with_retries = queues.filter(|queue| self.needs_reader(queue));
+            moves.extend(with_retries.map(|queue| (queue, to.clone())));
+        };
+        for topic in reads.topics() {
+            let pair = Pair { group, topic };
+            // The Java client pulls a pair's queue by itself after a change of the request mode.
+            for name in pair.queues(self.replica.state()).filter(|name| !reads.has(Protocol::Pull, name)) {
+                if pulls_retries && !reads.has(Protocol::Pop, topic) {
+                    add(&name, Destination::Pulled { except: None });
+                } else if name != self.queue_for(pair) {
+                    add(&name, Destination::Popped);
+                }
+            }
+        }
+        if knows_pulls && !pulls_retries && reads.topics().any(|topic| reads.has(Protocol::Pop, topic)) {
+            add(&pulled, Destination::Popped);
+        }
+        moves
+    }
+
+    /// Returns true if a queue has unread retries, or orderly leases, which do not leave it by themselves.
+    fn needs_reader(&self, queue: &PopQueue) -> bool {
+        let leases = self.replica.state().pops.get(&queue.group, &queue.topic, queue.queue_id);
+        !self.unread(queue).is_empty() || leases.is_some_and(|leases| leases.is_orderly)
+    }
+
+    /// Moves the next retries of a queue with one entry. Returns true if more are left.
+    async fn move_next(self: &Arc<Self>, term: u64, queue: PopQueue, to: Destination) -> Result<bool, Error> {
+        self.load_unread(&queue).await?;
+        let _copying = self.copying.lock().await;
+        let pops = &self.replica.state().pops;
+        let unread = self.unread(&queue);
+        if !self.needs_reader(&queue) {
+            return Ok(false);
+        }
+        self.start(term, queue.key(), unread.start).await?;
+        let copies = self.copy(&queue, unread.clone(), to).await?;
+        let _turn = self.turn.lock().await;
+        let Some(from) = pops.cursor(&queue).filter(|_| self.unread(&queue).start == unread.start) else {
+            return Ok(false);
+        };
+        // No consumer takes the leased messages from here again, so they have to become retries.
+        let passing = PopCommand::pass(queue, from..copies.end, false);
+        self.append(term, TermEntry { change: Some(Change::new::<Pops>(&passing)?), ..copies.entry }).await?;
+        Ok(copies.end < unread.end)
+    }
+}

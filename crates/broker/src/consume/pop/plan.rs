@@ -1,0 +1,602 @@
+//! Finds the messages for the receives of one subscription, and the commands that lease them.
+//!
+//! A plan is made from the applied tables, as no other round is in flight. The cursors that it has moved reserve their messages
+//! for the rest of the round.
+
+mod children;
+
+use std::sync::Arc;
+
+use raftmq_archive::cached_only;
+use raftmq_message::RecordIter;
+use raftmq_store::{LogSlice, StoreError};
+use raftmq_world::Mutation;
+use raftmq_world::hash::{HashMap, HashSet};
+
+use super::confirmations::Confirmations;
+use super::queue_order::{QueueOrder, Source, follows_priorities};
+use super::ready_children::ReadyChildren;
+use super::request::{FREE_INTERRUPTIONS_MAX, Popped, PoppedBatch, Receive, StartAt};
+use super::waiting::Subscription;
+use crate::consume::filter::Filter;
+use crate::consume::locks::QueueLockManager;
+use crate::consume::offsets::{PendingOffsets, initial_offset};
+use crate::consume::pull::{PullStatus, QueueSearch, ScanResult, UnreadableReason, find, readable_topic};
+use crate::consume::readers::Protocol;
+use crate::consume::retry_queues::{Pair, retry_queue_count};
+use crate::error::{ChildError, Error, LimitReached};
+use crate::limits::{
+    IN_FLIGHT_MESSAGES_MAX, IN_FLIGHT_PER_QUEUE_MAX, POP_MESSAGES_MAX, PULL_BYTES_MAX, PULL_COST_MAX,
+};
+use crate::metadata::dynamic_config::DynamicConfigStore;
+use crate::produce::send::FailedDelivery;
+use crate::queue::queues::QueueLookup;
+use crate::replica::Replica;
+use crate::state::{
+    LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt, SubscriptionGroup, Topic, short_id,
+};
+
+/// The searches of one round stop at this cost, so that other tasks get their turn.
+pub(super) const ROUND_COST_MAX: usize = 2 * PULL_COST_MAX;
+/// The cost of looking at one queue, in the units of [`PULL_COST_MAX`].
+const QUEUE_COST: usize = 64;
+/// A command has at most this many bytes besides its names, and at most `NUMBER_BYTES` for each number in its list.
+const COMMAND_BYTES: usize = 96;
+const NUMBER_BYTES: usize = 9;
+/// A subscription's messages in flight may take this much of the leader's disk.
+const IN_FLIGHT_DISK_PERCENT: u64 = 10;
+
+/// The parts of the broker that a plan reads.
+pub(super) struct PlanSources {
+    pub(super) replica: Arc<Replica>,
+    pub(super) dynamic_config: Arc<DynamicConfigStore>,
+    pub(super) queues: Arc<QueueLookup>,
+    pub(super) offsets: Arc<PendingOffsets>,
+    pub(super) locks: Arc<QueueLockManager>,
+    pub(super) confirmations: Arc<Confirmations>,
+}
+
+/// The commands of one round.
+pub(super) struct RoundPlan {
+    pub(super) commands: Vec<PopCommand>,
+    pub(super) now_ms: i64,
+    /// The orderly and retry queues whose leases this round changes. Their receives look again afterwards.
+    pub(super) changed: HashSet<PopQueue>,
+    bytes_left: usize,
+    pub(super) cost: usize,
+}
+
+impl RoundPlan {
+    pub(super) fn new(now_ms: i64, bytes_max: usize) -> Self {
+        Self { commands: Vec::new(), now_ms, changed: HashSet::default(), bytes_left: bytes_max, cost: 0 }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes_left == 0 || self.cost >= ROUND_COST_MAX
+    }
+
+    /// Adds a command and returns its index.
+    pub(super) fn push(&mut self, command: PopCommand) -> usize {
+        let names = |queue: &PopQueue| queue.group.len() + queue.topic.len();
+        let (names, numbers) = match &command {
+            PopCommand::Start { group, topic, offsets } | PopCommand::Seek { group, topic, offsets } => {
+                (group.len() + topic.len(), 2 * offsets.len())
+            }
+            PopCommand::Deliver { queue, offsets, .. } | PopCommand::Redeliver { queue, offsets, .. } => {
+                (names(queue), offsets.len())
+            }
+            PopCommand::Acknowledge { queue, receipts } => (names(queue), 2 * receipts.len()),
+            PopCommand::Postpone { queue, .. } | PopCommand::Expire { queue, .. } => (names(queue), 0),
+            PopCommand::Release { group, .. } => (group.len(), 0),
+            PopCommand::Commit(commits) => {
+                (commits.iter().map(|own| own.group.len() + own.topic.len()).sum(), 4 * commits.len())
+            }
+        };
+        self.bytes_left = self.bytes_left.saturating_sub(COMMAND_BYTES + names + NUMBER_BYTES * numbers);
+        self.commands.push(command);
+        self.commands.len() - 1
+    }
+}
+
+/// A search that has to read from the disk or the archive.
+pub(super) struct ColdSearch {
+    pub(super) source: Source,
+    pub(super) topic: String,
+    pub(super) offset: u64,
+    pub(super) filter: Filter,
+}
+
+impl ColdSearch {
+    pub(super) fn search(&self) -> QueueSearch<'_> {
+        QueueSearch {
+            topic: &self.topic,
+            queue_id: self.source.1,
+            offset: self.offset.cast_signed(),
+            max_messages: POP_MESSAGES_MAX,
+            max_bytes: PULL_BYTES_MAX,
+            filter: &self.filter,
+        }
+    }
+}
+
+/// The messages that a receive gets if the round is committed, and the index of the command for each batch.
+pub(super) type Planned = (Popped, Vec<usize>);
+
+pub(super) struct SubscriptionPlan<'a> {
+    sources: &'a PlanSources,
+    pub(super) round: &'a mut RoundPlan,
+    group: &'a str,
+    topic: &'a str,
+    /// Empty if the subscription has no retry queue.
+    retry_topic: String,
+    retry_queues: u32,
+    cursors: HashMap<Source, u64>,
+    /// The queue that may be read although it does not seem to be in memory, because a thread has just read it.
+    loaded: Option<Source>,
+    pub(super) cold: Option<ColdSearch>,
+    /// The reason why the archive cannot be read, which a receive gets if it finds nothing else.
+    unreadable: Option<Error>,
+    /// Set for lite topics.
+    pub(super) children: Option<ReadyChildren>,
+    /// True if a queue may yield messages soon, without a new one arriving.
+    pub(super) looks_again: bool,
+    /// True if a search has stopped before the end of its queue without a message.
+    pub(super) has_more: bool,
+}
+
+/// One receive while its messages are collected.
+struct Collection<'a> {
+    receive: &'a Receive,
+    terms: LeaseTerms,
+    retries_max: i32,
+    messages_left: usize,
+    bytes_left: usize,
+    planned: Planned,
+}
+
+impl<'a> SubscriptionPlan<'a> {
+    pub(super) fn new(
+        sources: &'a PlanSources,
+        round: &'a mut RoundPlan,
+        Subscription { topic, group, .. }: &'a Subscription,
+        loaded: Option<Source>,
+    ) -> Self {
+        let retry_topic = Pair { group, topic }.queues(sources.replica.state()).next().unwrap_or_default();
+        Self {
+            sources,
+            round,
+            group,
+            topic,
+            retry_queues: retry_queue_count(sources.replica.state(), group, &retry_topic),
+            retry_topic,
+            cursors: HashMap::default(),
+            loaded,
+            cold: None,
+            unreadable: None,
+            children: None,
+            looks_again: false,
+            has_more: false,
+        }
+    }
+
+    /// Returns the group and the topic of a receive, if it may get messages now.
+    fn check(&self, receive: &Receive) -> Result<(Arc<SubscriptionGroup>, Arc<Topic>), Error> {
+        let sources = self.sources;
+        let state = sources.replica.state();
+        let group = sources.replica.popping_group(self.group, self.topic)?;
+        let topic = readable_topic(&sources.replica, &sources.dynamic_config, &group, self.topic)?;
+        let queues = topic.read_queues;
+        if let Some(queue_id) = receive.queue_id.filter(|queue_id| *queue_id >= queues) {
+            return Err(Error::NoReadQueue {
+                topic: topic.name.clone(),
+                queue_id: queue_id.cast_signed(),
+                queues,
+            });
+        }
+        if state.pops.count() >= IN_FLIGHT_MESSAGES_MAX {
+            return Err(LimitReached::InFlightMessages(IN_FLIGHT_MESSAGES_MAX).into());
+        }
+        Ok((group, topic))
+    }
+
+    /// Returns the messages for a receive; `None` if there are none. The random number `turn` chooses the
+    /// first queue.
+    pub(super) fn plan(&mut self, receive: &Receive, turn: u64) -> Result<Option<Planned>, Error> {
+        let sources = self.sources;
+        let state = sources.replica.state();
+        let (group, topic) = self.check(receive)?;
+        let queues = topic.read_queues;
+        if group.lite().is_some() {
+            return Err(ChildError::Bound(group.name.clone()).into());
+        }
+        let retries = state.topics.get(&self.retry_topic);
+        let order = QueueOrder {
+            queues,
+            retry_queues: self.retry_queues,
+            queue_id: receive.queue_id,
+            is_by_priority: !receive.is_orderly && follows_priorities(&topic, &group, turn),
+        };
+        let mut collection = self.begin(receive, group.retry_max_times);
+        let mut refusal = Ok(None);
+        self.unreadable = None;
+        let first_command = self.round.commands.len();
+        for source in order.sources(Some(turn)) {
+            let topic = if source.0 { retries.as_ref() } else { Some(&topic) };
+            let Some(topic) = topic else { continue };
+            if receive.is_probe() && self.has_message(&collection, source) {
+                return Ok(Some(collection.planned));
+            } else if !receive.is_probe() {
+                // A queue that the group cannot begin holds up no other, and is not tried once for each queue.
+                let is_refused = refusal.is_err() && self.look_at(source).1.is_none();
+                if !is_refused && let Err(error) = self.collect(&mut collection, topic, source) {
+                    refusal = Err(error);
+                }
+                let is_full = collection.messages_left == 0 || collection.bytes_left == 0;
+                if is_full || order.is_by_priority && self.holds_up_lower(&collection, source) {
+                    break;
+                }
+            }
+        }
+        if !receive.is_probe() && (refusal.is_ok() || state.offsets.has_begun(self.group, self.topic)) {
+            sources.offsets.readers.record(Protocol::Pop, self.group, self.topic, receive.wait);
+        }
+        if !collection.planned.0.batches.is_empty() {
+            return Ok(Some(collection.planned));
+        }
+        // A search that goes on in the next round may still find a message.
+        if self.has_more {
+            return Ok(None);
+        }
+        let refusal = self.unreadable.take().filter(|_| self.cold.is_none()).map_or(refusal, Err);
+        refusal.inspect_err(|_| self.restore_cursors(first_command))
+    }
+
+    /// Returns true if a queue has further messages that lower priorities must not overtake: they are being
+    /// loaded or searched, or the answer has others already. A queue at a limit causes no empty answer.
+    fn holds_up_lower(&mut self, collection: &Collection<'_>, source: Source) -> bool {
+        if !self.has_more && self.cold.is_none() && collection.planned.0.batches.is_empty() {
+            return false;
+        }
+        let (min, max) = self.sources.queues.offset_bounds(self.topic_of(source), source.1);
+        self.look_at(source).1.is_some_and(|cursor| cursor.max(min) < max)
+    }
+
+    /// Returns true if a push consumer has a retry of any priority in flight.
+    fn has_retry(&self, owner: Option<u32>) -> bool {
+        let pops = &self.sources.replica.state().pops;
+        let is_own = |terms: LeaseTerms| terms.ends_with_owner && terms.owner == owner;
+        let mut queues = (0..self.retry_queues).filter_map(|id| pops.get(self.group, &self.retry_topic, id));
+        queues.any(|leases| leases.leases().any(|lease| is_own(lease.terms)))
+    }
+
+    /// Takes back the commands from `first` on that move a cursor, as a refused receive filters nothing out.
+    fn restore_cursors(&mut self, first: usize) {
+        for command in self.round.commands.split_off(first) {
+            match command {
+                PopCommand::Deliver { queue, from, to, .. } if from < to => {
+                    self.cursors.insert((queue.topic != self.topic, queue.queue_id), from);
+                }
+                other => self.round.commands.push(other),
+            }
+        }
+    }
+
+    fn begin<'r>(&self, receive: &'r Receive, retries_max: i32) -> Collection<'r> {
+        let now_ms = self.round.now_ms;
+        let terms = LeaseTerms {
+            popped_ms: now_ms,
+            since_ms: now_ms,
+            invisible_ms: receive.invisible.as_millis().try_into().unwrap_or(u32::MAX),
+            deliveries: 1,
+            owner: receive.client_id.as_deref().map(short_id),
+            ends_with_owner: receive.ends_with_client && receive.client_id.is_some(),
+            attempt_id: receive.attempt_id,
+        };
+        let planned = (Popped { popped_ms: now_ms, ..Popped::default() }, Vec::new());
+        Collection {
+            receive,
+            terms,
+            retries_max,
+            messages_left: receive.max_messages,
+            bytes_left: PULL_BYTES_MAX,
+            planned,
+        }
+    }
+
+    fn topic_of(&self, (is_retry, _): Source) -> &str {
+        if is_retry { &self.retry_topic } else { self.topic }
+    }
+
+    fn queue_of(&self, source: Source) -> PopQueue {
+        PopQueue { group: self.group.to_owned(), topic: self.topic_of(source).to_owned(), queue_id: source.1 }
+    }
+
+    fn filter_of(&self, receive: &Receive, (is_retry, _): Source) -> Filter {
+        if is_retry { Filter::All.for_reader(self.group, &self.retry_topic) } else { receive.filter.clone() }
+    }
+
+    /// Returns a queue's leases, and its first offset that was never popped if the group has begun the queue.
+    fn look_at(&mut self, source: Source) -> (Option<Arc<QueueLeases>>, Option<u64>) {
+        self.round.cost += QUEUE_COST;
+        let (state, topic) = (self.sources.replica.state(), self.topic_of(source));
+        let leases = state.pops.get(self.group, topic, source.1);
+        let cursor = self.cursors.get(&source).copied().or(leases.as_ref().map(|leases| leases.next));
+        (leases, cursor.or_else(|| state.offsets.get(self.group, topic, source.1)))
+    }
+
+    /// Returns true if a receive would probably get a message from this queue.
+    fn has_message(&mut self, collection: &Collection<'_>, source: Source) -> bool {
+        let (leases, cursor) = self.look_at(source);
+        if let Some(leases) = leases.filter(|_| collection.receive.is_orderly) {
+            return self.may_redeliver(collection, source, &leases);
+        }
+        let from =
+            cursor.unwrap_or(0).max(self.sources.queues.offset_bounds(self.topic_of(source), source.1).0);
+        let found = self.search(source, from, (1, 1), &self.filter_of(collection.receive, source));
+        found.is_some_and(|(found, _)| found.messages > 0 || found.next_offset < found.max_offset)
+    }
+
+    fn collect(
+        &mut self,
+        collection: &mut Collection<'_>,
+        topic: &Topic,
+        source: Source,
+    ) -> Result<(), Error> {
+        let (receive, (leases, cursor)) = (collection.receive, self.look_at(source));
+        let from = match cursor {
+            Some(cursor) => cursor,
+            None => self.start(topic, source, receive.start)?,
+        };
+        if receive.is_orderly && !Mutation::PopPastUnacknowledged.is_on() {
+            if self.round.changed.contains(&self.queue_of(source)) {
+                return Ok(());
+            } else if self.sources.locks.is_locked(self.group, &topic.name, source.1) {
+                // A consumer that pulls in order has the queue, or a migration holds the group back.
+                self.looks_again = true;
+                return Ok(());
+            } else if let Some(leases) = leases {
+                self.redeliver(collection, source, &leases);
+                return Ok(());
+            }
+        }
+        if !receive.is_orderly && leases.as_ref().is_some_and(|leases| leases.is_orderly) {
+            // No orderly consumer will take these messages again, so they have to become retries.
+            self.round.push(PopCommand::pass(self.queue_of(source), from..from, false));
+        }
+        let is_complete = self.sources.replica.store().has_dispatched_all();
+        let (min, max) = self.sources.queues.offset_bounds(&topic.name, source.1);
+        if from > max && is_complete && leases.is_none() {
+            // Such an offset is from a deleted or lost queue, so it says nothing about this one.
+            self.round.push(PopCommand::pass(self.queue_of(source), from..min, receive.is_orderly));
+            self.cursors.insert(source, min);
+            self.has_more = true;
+        }
+        if from >= max {
+            self.looks_again |= from > max && !is_complete;
+            return Ok(());
+        }
+        if self.round.cost >= ROUND_COST_MAX + PULL_COST_MAX {
+            self.has_more = true;
+            return Ok(());
+        }
+        if leases.as_ref().is_some_and(|leases| leases.count() >= IN_FLIGHT_PER_QUEUE_MAX) {
+            self.looks_again = true;
+            return Ok(());
+        }
+        let filter = self.filter_of(receive, source);
+        let limits = (collection.messages_left, collection.bytes_left);
+        let mut searched = self.search(source, from.max(min), limits, &filter);
+        let found = searched.as_ref().filter(|_| source.0 && collection.terms.ends_with_owner);
+        if let Some(count) =
+            found.and_then(|(_, runs)| collection.isolate(runs, |owner| self.has_retry(owner)))
+        {
+            self.looks_again = true;
+            // The search has just read these messages.
+            self.loaded = (count > 0).then_some(source);
+            searched =
+                self.loaded.and_then(|_| self.search(source, from.max(min), (count, limits.1), &filter));
+        }
+        let Some((found, records)) = searched else { return Ok(()) };
+        let parsed = records.iter().flat_map(|run| RecordIter::new(run).flatten());
+        let of_records = || parsed.map(|record| record.queue_offset().cast_unsigned()).collect();
+        let offsets = Some(found.child_offsets).filter(|own| !own.is_empty()).unwrap_or_else(of_records);
+        let message_bytes = records.iter().map(|run| run.len()).sum::<usize>() / offsets.len().max(1);
+        if leases.is_some_and(|leases| !self.may_hold_more(topic, &leases, message_bytes)) {
+            self.looks_again = true;
+            return Ok(());
+        }
+        let (queue, to) = (self.queue_of(source), found.next_offset.cast_unsigned());
+        let messages: Vec<_> = offsets.iter().map(|offset| (*offset, 0)).collect();
+        if receive.is_orderly {
+            self.round.changed.insert(queue.clone());
+        }
+        let (terms, is_orderly) = (collection.terms, receive.is_orderly);
+        let command = self.round.push(PopCommand::Deliver { queue, from, to, offsets, terms, is_orderly });
+        self.cursors.insert(source, to);
+        self.has_more |= messages.is_empty() && to < max;
+        collection.planned.0.rest += max.saturating_sub(to);
+        collection.add(command, PoppedBatch { is_retry: source.0, queue_id: source.1, messages, records });
+        Ok(())
+    }
+
+    /// Returns false if the disk could not carry more messages in flight, which would then keep their segment
+    /// for good. Each queue may have one full answer anyway, so that no group stops another.
+    fn may_hold_more(&self, topic: &Topic, leases: &QueueLeases, message_bytes: usize) -> bool {
+        let queue_bytes = leases.count() * message_bytes;
+        if queue_bytes < PULL_BYTES_MAX {
+            return true;
+        }
+        let store = self.sources.replica.store();
+        let Some((disk, spare)) = store.disk_state().zip(store.spare_bytes()) else { return true };
+        let all_bytes = (self.sources.replica.state().pops.count() * message_bytes) as u64;
+        let topic_bytes = all_bytes.min(queue_bytes as u64 * u64::from(topic.read_queues));
+        2 * all_bytes.min(store.log().segment_bytes()) < spare
+            && topic_bytes < disk.log_and_free_bytes() / 100 * IN_FLIGHT_DISK_PERCENT
+    }
+
+    /// Begins all queues of a topic in which the group has no offset, and returns the offset in `source`. Beginning only that
+    /// queue would let the group skip what the others get until their first receive.
+    fn start(&mut self, topic: &Topic, (is_retry, own_id): Source, start: StartAt) -> Result<u64, Error> {
+        let PlanSources { replica, queues, offsets, .. } = self.sources;
+        let is_new =
+            |queue_id: &u32| replica.state().offsets.get(self.group, &topic.name, *queue_id).is_none();
+        let new: Vec<_> = (0..topic.read_queues.max(own_id + 1)).filter(is_new).collect();
+        // A queue that was added to a topic has only messages that the group has not seen.
+        let is_topic_new = !is_retry && new.len() == topic.read_queues as usize;
+        let first_offset = |queue_id: u32| {
+            let (min, max) = queues.offset_bounds(&topic.name, queue_id);
+            let offset = match start {
+                StartAt::Last { memory_bytes } if is_topic_new => {
+                    let queue = queues.new_group_queue(&topic.name, queue_id.cast_signed());
+                    initial_offset(queue, memory_bytes).unwrap_or(max.saturating_sub(1).max(min))
+                }
+                _ => min,
+            };
+            OffsetCommit { group: self.group.to_owned(), topic: topic.name.clone(), queue_id, offset }
+        };
+        let commits: Vec<_> = new.into_iter().map(first_offset).collect();
+        offsets.check_offset_limit(&commits)?;
+        let offsets: Vec<_> = commits.iter().map(|commit| (commit.queue_id, commit.offset)).collect();
+        self.cursors.extend(offsets.iter().map(|(queue_id, offset)| ((is_retry, *queue_id), *offset)));
+        self.round.push(PopCommand::Start {
+            group: self.group.to_owned(),
+            topic: topic.name.clone(),
+            offsets,
+        });
+        Ok(self.cursors.get(&(is_retry, own_id)).copied().unwrap_or_default())
+    }
+
+    fn may_redeliver(&self, collection: &Collection<'_>, source: Source, leases: &QueueLeases) -> bool {
+        let Some(head) = leases.messages_from(0).next().filter(|_| leases.is_orderly) else { return false };
+        let have_ended = || {
+            let time = self.sources.replica.group().time_for_delayed_messages();
+            time.is_some_and(|time| leases.have_ended(&time))
+        };
+        let has_attempts = || {
+            i64::from(head.1.deliveries) <= i64::from(collection.retries_max.max(0))
+                || self.sources.confirmations.may_pardon(&self.queue_of(source), head)
+        };
+        collection.repeats(&head.1) || have_ended() && has_attempts()
+    }
+
+    /// Collects the messages in flight of an orderly queue, if their time is over or the receive repeats the
+    /// one that got them. Only the first has used up an attempt, as the others have waited behind it.
+    fn redeliver(&mut self, collection: &mut Collection<'_>, source: Source, leases: &QueueLeases) {
+        let head = leases.messages_from(0).next().filter(|_| self.may_redeliver(collection, source, leases));
+        let Some((first, head)) = head else { return };
+        let queue = self.queue_of(source);
+        let is_pardoned = self.sources.confirmations.may_pardon(&queue, (first, head));
+        let is_free = is_pardoned || collection.repeats(&head);
+        // After a second interruption the first message comes alone, in case another one was the cause.
+        let count = if head.is_interrupted() && !is_free { 1 } else { collection.messages_left };
+        let mut batch =
+            PoppedBatch { is_retry: source.0, queue_id: source.1, messages: Vec::new(), records: Vec::new() };
+        // The offsets whose count of deliveries stays, and those whose count rises.
+        let mut by_increase = [Vec::new(), Vec::new()];
+        for (offset, terms) in leases.messages_from(0).take(count) {
+            let found = self
+                .search(source, offset, (1, 1), &Filter::All)
+                .filter(|(found, _)| found.messages == 1 && found.next_offset.cast_unsigned() == offset + 1);
+            let Some((_, records)) = found.filter(|_| batch.bytes() < collection.bytes_left) else { break };
+            let earlier = terms.deliveries.saturating_sub((is_free || offset != first).into());
+            by_increase[usize::from(earlier == terms.deliveries)].push(offset);
+            batch.messages.push((offset, earlier));
+            batch.records.extend(records);
+        }
+        let mut command = None;
+        for (deliveries, offsets) in (0..).zip(by_increase).filter(|(_, offsets)| !offsets.is_empty()) {
+            let terms = LeaseTerms { deliveries, ..collection.terms };
+            command = Some(self.round.push(PopCommand::Redeliver { queue: queue.clone(), offsets, terms }));
+        }
+        let Some(command) = command else { return };
+        let left_out = leases.messages_from(0).skip(batch.messages.len());
+        for (offset, terms) in left_out.filter(|(_, terms)| terms.deliveries > 0).take(POP_MESSAGES_MAX) {
+            self.round.push(PopCommand::Postpone {
+                queue: queue.clone(),
+                receipt: Receipt { offset, popped_ms: terms.popped_ms },
+                since_ms: self.round.now_ms,
+                invisible_ms: 0,
+                is_attempt: false,
+            });
+        }
+        if is_pardoned {
+            self.sources.confirmations.pardon(&queue, first);
+        }
+        self.round.changed.insert(queue);
+        collection.add(command, batch);
+    }
+
+    /// Returns the matching records from an offset on; `None` if no message could be looked at.
+    fn search(
+        &mut self,
+        source: Source,
+        offset: u64,
+        (max_messages, max_bytes): (usize, usize),
+        filter: &Filter,
+    ) -> Option<(ScanResult, Vec<LogSlice>)> {
+        let (store, is_loaded) =
+            (self.sources.replica.store(), self.loaded.take_if(|loaded| *loaded == source).is_some());
+        let topic = self.topic_of(source);
+        let search = QueueSearch {
+            topic,
+            queue_id: source.1,
+            offset: offset.cast_signed(),
+            max_messages,
+            max_bytes,
+            filter,
+        };
+        let replica = &self.sources.replica;
+        let look = || find(replica, &search, is_loaded);
+        // Loads for all queues at once would push each other out of the cache.
+        let found = match if replica.archive().is_expected() { cached_only(look) } else { look() } {
+            Ok(found) => found,
+            Err(reason) => {
+                if matches!(reason, UnreadableReason::NotInMemory) && self.cold.is_none() {
+                    self.cold =
+                        Some(ColdSearch { source, topic: topic.to_owned(), offset, filter: filter.clone() });
+                } else if matches!(reason, UnreadableReason::Corrupt(StoreError::Archive(_))) {
+                    self.unreadable = Some(reason.into());
+                }
+                self.looks_again = true;
+                return None;
+            }
+        };
+        self.round.cost += found.work;
+        let records = found
+            .records(store)
+            .filter(|_| matches!(found.status, PullStatus::Found | PullStatus::NoMatchedMessage));
+        // Messages that expire during the search are passed by the next one.
+        self.looks_again |= records.is_none() && found.next_offset < found.max_offset;
+        Some((found, records?))
+    }
+}
+
+impl Collection<'_> {
+    /// Returns true if this receive repeats the one that got a message.
+    fn repeats(&self, lease: &LeaseTerms) -> bool {
+        lease.attempt_id.is_some() && lease.attempt_id == self.terms.attempt_id
+    }
+
+    /// Returns how many of these retries the answer may have; `None` if all. A message whose last delivery
+    /// was interrupted gets an answer of its own, so that one which a client cannot read takes no other along.
+    fn isolate(&mut self, runs: &[LogSlice], has_retry: impl FnOnce(Option<u32>) -> bool) -> Option<usize> {
+        let records = runs.iter().flat_map(|run| RecordIter::new(run).flatten());
+        let counts = records.map(|own| FailedDelivery::of_retry(&self.receive.group, &own).interruptions);
+        let (before, interruptions) = counts.enumerate().find(|(_, count)| *count > 0)?;
+        let has_to_wait = interruptions >= FREE_INTERRUPTIONS_MAX && has_retry(self.terms.owner);
+        if before > 0 || has_to_wait || !self.planned.0.batches.is_empty() {
+            return Some(before);
+        }
+        self.messages_left = 1;
+        Some(1)
+    }
+
+    fn add(&mut self, command: usize, batch: PoppedBatch) {
+        if !batch.messages.is_empty() {
+            self.messages_left -= batch.messages.len();
+            self.bytes_left = self.bytes_left.saturating_sub(batch.bytes());
+            self.planned.0.batches.push(batch);
+            self.planned.1.push(command);
+        }
+    }
+}

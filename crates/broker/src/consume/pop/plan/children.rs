@@ -1,0 +1,105 @@
+//! Plans a receive of lite topics. Each child that is ready is read like an orderly queue.
+
+use raftmq_store::ChildQueue;
+
+use super::{Collection, Planned, QUEUE_COST, SubscriptionPlan};
+use crate::consume::pop::ready_children::ReadyChildren;
+use crate::consume::pop::request::Receive;
+use crate::error::{Error, LimitReached};
+use crate::limits::{CHILD_OFFSETS_MAX, IN_FLIGHT_PER_QUEUE_MAX};
+use crate::state::{PopCommand, Subscriber, Topic};
+
+impl SubscriptionPlan<'_> {
+    pub(in crate::consume::pop) fn plan_children(
+        &mut self,
+        receive: &Receive,
+    ) -> Result<Option<Planned>, Error> {
+        let (group, parent) = &self.check(receive)?;
+        let lite = group.lite_for(parent)?;
+        // A receive from before a change of the wildcard gets nothing.
+        let Some(mut ready) = self.children.take_if(|ready| ready.is_wildcard == lite.is_wildcard) else {
+            return Ok(None);
+        };
+        ready.follow_group(group);
+        if let Some(client_id) = receive.client_id.clone().filter(|_| !lite.is_wildcard) {
+            let replica = &self.sources.replica;
+            let subscriber = Subscriber { group: group.name.clone(), parent: parent.name.clone(), client_id };
+            let names = replica.state().lite_subscriptions.names_of(&subscriber);
+            ready.follow_names(names, replica.store().children(), self.topic);
+        }
+        let mut collection = self.begin(receive, group.retry_max_times);
+        let outcome = self.collect_children(&mut collection, parent, &mut ready);
+        self.children = Some(ready);
+        if collection.planned.0.batches.is_empty() {
+            outcome.map(|()| None)
+        } else {
+            Ok(Some(collection.planned))
+        }
+    }
+
+    /// A child leaves the list when it is looked at. It returns with its next message, or when its leases
+    /// change.
+    fn collect_children(
+        &mut self,
+        collection: &mut Collection<'_>,
+        parent: &Topic,
+        ready: &mut ReadyChildren,
+    ) -> Result<(), Error> {
+        let children = self.sources.replica.store().children();
+        ready.continue_pass(children, self.topic);
+        while collection.messages_left > 0 && collection.bytes_left > 0 {
+            if self.round.is_full() {
+                self.has_more = true;
+                break;
+            }
+            let Some(queue_id) = ready.take() else {
+                if ready.continue_pass(children, self.topic) { continue } else { break }
+            };
+            self.round.cost += QUEUE_COST;
+            let is_read =
+                |child: &ChildQueue<'_>| ready.is_wildcard || ready.names.contains(child.name.as_str());
+            let Some(child) = children.get(self.topic, queue_id).filter(is_read) else { continue };
+            let is_done = self.collect_child(collection, parent, &child);
+            if is_done != Ok(true) {
+                ready.add(queue_id);
+                return is_done.map(drop);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if the child has to be looked at again, although nothing changes.
+    fn collect_child(
+        &mut self,
+        collection: &mut Collection<'_>,
+        parent: &Topic,
+        child: &ChildQueue<'_>,
+    ) -> Result<bool, Error> {
+        let state = self.sources.replica.state();
+        let source = (false, child.queue_id);
+        let offsets = child.offsets();
+        let (leases, cursor) = self.look_at(source);
+        if leases.is_none() && (offsets.is_empty() || cursor >= Some(offsets.end)) {
+            return Ok(true);
+        } else if leases.is_none()
+            && state.pops.queue_count(self.group, self.topic) >= IN_FLIGHT_PER_QUEUE_MAX
+        {
+            return Err(LimitReached::InFlightMessages(IN_FLIGHT_PER_QUEUE_MAX).into());
+        } else if cursor.is_none() && state.offsets.children.count() >= CHILD_OFFSETS_MAX {
+            return Err(LimitReached::ChildOffsets(CHILD_OFFSETS_MAX).into());
+        } else if cursor.is_none() {
+            self.cursors.insert(source, offsets.start);
+            let offsets = vec![(child.queue_id, offsets.start)];
+            self.round.push(PopCommand::Start {
+                group: self.group.into(),
+                topic: self.topic.into(),
+                offsets,
+            });
+        }
+        let looks_again = std::mem::take(&mut self.looks_again);
+        let collected = self.collect(collection, parent, source);
+        let is_done = !self.looks_again;
+        self.looks_again |= looks_again;
+        collected.map(|()| is_done)
+    }
+}

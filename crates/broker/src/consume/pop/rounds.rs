@@ -1,0 +1,435 @@
+//! The leader's task for receives and acknowledgements. A *round* proposes all that have gathered as one change, and answers them
+//! when it is applied. The next round begins after that, so rounds grow with the load and need no timer.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_raft::{Change, ProposeError, Purpose, Role};
+use raftmq_world::Mutation;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::expiry::ExpirySchedule;
+use super::inbox::{Input, Revision, Settlement, TermsChange};
+use super::parts::RoundParts;
+use super::plan::{ColdSearch, Planned, ROUND_COST_MAX, RoundPlan, SubscriptionPlan};
+use super::request::Receive;
+use super::waiting::{OVERTAKING_MAX, Receivers, Subscription, Waiter, Waiting};
+use crate::consume::pull::{find, load_archived};
+use crate::consume::retry_queues::is_retry_queue;
+use crate::error::{Error, LimitReached, NotServing};
+use crate::limits::{HELD_PULL_CHECK_INTERVAL, RECEIVES_PER_LINE_MAX};
+use crate::observe::tasks::Task;
+use crate::queue::whole_queue::WholeQueue;
+use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
+
+/// A round is tried again after this pause while the leader has no lease or does not know the group's time.
+const NOT_READY_PAUSE: Duration = Duration::from_millis(5);
+
+pub(super) struct Rounds<'a> {
+    parts: &'a RoundParts,
+    expiry: &'a ExpirySchedule,
+    term: u64,
+    waiting: Waiting,
+    settlements: VecDeque<Settlement>,
+    /// The settlements of operators.
+    interventions: VecDeque<Settlement>,
+    revisions: Vec<Revision>,
+    /// Counts the receives, each of which begins at another queue.
+    turn: u64,
+}
+
+type SettlementReply = oneshot::Sender<Result<Option<i64>, Error>>;
+
+/// The requests that wait for the outcome of a round.
+#[derive(Default)]
+struct Participants {
+    /// The index of each settlement's command, and the receiver of its outcome.
+    settlements: Vec<(usize, SettlementReply)>,
+    receives: Vec<(Waiter, Planned)>,
+    /// The subscriptions that have other commands in the round.
+    subscriptions: Vec<Subscription>,
+}
+
+impl<'a> Rounds<'a> {
+    pub(super) fn new(parts: &'a RoundParts, expiry: &'a ExpirySchedule, term: u64) -> Self {
+        Self {
+            parts,
+            expiry,
+            term,
+            waiting: Waiting::default(),
+            settlements: VecDeque::new(),
+            interventions: VecDeque::new(),
+            revisions: Vec::new(),
+            turn: 0,
+        }
+    }
+
+    /// Runs rounds until this member stops or no longer leads in its term. Requests that are left get no outcome.
+    pub(super) async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<Input>) {
+        let replica = &self.parts.sources.replica;
+        let (mut role, mut next_sweep, term) = (replica.watch_role(), Instant::now(), self.term);
+        let is_over = |role: &raftmq_raft::RoleState| role.role != Role::Leader || role.term != term;
+        while !is_over(&replica.role()) && !replica.is_stopping() && !self.expiry.is_outcome_unknown() {
+            let is_settled = self.settlements.is_empty() && self.interventions.is_empty();
+            if is_settled && self.revisions.is_empty() && self.waiting.due_count() == 0 {
+                tokio::select! {
+                    biased;
+                    Some(input) = inputs.recv() => self.accept(input),
+                    _ = role.changed() => {}
+                    () = sleep_until(next_sweep), if !self.waiting.is_empty() => {}
+                }
+            }
+            // Requests that were read from sockets together get into one round.
+            tokio::task::yield_now().await;
+            // Clients get the errors of a round, so only a round that hangs is a stall.
+            let _step = replica.tasks().begin(Task::Pops);
+            let _alone = self.parts.retries.turn.lock().await;
+            while let Ok(input) = inputs.try_recv() {
+                self.accept(input);
+            }
+            if next_sweep <= Instant::now() {
+                self.waiting.sweep(Instant::now());
+                next_sweep = Instant::now() + HELD_PULL_CHECK_INTERVAL;
+            }
+            let now = self.parts.clock.now();
+            if now.is_group_time && replica.leader_term() == Ok(term) && !self.expiry.is_outcome_unknown() {
+                self.run_revisions(now.time.now_ms()).await;
+                if !self.expiry.is_outcome_unknown() {
+                    self.run_round(now.time.now_ms()).await;
+                }
+            } else {
+                sleep(NOT_READY_PAUSE).await;
+            }
+        }
+    }
+
+    fn accept(&mut self, input: Input) {
+        let replica = &self.parts.sources.replica;
+        let state = replica.state();
+        match input {
+            Input::Revise(revision) => self.revisions.push(revision),
+            Input::Receive(waiter) => self.waiting.add(state, waiter),
+            Input::Settle(settlement) => self.settlements.push_back(settlement),
+            Input::Intervene(settlement) => self.interventions.push_back(settlement),
+            Input::Arrived(topics) => {
+                topics.iter().for_each(|topic| self.waiting.mark_topic_due(state, topic))
+            }
+            Input::ChildrenGrown(parent, ids) => self.waiting.mark_children_due(replica, &parent, &ids),
+            Input::Unblocked(queues) => {
+                queues.iter().for_each(|queue| self.waiting.mark_queue_due(replica, queue, true))
+            }
+            Input::Loaded(subscription, loaded) => {
+                if let Some(receivers) = self.waiting.get_mut(&subscription) {
+                    (receivers.is_loading, receivers.loaded, receivers.looks_again) = (false, loaded, true);
+                }
+                if let Some((_, queue_id)) = loaded {
+                    self.waiting.mark_child_due(&subscription, |ready| ready.add_first(queue_id));
+                }
+            }
+            Input::Supersede(subscription, queue_id, client_id) => {
+                let is_old = |old: &Receive| {
+                    old.ends_with_client && old.queue_id == queue_id && old.client_id == client_id
+                };
+                self.waiting.end_if(&subscription, is_old);
+            }
+            Input::Count(subscription, queue_id, reply) => {
+                let _ = reply.send(self.waiting.count(&subscription, queue_id));
+            }
+        }
+    }
+
+    async fn run_revisions(&mut self, now_ms: i64) {
+        let revisions = std::mem::take(&mut self.revisions);
+        let outcome = self.revise(&revisions, now_ms).await;
+        revisions.into_iter().for_each(|revision| drop(revision.reply.send(outcome.clone())));
+    }
+
+    async fn revise(&self, revisions: &[Revision], now_ms: i64) -> Result<(), Error> {
+        let mut by_group: BTreeMap<&str, Vec<&TermsChange>> = BTreeMap::new();
+        revisions.iter().for_each(|own| by_group.entry(&own.group).or_default().push(&own.change));
+        let new_round = || RoundPlan::new(now_ms, self.parts.bytes_max);
+        let mut round = new_round();
+        for (group, changes) in by_group {
+            for (topic, queue_id, leases) in self.parts.sources.replica.state().pops.of_group(group) {
+                let queue = PopQueue { group: group.to_owned(), topic, queue_id };
+                for lease in leases.leases().filter(|lease| lease.terms.ends_with_owner) {
+                    let terms = changes.iter().fold(lease.terms, |terms, change| {
+                        change((&queue, leases.is_orderly), &terms, now_ms).unwrap_or(terms)
+                    });
+                    if terms != lease.terms {
+                        round.push(PopCommand::Redeliver {
+                            queue: queue.clone(),
+                            offsets: lease.offsets().collect(),
+                            terms: LeaseTerms { deliveries: 0, ..terms },
+                        });
+                    }
+                    if round.is_full() {
+                        let full = std::mem::replace(&mut round, new_round());
+                        self.propose(Purpose::Consumption, full.commands).await?;
+                    }
+                }
+            }
+        }
+        self.propose(Purpose::Consumption, round.commands).await.map(drop)
+    }
+
+    async fn run_round(&mut self, now_ms: i64) {
+        let (mut round, mut participants) =
+            (RoundPlan::new(now_ms, self.parts.bytes_max), Participants::default());
+        let purpose =
+            if self.interventions.is_empty() { Purpose::Consumption } else { Purpose::FreeingSpace };
+        self.plan_settlements(purpose, &mut round, &mut participants);
+        let mut unfinished = Vec::new();
+        for _ in 0..self.waiting.due_count() {
+            if round.is_full() || purpose == Purpose::FreeingSpace {
+                break;
+            }
+            unfinished.extend(self.plan_next_subscription(&mut round, &mut participants));
+        }
+        let outcomes = self.propose(purpose, std::mem::take(&mut round.commands)).await;
+        // A lite topic has left its list when it was planned, so it returns there even if the round has
+        // failed.
+        for queue in round.changed.iter().filter(|queue| outcomes.is_ok() || is_child(queue.queue_id)) {
+            self.waiting.mark_queue_due(&self.parts.sources.replica, queue, false);
+        }
+        match outcomes {
+            Ok(outcomes) => {
+                unfinished.iter().for_each(|subscription| self.waiting.mark_due(subscription));
+                self.answer(participants, &outcomes, now_ms);
+            }
+            Err(error) => {
+                participants.subscriptions.extend(unfinished);
+                self.refuse(participants, &error);
+                if round.changed.iter().any(|queue| is_child(queue.queue_id)) {
+                    sleep(NOT_READY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn settlements_for(&mut self, purpose: Purpose) -> &mut VecDeque<Settlement> {
+        if purpose == Purpose::FreeingSpace { &mut self.interventions } else { &mut self.settlements }
+    }
+
+    fn plan_settlements(&mut self, purpose: Purpose, round: &mut RoundPlan, participants: &mut Participants) {
+        let parts = self.parts;
+        let pops = &parts.sources.replica.state().pops;
+        while let Some((command, reply)) = self.settlements_for(purpose).pop_front_if(|_| !round.is_full()) {
+            let command = command(round.now_ms);
+            if let PopCommand::Acknowledge { queue, .. } | PopCommand::Postpone { queue, .. } = &command {
+                match pops.get(&queue.group, &queue.topic, queue.queue_id) {
+                    Some(leases) if leases.is_orderly || is_retry_queue(&queue.topic) => {
+                        if round.changed.insert(queue.clone()) && leases.is_orderly && leases.count() > 1 {
+                            self.plan_proofs(round, queue, &leases);
+                        }
+                        plan_suspension(round, &command, &leases);
+                    }
+                    Some(_) => {}
+                    None => {
+                        drop(
+                            reply.send(Ok(Mutation::ConfirmLateAcknowledgement
+                                .is_on()
+                                .then_some(round.now_ms))),
+                        );
+                        continue;
+                    }
+                }
+            }
+            participants.settlements.push((round.push(command), reply));
+        }
+    }
+
+    /// Stores the proof of an orderly answer together with its first settlement. A new leader without that
+    /// proof would deliver the rest of the batch again while the consumer works on it.
+    fn plan_proofs(&self, round: &mut RoundPlan, queue: &PopQueue, leases: &QueueLeases) {
+        let confirmations = &self.parts.sources.confirmations;
+        for lease in leases.leases().filter(|lease| confirmations.has_new_proof(&queue.group, &lease.terms)) {
+            let terms = LeaseTerms { deliveries: 0, ..lease.terms.confirmed(round.now_ms) };
+            round.push(PopCommand::Redeliver {
+                queue: queue.clone(),
+                offsets: lease.offsets().collect(),
+                terms,
+            });
+        }
+    }
+
+    /// Plans the receives of the next subscription that is due. Returns it if it has to be planned again in the next round.
+    fn plan_next_subscription(
+        &mut self,
+        round: &mut RoundPlan,
+        participants: &mut Participants,
+    ) -> Option<Subscription> {
+        let (subscription, receivers) = self.waiting.take_due()?;
+        let cost_before = round.cost;
+        let commands_before = round.commands.len();
+        let mut plan =
+            SubscriptionPlan::new(&self.parts.sources, round, &subscription, receivers.loaded.take());
+        plan.children = receivers.children.take();
+        // Returns the receive if it has to go on waiting.
+        let mut serve = |plan: &mut SubscriptionPlan<'_>, waiter: Waiter| {
+            self.turn += 1;
+            let turn = self.turn.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+            let receive = &waiter.receive;
+            let find =
+                || if receive.is_lite { plan.plan_children(receive) } else { plan.plan(receive, turn) };
+            match (!waiter.is_abandoned()).then(find) {
+                Some(Ok(None)) => return Some(waiter),
+                Some(Ok(Some((popped, _)))) if waiter.receive.is_probe() => waiter.answer(Ok(Some(popped))),
+                Some(Ok(Some(planned))) => participants.receives.push((waiter, planned)),
+                Some(Err(error)) => waiter.answer(Err(error)),
+                None => waiter.answer(Ok(None)),
+            }
+            None
+        };
+        for line in receivers.lines.values_mut() {
+            while let Some(first) = line.pop_front_if(|_| !plan.round.is_full()) {
+                if let Some(unserved) = serve(&mut plan, first) {
+                    line.push_front(unserved);
+                    break;
+                }
+            }
+        }
+        while let Some(new) = receivers.new.pop_front_if(|_| !plan.round.is_full()) {
+            if let Some(unserved) = serve(&mut plan, new) {
+                keep_waiting(receivers, unserved, plan.cold.is_some() || plan.has_more);
+            }
+        }
+        let SubscriptionPlan { cold, looks_again, has_more, children, .. } = plan;
+        receivers.children = children;
+        receivers.looks_again |= looks_again;
+        receivers.is_costly = round.cost - cost_before >= ROUND_COST_MAX / OVERTAKING_MAX;
+        if let Some(search) = cold.filter(|_| !receivers.is_loading) {
+            receivers.is_loading = self.parts.start_loading(subscription.clone(), search);
+        }
+        if round.commands.len() > commands_before {
+            participants.subscriptions.push(subscription.clone());
+        }
+        (has_more || round.is_full()).then_some(subscription)
+    }
+
+    /// Returns the outcome of each command. There is no timeout: the next round must not be planned before the outcome is known.
+    async fn propose(&self, purpose: Purpose, commands: Vec<PopCommand>) -> Result<Vec<bool>, Error> {
+        let replica = &self.parts.sources.replica;
+        let earliest_ms = commands.iter().filter_map(visible_ms).min();
+        let Some(change) = Change::from_commands::<Pops>(commands)? else { return Ok(Vec::new()) };
+        match Box::pin(replica.group().propose_for(purpose, self.term, change)).await {
+            Ok(outcomes) => {
+                self.expiry.scan_by(earliest_ms.unwrap_or(i64::MAX));
+                Ok(outcomes.all::<Pops>().collect())
+            }
+            Err(ProposeError::OutcomeUnknown | ProposeError::Stopped(_)) => {
+                self.expiry.set_outcome_unknown();
+                // Every request of a round can be repeated at the next leader.
+                Err(NotServing::NoLeader.into())
+            }
+            Err(error) => Err(replica.store_error(&error)),
+        }
+    }
+
+    fn answer(&mut self, participants: Participants, outcomes: &[bool], now_ms: i64) {
+        for (command, reply) in participants.settlements {
+            let Some(has_effect) = outcomes.get(command) else { continue };
+            drop(
+                reply.send(Ok(
+                    (*has_effect || Mutation::ConfirmLateAcknowledgement.is_on()).then_some(now_ms)
+                )),
+            );
+        }
+        for (waiter, (mut popped, commands)) in participants.receives {
+            let mut have_effect = commands.iter().map(|command| outcomes.get(*command) == Some(&true));
+            popped.batches.retain(|_| have_effect.next() == Some(true));
+            if popped.batches.is_empty() {
+                self.waiting.add(self.parts.sources.replica.state(), waiter)
+            } else {
+                waiter.answer(Ok(Some(popped)))
+            }
+        }
+    }
+
+    fn refuse(&mut self, participants: Participants, error: &Error) {
+        participants.settlements.into_iter().for_each(|(_, reply)| drop(reply.send(Err(error.clone()))));
+        participants.receives.into_iter().for_each(|(waiter, _)| waiter.answer(Err(error.clone())));
+        for subscription in participants.subscriptions {
+            if let Some(receivers) = self.waiting.get_mut(&subscription) {
+                receivers.looks_again = true;
+            }
+        }
+    }
+}
+
+/// A suspended message of a lite topic takes the rest of its batch along, which could otherwise outlast it.
+fn plan_suspension(round: &mut RoundPlan, command: &PopCommand, leases: &QueueLeases) {
+    if let &PopCommand::Postpone { ref queue, receipt, since_ms, invisible_ms, is_attempt: false } = command
+        && is_child(queue.queue_id)
+        && leases.get(receipt.offset).is_some_and(|terms| terms.popped_ms == receipt.popped_ms)
+    {
+        for (offset, _) in leases.messages_from(receipt.offset + 1) {
+            let receipt = Receipt { offset, ..receipt };
+            round.push(PopCommand::Postpone {
+                queue: queue.clone(),
+                receipt,
+                since_ms,
+                invisible_ms,
+                is_attempt: false,
+            });
+        }
+    }
+}
+
+/// Puts a new receive that has found no message into its line, if it may wait. It waits for a message that `is_near` in any case.
+fn keep_waiting(receivers: &mut Receivers, mut waiter: Waiter, is_near: bool) {
+    if is_near {
+        waiter.deadline = waiter.deadline.max(waiter.loading_deadline);
+    }
+    let line = receivers.lines.entry((waiter.receive.queue_id, waiter.receive.is_probe())).or_default();
+    if waiter.deadline <= Instant::now() {
+        waiter.answer(Ok(None));
+    } else if line.len() >= RECEIVES_PER_LINE_MAX {
+        waiter.answer(Err(LimitReached::WaitingReceives(RECEIVES_PER_LINE_MAX).into()));
+    } else {
+        line.push_back(waiter);
+    }
+}
+
+/// Returns the time at which the leases of a command end.
+fn visible_ms(command: &PopCommand) -> Option<i64> {
+    match command {
+        PopCommand::Deliver { terms, .. } | PopCommand::Redeliver { terms, .. } => Some(terms.visible_ms()),
+        PopCommand::Postpone { since_ms, invisible_ms, .. } => {
+            Some(since_ms.saturating_add((*invisible_ms).into()))
+        }
+        PopCommand::Release { now_ms, .. } => Some(*now_ms),
+        PopCommand::Start { .. }
+        | PopCommand::Acknowledge { .. }
+        | PopCommand::Expire { .. }
+        | PopCommand::Seek { .. }
+        | PopCommand::Commit(_) => None,
+    }
+}
+
+impl RoundParts {
+    /// Repeats a search beside the rounds, which brings its messages into memory. Returns false if too many
+    /// threads are busy.
+    fn start_loading(&self, subscription: Subscription, cold: ColdSearch) -> bool {
+        let replica = self.sources.replica.clone();
+        let inbox = self.inbox.clone();
+        let source = cold.source;
+        // No receive waits after the end of the term.
+        let report =
+            move |is_loaded: bool| drop(inbox.send(Input::Loaded(subscription, is_loaded.then_some(source))));
+        if WholeQueue::new(&replica, &cold.topic, source.1).is_archived(cold.offset) {
+            let replica = Arc::downgrade(&replica);
+            raftmq_world::spawn(async move { report(load_archived(&replica, &cold.search()).await.is_ok()) });
+            return true;
+        }
+        let Ok(permit) = self.loaders.clone().try_acquire_owned() else { return false };
+        self.threads.block(Box::new(move || {
+            let is_loaded = find(&replica, &cold.search(), true).is_ok();
+            drop(permit);
+            report(is_loaded);
+        }));
+        true
+    }
+}

@@ -1,0 +1,303 @@
+//! The types of a pull request and its result, and the validation of pulls.
+//!
+//! A pull is validated when it arrives, and again before each further search while it is *held* (waiting for messages in
+//! long polling), because the topic, the permissions, the group's settings, the subscription and the leader may have
+//! changed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_message::topic::is_system_group;
+use raftmq_store::LogSlice;
+
+use super::scan::{PullAction, PullStatus, QueueSearch, ScanResult};
+use crate::clients::{ClientRegistry, Connection, TopicFilter};
+use crate::consume::filter::{Filter, FilterError};
+use crate::consume::filter_cache::FilterCache;
+use crate::error::{ChildError, Error};
+use crate::limits::PULL_BYTES_MAX;
+use crate::metadata::dynamic_config::DynamicConfigStore;
+use crate::metadata::perm;
+use crate::observe::traffic::{Traffic, TrafficCounts, TrafficKind};
+use crate::replica::{ReadRole, Replica};
+use crate::state::{SubscriptionGroup, Topic};
+
+/// The subscriptions of consumer groups, as their members have registered them.
+pub trait SubscriptionLookup: Send + Sync {
+    /// Returns a group's filter for a topic; `None` if the group has no members.
+    fn topic_filter(&self, group: &str, topic: &str) -> Option<TopicFilter>;
+}
+
+impl<C: Connection> SubscriptionLookup for ClientRegistry<C> {
+    fn topic_filter(&self, group: &str, topic: &str) -> Option<TopicFilter> {
+        self.topic_filter(group, topic)
+    }
+}
+
+/// A pull request.
+#[derive(Clone, Debug)]
+pub struct PullRequest<'a> {
+    /// The id of the connection over which the request came.
+    pub connection: u64,
+    /// The settings of the consumer group; see [`PullService::group`](super::PullService::group).
+    pub group: Arc<SubscriptionGroup>,
+    pub topic: &'a str,
+    pub queue_id: i32,
+    /// The first offset to return. A client may send a negative value.
+    pub offset: i64,
+    /// The largest number of messages to return.
+    pub max_messages: i32,
+    /// The largest size of the returned records, in bytes. The first message may be larger.
+    pub max_bytes: Option<i32>,
+    pub filter: PullFilter<'a>,
+    /// The consumer offset to commit together with the pull.
+    pub commit_offset: Option<i64>,
+    /// The time for which the pull may wait for a message if there is none (long polling).
+    pub hold: Duration,
+}
+
+/// The filter of a pull: that of the group's subscription, or one in the request.
+#[derive(Clone, Copy, Debug)]
+pub enum PullFilter<'a> {
+    /// The filter from the group's subscription to the topic.
+    Subscription {
+        /// The version of the subscription that the client uses. The broker's version must not be older.
+        version: i64,
+    },
+    /// The filter from the expression in the request.
+    Expression {
+        expression: &'a str,
+        /// `TAG` or `SQL92`.
+        expression_type: Option<&'a str>,
+    },
+}
+
+/// The answer to a pull.
+#[derive(Debug)]
+pub struct PullResult {
+    /// Tells the client what to do next.
+    pub action: PullAction,
+    /// The result of the search, for the client's log.
+    pub status: PullStatus,
+    /// The offset at which the search started.
+    pub requested_offset: i64,
+    /// The offset for the next pull.
+    pub next_offset: i64,
+    pub min_offset: i64,
+    /// The offset after the queue's last message.
+    pub max_offset: i64,
+    /// The broker id from which the group should pull. 0 is the leader.
+    pub suggested_reader: u64,
+    pub topic_sys_flag: u32,
+    pub group_sys_flag: i32,
+    /// The number of returned messages.
+    pub messages: u64,
+    /// The records of the messages, as slices of the commit log, in order.
+    pub records: Vec<LogSlice>,
+    /// The light queue that the records are from, and their offsets in it.
+    pub light_queue: Option<(Arc<Topic>, Vec<u64>)>,
+}
+
+/// A pull that has passed validation, with its limits and filter.
+#[derive(Clone, Debug)]
+pub(super) struct ValidPull {
+    pub(super) group: Arc<SubscriptionGroup>,
+    pub(super) topic: Arc<Topic>,
+    pub(super) queue_id: u32,
+    pub(super) offset: i64,
+    pub(super) max_messages: usize,
+    pub(super) max_bytes: usize,
+    pub(super) filter: Filter,
+    /// The version of the subscription that the client uses; `None` if the request contains the filter.
+    pub(super) version: Option<i64>,
+}
+
+impl ValidPull {
+    pub(super) fn search(&self) -> QueueSearch<'_> {
+        let Self { ref topic, queue_id, offset, max_messages, max_bytes, ref filter, .. } = *self;
+        QueueSearch { topic: &topic.name, queue_id, offset, max_messages, max_bytes, filter }
+    }
+}
+
+/// Returns a topic if the broker, the group and the topic permit reading it.
+pub(crate) fn readable_topic(
+    replica: &Replica,
+    dynamic_config: &DynamicConfigStore,
+    group: &SubscriptionGroup,
+    name: &str,
+) -> Result<Arc<Topic>, Error> {
+    if dynamic_config.current().permission & perm::READ == 0 {
+        return Err(Error::Forbidden("pulling"));
+    }
+    if !group.consume_enable {
+        return Err(Error::GroupMayNotConsume(group.name.clone()));
+    }
+    let topic = replica.topic_or_light_queue(name)?;
+    if topic.perm & perm::READ == 0 {
+        return Err(Error::TopicNotReadable(name.to_owned()));
+    }
+    Ok(topic)
+}
+
+/// Checks the permissions of pulls, and looks up their filters.
+pub(super) struct PullValidator {
+    pub(super) replica: Arc<Replica>,
+    pub(super) subscriptions: Arc<dyn SubscriptionLookup>,
+    pub(super) filters: FilterCache,
+    pub(super) dynamic_config: Arc<DynamicConfigStore>,
+    pub(super) traffic: Arc<Traffic>,
+}
+
+impl PullValidator {
+    /// Returns a consumer group's settings. The groups of RocketMQ's tools and of devices always exist.
+    pub(super) fn group(&self, name: &str) -> Option<Arc<SubscriptionGroup>> {
+        self.replica.state().groups.get(name).or_else(|| {
+            let always_exists = is_system_group(name) || self.replica.is_device_group(name);
+            always_exists.then(|| Arc::new(SubscriptionGroup::new(name)))
+        })
+    }
+
+    /// Returns the settings of the group of a held pull. If the group has been deleted meanwhile but automatic creation is on,
+    /// returns the default settings, with which the client's next pull will recreate it.
+    pub(super) fn held_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Error> {
+        let recreated = || {
+            self.dynamic_config.current().auto_create_group.then(|| Arc::new(SubscriptionGroup::new(name)))
+        };
+        self.group(name).or_else(recreated).ok_or_else(|| Error::NoGroup(name.to_owned()))
+    }
+
+    pub(super) fn validate(&self, pull: &PullRequest<'_>) -> Result<ValidPull, Error> {
+        let group = pull.group.clone();
+        let (topic, queue_id, filter) =
+            self.check_permissions(&group, pull.topic, pull.queue_id, || match pull.filter {
+                PullFilter::Subscription { version } => self.subscription_filter(&group, pull.topic, version),
+                PullFilter::Expression { expression, expression_type } => {
+                    Ok(self.filters.parse(expression, expression_type)?)
+                }
+            })?;
+        let (reader, read) = self.replica.counted_names(&group.name, pull.topic);
+        self.traffic.record_pull((reader, read, queue_id), pull.connection);
+        let max_bytes =
+            pull.max_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
+        let messages_max = self.dynamic_config.current().pull_messages_max();
+        Ok(ValidPull {
+            group,
+            topic,
+            queue_id,
+            offset: pull.offset,
+            max_messages: usize::try_from(pull.max_messages).unwrap_or(0).clamp(1, messages_max),
+            max_bytes: max_bytes.map_or(PULL_BYTES_MAX, |bytes| bytes.min(PULL_BYTES_MAX)),
+            filter,
+            version: match pull.filter {
+                PullFilter::Subscription { version } => Some(version),
+                PullFilter::Expression { .. } => None,
+            },
+        })
+    }
+
+    /// Validates a held pull again, and updates its settings and filter. Returns the role in which this member serves
+    /// the pull.
+    pub(super) fn revalidate(&self, valid_pull: &mut ValidPull) -> Result<ReadRole, Error> {
+        let group = self.held_group(&valid_pull.group.name)?;
+        let reader = self.replica.read_role(&group)?;
+        // The cast cannot overflow, because queue ids have at most 31 bits.
+        let (name, queue_id) = (&valid_pull.topic.name, valid_pull.queue_id as i32);
+        let (topic, _, filter) =
+            self.check_permissions(&group, name, queue_id, || match valid_pull.version {
+                Some(version) => self.subscription_filter(&group, name, version),
+                None => Ok(valid_pull.filter.clone()),
+            })?;
+        (valid_pull.group, valid_pull.topic, valid_pull.filter) = (group, topic, filter);
+        Ok(reader)
+    }
+
+    /// Checks the permissions, the topic and the queue in the same order as RocketMQ, so that clients get the same error.
+    fn check_permissions(
+        &self,
+        group: &SubscriptionGroup,
+        name: &str,
+        queue_id: i32,
+        filter: impl FnOnce() -> Result<Filter, Error>,
+    ) -> Result<(Arc<Topic>, u32, Filter), Error> {
+        let topic = readable_topic(&self.replica, &self.dynamic_config, group, name)?;
+        if group.lite().is_some_and(|lite| lite.parent == name) {
+            return Err(ChildError::Bound(group.name.clone()).into());
+        }
+        let queues = topic.read_queues;
+        let queue = u32::try_from(queue_id).ok().filter(|id| *id < queues);
+        let none = || Error::NoReadQueue { topic: name.to_owned(), queue_id, queues };
+        Ok((topic, queue.ok_or_else(none)?, filter()?.for_reader(&group.name, name)))
+    }
+
+    /// Returns the filter of the group's subscription to a topic. Fails if `version`, the client's version of the subscription,
+    /// is newer than the one that the broker knows.
+    fn subscription_filter(
+        &self,
+        group: &SubscriptionGroup,
+        topic: &str,
+        version: i64,
+    ) -> Result<Filter, Error> {
+        let topic_filter = self.subscriptions.topic_filter(&group.name, topic).ok_or(Error::NoMembers)?;
+        if topic_filter.is_broadcasting && !group.consume_broadcast_enable {
+            return Err(Error::BroadcastForbidden(group.name.clone()));
+        }
+        let (latest, filter) = topic_filter.subscription.ok_or(Error::NoSubscription)?;
+        if latest < version {
+            return Err(Error::SubscriptionNotLatest);
+        }
+        filter.map_err(FilterError::into)
+    }
+
+    /// Creates the answer from the result of a search.
+    pub(super) fn answer(&self, valid_pull: &ValidPull, found: &ScanResult, reader: ReadRole) -> PullResult {
+        let mut result = PullResult {
+            action: found.client_action(valid_pull.offset),
+            status: found.status,
+            requested_offset: valid_pull.offset,
+            next_offset: found.next_offset,
+            min_offset: found.min_offset,
+            max_offset: found.max_offset,
+            suggested_reader: self.replica.preferred_broker_id(&valid_pull.group),
+            topic_sys_flag: valid_pull.topic.sys_flag,
+            group_sys_flag: valid_pull.group.group_sys_flag,
+            messages: found.messages,
+            records: Vec::new(),
+            light_queue: None,
+        };
+        if reader == ReadRole::Follower && result.action == PullAction::OffsetMoved {
+            // The offset may be outside the queue only because this follower lags behind. The client repeats the pull
+            // at the leader, which knows the real bounds of the queue.
+            result.action = PullAction::RetryImmediately;
+            (result.next_offset, result.suggested_reader) = (valid_pull.offset, 0);
+        } else if found.status == PullStatus::Found {
+            match found.records(self.replica.store()) {
+                Some(records) => {
+                    let got = TrafficCounts {
+                        messages: found.messages,
+                        bytes: records.iter().map(|slice| slice.len() as u64).sum(),
+                        operations: 1,
+                        took_ms: found.elapsed.as_millis() as u64,
+                    };
+                    let (group, topic) =
+                        self.replica.counted_names(&valid_pull.group.name, &valid_pull.topic.name);
+                    let queue = (topic, valid_pull.queue_id);
+                    self.traffic.add(queue, TrafficKind::Got(group), got);
+                    if let Some(first) = records.first() {
+                        self.traffic.record_delivery(queue.0, first);
+                    }
+                    result.records = records;
+                    if !found.child_offsets.is_empty() {
+                        result.light_queue = Some((valid_pull.topic.clone(), found.child_offsets.clone()));
+                    }
+                }
+                None => {
+                    // The records expired between the search and this read.
+                    (result.action, result.status) =
+                        (PullAction::RetryImmediately, PullStatus::MessageWasRemoving);
+                    result.next_offset = valid_pull.offset;
+                }
+            }
+        }
+        result
+    }
+}

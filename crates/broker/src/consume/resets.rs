@@ -1,0 +1,218 @@
+//! Changes of a group's consumer offsets by operators: resets, and copies of another group's offsets.
+//!
+//! A reset works with and without running consumers. It becomes the committed offset at once. It also stays pending until a
+//! pull of the group has been redirected to the new offset (`PendingOffsets::apply_reset`); until then, offsets that running
+//! consumers commit are ignored.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use raftmq_raft::Purpose;
+use raftmq_store::Boundary;
+
+use crate::consume::lite::ChildPosition;
+use crate::consume::offsets::{PendingOffsets, split_into_batches};
+use crate::consume::owed::Retries;
+use crate::consume::pop::PopService;
+use crate::consume::pull::PullService;
+use crate::consume::retry_queues::{Pair, is_retry_queue};
+use crate::error::Error;
+use crate::queue::queues::{QueueLookup, read_all};
+use crate::replica::Replica;
+use crate::state::{OffsetCommand, OffsetCommit, Offsets, Topic};
+
+/// Tools send "now" as a time, which is at most this old when it arrives.
+const NOW_AGE_MAX_MS: i64 = 60_000;
+
+/// Position to which a group's offsets are reset.
+#[derive(Clone, Copy, Debug)]
+pub enum OffsetTarget {
+    /// An offset, the same for all queues.
+    Offset(i64),
+    /// The first message that was stored at this time or later, in ms since the epoch.
+    Time(i64),
+    /// The end of each queue.
+    End,
+}
+
+impl From<OffsetTarget> for ChildPosition {
+    fn from(target: OffsetTarget) -> Self {
+        match target {
+            OffsetTarget::Offset(offset) => Self::Offset(offset.try_into().unwrap_or(0)),
+            OffsetTarget::Time(timestamp_ms) => Self::Time(timestamp_ms),
+            OffsetTarget::End => Self::END,
+        }
+    }
+}
+
+/// Resets and copies the consumer offsets of groups.
+pub struct OffsetResetter {
+    replica: Arc<Replica>,
+    queues: Arc<QueueLookup>,
+    offsets: Arc<PendingOffsets>,
+    pulls: Arc<PullService>,
+    pops: Arc<PopService>,
+    retries: Arc<Retries>,
+}
+
+impl OffsetResetter {
+    pub fn new(
+        replica: Arc<Replica>,
+        queues: Arc<QueueLookup>,
+        offsets: Arc<PendingOffsets>,
+        pulls: Arc<PullService>,
+        pops: Arc<PopService>,
+        retries: Arc<Retries>,
+    ) -> Self {
+        Self { replica, queues, offsets, pulls, pops, retries }
+    }
+
+    /// Resets a group's offset in the queue `queue_id` of a topic, or in all its queues if that is `None`. Unless `is_force` is
+    /// set, a committed offset is only ever moved backwards. Returns each queue id with the group's resulting offset.
+    pub async fn reset_group_offsets(
+        &self,
+        group: &str,
+        topic: &Topic,
+        queue_id: Option<i32>,
+        target: OffsetTarget,
+        is_force: bool,
+    ) -> Result<Vec<(u32, u64)>, Error> {
+        // A reset to the end must skip every message acknowledged so far, so wait until they are all in their ConsumeQueues.
+        self.replica.wait_until_visible().await;
+        let term = self.replica.leader_term()?;
+        let queues = match queue_id {
+            None => 0..topic.read_queues,
+            Some(id) => {
+                let id = topic.existing_queue(id)?;
+                id..id + 1
+            }
+        };
+        let may_skip = is_force && queue_id.is_none();
+        // Other groups need the lock, so the wait for the archive comes before it.
+        if self.replica.archive().is_expected() {
+            Box::pin(self.load_target(&topic.name, queues.clone(), target)).await?;
+            if may_skip && self.skips_retries(topic, target) {
+                Box::pin(self.retries.prepare_skip(group)).await?;
+            }
+        }
+        let _copying = self.retries.copying.lock().await;
+        let (mut resets, mut new_offsets) = (Vec::new(), Vec::new());
+        for queue_id in queues {
+            let mut offset = self.target_offset(&topic.name, queue_id, target)?;
+            let committed = self.offsets.get(group, &topic.name, queue_id);
+            match committed.filter(|committed| !is_force && *committed <= offset) {
+                Some(committed) => offset = committed,
+                None => {
+                    let (group, topic) = (group.to_owned(), topic.name.clone());
+                    resets.push(OffsetCommit { group, topic, queue_id, offset });
+                }
+            }
+            new_offsets.push((queue_id, offset));
+        }
+        tracing::info!(group, topic = topic.name, ?target, queues = resets.len(), "consumer offsets reset");
+        self.offsets.check_offset_limit(&resets)?;
+        self.reset_offsets(term, group, resets).await?;
+        if may_skip && self.skips_retries(topic, target) {
+            let resets = Box::pin(self.retries.skip(term, Pair { group, topic: &topic.name })).await?;
+            self.reset_offsets(term, group, resets).await?;
+        }
+        Ok(new_offsets)
+    }
+
+    /// Loads the pieces of the archive that [`Self::target_offset`] reads.
+    async fn load_target(
+        &self,
+        topic: &str,
+        queue_ids: Range<u32>,
+        target: OffsetTarget,
+    ) -> Result<(), Error> {
+        let OffsetTarget::Time(time_ms) = target else { return Ok(()) };
+        let queues = self.queues.clone();
+        let topic = topic.to_owned();
+        let search = move |_: &Replica| {
+            read_all(queue_ids.map(|id| queues.offset_at_time(&topic, id, time_ms, Boundary::Lower)))
+        };
+        self.replica.read(search).await?.map(drop)
+    }
+
+    /// Returns true if a reset of all queues to `target` skips the whole backlog, and so the retries too.
+    pub fn skips_retries(&self, topic: &Topic, target: OffsetTarget) -> bool {
+        let now_ms = self.replica.group().clock().now_ms();
+        let is_end = |queue_id| {
+            let end = self.queues.offset_bounds(&topic.name, queue_id).1;
+            self.target_offset(&topic.name, queue_id, target).is_ok_and(|offset| offset >= end)
+        };
+        match target {
+            OffsetTarget::End => true,
+            OffsetTarget::Time(ms) => ms >= now_ms - NOW_AGE_MAX_MS && (0..topic.read_queues).all(is_end),
+            OffsetTarget::Offset(_) => false,
+        }
+    }
+
+    /// Returns the offset in a queue that corresponds to `target`.
+    ///
+    /// # Errors
+    /// The queue cannot be read, or does not have the offset.
+    pub fn target_offset(&self, topic: &str, queue_id: u32, target: OffsetTarget) -> Result<u64, Error> {
+        let (min, max) = self.queues.offset_bounds(topic, queue_id);
+        match target {
+            OffsetTarget::End => Ok(max),
+            OffsetTarget::Time(timestamp_ms) => {
+                self.queues.offset_at_time(topic, queue_id, timestamp_ms, Boundary::Lower)
+            }
+            OffsetTarget::Offset(requested) => {
+                let within = u64::try_from(requested).ok().filter(|offset| (min..=max).contains(offset));
+                within.ok_or(Error::OffsetOutOfRange { asked: requested, min, max })
+            }
+        }
+    }
+
+    /// Returns the reason why offsets cannot be copied between these groups, if there is one.
+    pub fn copy_refusal(&self, source: &str, destination: &str) -> Option<String> {
+        let mut groups =
+            [source, destination].into_iter().filter_map(|own| self.replica.state().groups.get(own));
+        let bound = groups.find(|group| group.lite().is_some())?;
+        Some(format!("{} consumes lite topics, whose offsets are not copied: reset to a time", bound.name))
+    }
+
+    /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts. Fails if
+    /// `term` has ended.
+    pub async fn copy_offsets(
+        &self,
+        term: u64,
+        source: &str,
+        destination: &str,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Result<(), Error> {
+        // Writes the source group's pending offset commits to the log first, so that the replicated table contains them.
+        self.offsets.flush(&self.replica).await;
+        let commits = self.replica.state().offsets.of_group(source).into_iter();
+        let selected = commits.filter(|commit| !is_retry_queue(&commit.topic) && is_selected(&commit.topic));
+        let resets: Vec<_> =
+            selected.map(|commit| OffsetCommit { group: destination.to_owned(), ..commit }).collect();
+        tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
+        self.offsets.check_offset_limit(&resets)?;
+        self.reset_offsets(term, destination, resets).await
+    }
+
+    /// Proposes resets. Fails if `term` has ended, as newer offsets may have been committed in the next term.
+    async fn reset_offsets(&self, term: u64, group: &str, resets: Vec<OffsetCommit>) -> Result<(), Error> {
+        for batch in split_into_batches(resets.into_iter()) {
+            self.replica
+                .change_table_in_term::<Offsets>(
+                    Purpose::FreeingSpace,
+                    term,
+                    &OffsetCommand::Reset(batch.clone()),
+                )
+                .await?;
+            self.offsets.discard(&batch);
+            batch.iter().for_each(|reset| self.offsets.readers.record_reset(group, &reset.topic));
+            self.retries.forget_void_leases(term, group).await?;
+            let reset = batch.iter().map(|reset| (reset.group.as_str(), reset.topic.as_str()));
+            let reset = reset.collect();
+            self.pulls.offsets_reset(&reset);
+            reset.iter().for_each(|(_, topic)| self.pops.wake(topic));
+        }
+        Ok(())
+    }
+}

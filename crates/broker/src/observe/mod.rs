@@ -1,0 +1,17 @@
+//! What operators see of a broker: lag, traffic and the progress of its tasks.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`consume_progress`], [`report`] | consumer lag, and a report on a consumer group |
+//! | [`lag`] | the lag of all consumer groups at once |
+//! | [`traffic`], [`traffic_histograms`] | message counts and rates by queue; delivery times and sizes |
+//! | [`tasks`] | background tasks that make no progress |
+//! | `table_usage` | warnings before a replicated table is full |
+
+pub mod consume_progress;
+pub mod lag;
+pub mod report;
+pub(crate) mod table_usage;
+pub mod tasks;
+pub mod traffic;
+pub mod traffic_histograms;

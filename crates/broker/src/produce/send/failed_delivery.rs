@@ -1,0 +1,111 @@
+//! Encodes the copy that replaces a message whose lease has ended, or a retry that moves to another queue.
+
+use bytes::BytesMut;
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+use raftmq_message::topic::dlq_topic;
+
+use super::records::{RecordBuffer, SendSettings};
+use super::redirect::Redirect;
+use super::send_back::{append_message_copy, dead_letter_redirect, properties_with_origin};
+use crate::consume::retry_queues::Pair;
+use crate::error::Error;
+use crate::replica::Replica;
+use crate::state::CHILDREN_FEATURE_LEVEL;
+
+/// The history of a message that a group has not consumed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FailedDelivery<'a> {
+    pub(crate) group: &'a str,
+    /// The number of deliveries that count as attempts.
+    pub(crate) attempts: i32,
+    /// The number of the last deliveries that no listener may have seen.
+    pub(crate) interruptions: u32,
+    /// `None` keeps the time that the message has.
+    pub(crate) first_pop_ms: Option<i64>,
+}
+
+pub(crate) struct MessageCopy {
+    pub(crate) topic: String,
+    pub(crate) queue_id: u32,
+    pub(crate) record: BytesMut,
+}
+
+impl<'a> FailedDelivery<'a> {
+    /// Returns the history that a message in a retry queue states.
+    pub(crate) fn of_retry(group: &'a str, record: &RecordView<'_>) -> Self {
+        let interruptions =
+            record.property(names::INTERRUPTED_DELIVERIES).and_then(|count| count.parse().ok());
+        Self {
+            group,
+            attempts: record.reconsume_times(),
+            interruptions: interruptions.unwrap_or(0),
+            first_pop_ms: None,
+        }
+    }
+
+    /// Returns the queue of `target` that keeps a message's priority; `None` if `target` has no priorities.
+    pub(super) fn priority_queue(
+        &self,
+        replica: &Replica,
+        target: &str,
+        record: &RecordView<'_>,
+    ) -> Option<u32> {
+        let popped = replica.state().topics.get(Pair::of_queue(self.group, target)?.topic)?;
+        // An early release stored any attribute, so the type alone does not prove the level.
+        // A leader below this level reads only the first queue of a pair's retries.
+        if !popped.has_priorities() || replica.group().feature_level() < CHILDREN_FEATURE_LEVEL {
+            return None;
+        }
+        let stated = record.property(names::PRIORITY).and_then(|priority| priority.parse().ok());
+        Some(popped.queue_of_priority(stated.unwrap_or(record.queue_id().cast_unsigned())))
+    }
+
+    /// Returns the copy for a retry queue or the dead-letter topic. A message that has no room for more
+    /// properties becomes a dead letter with those that it has.
+    pub(super) fn copy(
+        &self,
+        settings: &SendSettings,
+        (topic, queue_id): (String, u32),
+        record: &RecordView<'_>,
+    ) -> Result<MessageCopy, Error> {
+        let dead_letters = dlq_topic(self.group);
+        let redirect = if topic == dead_letters {
+            dead_letter_redirect(self.group, record)
+        } else {
+            Redirect {
+                topic: topic.into(),
+                queue_id: queue_id.cast_signed(),
+                properties: self.retry_properties(record),
+            }
+        };
+        self.encode(settings, redirect, record).or_else(|_| {
+            let properties = record.properties().to_owned();
+            self.encode(settings, Redirect { topic: dead_letters.into(), queue_id: 0, properties }, record)
+        })
+    }
+
+    fn retry_properties(&self, record: &RecordView<'_>) -> String {
+        let first_pop = self.first_pop_ms.map(|ms| ms.to_string());
+        let interruptions = (self.interruptions > 0).then(|| self.interruptions.to_string());
+        let mut added = vec![(names::ORIGIN_GROUP, self.group)];
+        added.extend(first_pop.as_deref().map(|ms| (names::FIRST_POP_TIME, ms)));
+        added.extend(interruptions.as_deref().map(|count| (names::INTERRUPTED_DELIVERIES, count)));
+        properties_with_origin(record, &added)
+    }
+
+    fn encode(
+        &self,
+        settings: &SendSettings,
+        redirect: Redirect,
+        record: &RecordView<'_>,
+    ) -> Result<MessageCopy, Error> {
+        let mut out = RecordBuffer::default();
+        append_message_copy(settings, &redirect, (record, self.attempts), &mut out)?;
+        Ok(MessageCopy {
+            topic: redirect.topic.into(),
+            queue_id: redirect.queue_id.cast_unsigned(),
+            record: out.bytes,
+        })
+    }
+}

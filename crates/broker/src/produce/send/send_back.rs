@@ -1,0 +1,209 @@
+//! Handles messages that a consumer sends back, as it could not process them. A copy goes into the group's
+//! retry topic, with a delay that grows with each redelivery, or into the group's dead letter topic after too
+//! many redeliveries.
+//!
+//! A send-back request is handled like a send: it is batched with the other requests that arrived in the same socket read, and
+//! answered when the batch is committed.
+
+use std::borrow::Cow;
+use std::sync::atomic::Ordering;
+
+use raftmq_message::id::OffsetMessageId;
+use raftmq_message::properties::{self, names};
+use raftmq_message::topic::{dlq_topic, retry_topic};
+use raftmq_message::{RecordParts, RecordView};
+
+use super::dead_letter::existing_group;
+use super::records::{
+    EncodedSend, MissingTarget, RecordBuffer, SendError, SendSettings, append_record, check_entry_size,
+};
+use super::redirect::{self, Redirect};
+use crate::error::Error;
+use crate::limits::COPY_GROWTH_BYTES_MAX;
+use crate::metadata::perm;
+use crate::observe::traffic::{TrafficCounts, TrafficKind};
+use crate::queue::whole_queue::record_at;
+use crate::replica::Replica;
+use crate::state::{State, SubscriptionGroup};
+
+/// Delay level of a message's first retry, 10 s by default. Each further redelivery adds one level.
+const FIRST_RETRY_LEVEL: i32 = 3;
+
+/// A message that a consumer sends back.
+#[derive(Clone, Copy, Debug)]
+pub struct SendBack<'a> {
+    /// The consumer group.
+    pub group: &'a str,
+    /// Physical offset of the message's record.
+    pub offset: i64,
+    /// Delay level that the consumer requests: 0 leaves it to the broker, a negative one makes the message a
+    /// dead letter.
+    pub delay_level: i32,
+    /// Limit on redeliveries, if the consumer sets one.
+    pub max_reconsume_times: Option<i32>,
+}
+
+/// Checks the request and appends the record for the retry or dead letter topic. Returns `None` if the group is configured with
+/// zero retry queues. Writes nothing on an error.
+pub(super) fn encode_send_back(
+    settings: &SendSettings,
+    replica: &Replica,
+    send_back: &SendBack<'_>,
+    out: &mut RecordBuffer,
+) -> Result<Option<EncodedSend>, SendError> {
+    let state = replica.state();
+    let group = existing_group(state, send_back.group)?;
+    if settings.dynamic_config.current().permission & perm::WRITE == 0 {
+        return Err(Error::Forbidden("sending").into());
+    }
+    if group.retry_queues == 0 {
+        return Ok(None);
+    }
+    let retry_queue = retry_queue(settings, state, &group)?;
+    let found = u64::try_from(send_back.offset).ok().and_then(|offset| record_at(replica, offset));
+    let lost_error = || Error::MessageNotFound(send_back.offset);
+    let slice = found.ok_or_else(lost_error)?;
+    let record = RecordView::parse(&slice).map_err(|_| lost_error())?;
+    let redirect = if is_dead_letter(&group, send_back, &record) {
+        if state.topics.get(&dlq_topic(&group.name)).is_none() {
+            return Err(SendError::Missing(MissingTarget::DeadLetters(send_back.group.to_owned())));
+        }
+        dead_letter_redirect(&group.name, &record)
+    } else {
+        retry_redirect(settings, &group.name, retry_queue, send_back, &record)
+    };
+    let encoded =
+        append_message_copy(settings, &redirect, (&record, record.reconsume_times().saturating_add(1)), out)?;
+    let one = TrafficCounts { messages: 1, operations: 1, ..TrafficCounts::default() };
+    // A consumer can give its retry any origin, and each name would get a counter.
+    let topic = Some(origin_topic(&record)).filter(|topic| state.topics.has(topic)).unwrap_or(record.topic());
+    let from = (topic, record.queue_id().cast_unsigned());
+    settings.traffic.add(from, TrafficKind::SentBack(&group.name), one);
+    Ok(Some(encoded))
+}
+
+/// Appends a copy of a dead letter for the retry topic of `group`, whose consumers get it at once and with a new count of retries.
+/// The copy names the dead letter in [`names::RESENT_FROM`], and has a unique key by which the index finds it.
+pub(super) fn encode_resend(
+    settings: &SendSettings,
+    state: &State,
+    group: &str,
+    record: &RecordView<'_>,
+    out: &mut RecordBuffer,
+) -> Result<EncodedSend, SendError> {
+    let queue_id = retry_queue(settings, state, &*existing_group(state, group)?)?;
+    let (position, id) = (record.physical_offset().to_string(), origin_message_id(record));
+    let own = [
+        (names::RESENT_FROM, &*position),
+        (names::UNIQ_KEY, record.property(names::UNIQ_KEY).unwrap_or(&id)),
+    ];
+    let outdated =
+        [names::DELAY, names::RECONSUME_TIME, names::DLQ_ORIGIN_TOPIC, names::DLQ_ORIGIN_MESSAGE_ID];
+    let properties = properties::remove_all(&properties_with_origin(record, &own), &outdated);
+    let redirect = Redirect { topic: retry_topic(group).into(), queue_id, properties };
+    Ok(append_message_copy(settings, &redirect, (record, 0), out)?)
+}
+
+/// Selects the next queue of the group's retry topic.
+fn retry_queue(settings: &SendSettings, state: &State, group: &SubscriptionGroup) -> Result<i32, SendError> {
+    let name = retry_topic(&group.name);
+    let topic = state
+        .topics
+        .get(&name)
+        .ok_or_else(|| SendError::Missing(MissingTarget::Retry(group.name.clone())))?;
+    if topic.perm & perm::WRITE == 0 {
+        return Err(Error::TopicNotWritable(name).into());
+    }
+    let queues = group.retry_queues.min(topic.write_queues).max(1);
+    // The cast cannot overflow, because a topic has far fewer than 2^31 queues.
+    Ok((settings.next_queue.fetch_add(1, Ordering::Relaxed) % queues) as i32)
+}
+
+fn is_dead_letter(group: &SubscriptionGroup, send_back: &SendBack<'_>, record: &RecordView<'_>) -> bool {
+    let max = send_back.max_reconsume_times.unwrap_or(group.retry_max_times);
+    record.reconsume_times() >= max || send_back.delay_level < 0
+}
+
+/// Redirects a failed message to a delay level, from which it is later delivered to queue `queue_id` of the group's retry topic.
+fn retry_redirect(
+    settings: &SendSettings,
+    group: &str,
+    queue_id: i32,
+    send_back: &SendBack<'_>,
+    record: &RecordView<'_>,
+) -> Redirect {
+    let level = match send_back.delay_level {
+        0 => FIRST_RETRY_LEVEL.saturating_add(record.reconsume_times()),
+        level => level,
+    };
+    let list = properties_with_origin(record, &[]);
+    redirect::redirect_to_delay_level(&list, level, (&retry_topic(group), queue_id), settings.delay_levels)
+}
+
+pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redirect {
+    let (topic, id) = (origin_topic(record), origin_message_id(record));
+    let id = record.property(names::UNIQ_KEY).unwrap_or(&id);
+    let own = [(names::DELAY, "0"), (names::DLQ_ORIGIN_TOPIC, topic), (names::DLQ_ORIGIN_MESSAGE_ID, id)];
+    Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties: properties_with_origin(record, &own) }
+}
+
+/// Returns the topic to which the message was first sent.
+fn origin_topic<'a>(record: &RecordView<'a>) -> &'a str {
+    record.property(names::RETRY_TOPIC).unwrap_or(record.topic())
+}
+
+/// Returns the offset message id under which the message was originally stored, before any retries.
+pub(crate) fn origin_message_id<'a>(record: &RecordView<'a>) -> Cow<'a, str> {
+    record.property(names::ORIGIN_MESSAGE_ID).map_or_else(
+        || {
+            let store_host = record.store_host();
+            // The cast is safe, because the physical offset of a stored record is never negative.
+            let physical_offset = record.physical_offset() as u64;
+            OffsetMessageId { store_host, physical_offset }.format().to_string().into()
+        },
+        Cow::Borrowed,
+    )
+}
+
+/// Returns the message's properties extended by its original topic and message id and by the `added` properties.
+pub(super) fn properties_with_origin(record: &RecordView<'_>, added: &[(&str, &str)]) -> String {
+    let id = origin_message_id(record);
+    let origin = [
+        (names::RETRY_TOPIC, origin_topic(record)),
+        (names::ORIGIN_MESSAGE_ID, &*id),
+        (names::WAIT, "false"),
+    ];
+    let mut replaced = vec![names::ORIGIN_GROUP, names::INTERRUPTED_DELIVERIES];
+    replaced.extend(origin.iter().chain(added).map(|(name, _)| *name));
+    let mut list = properties::remove_all(record.properties(), &replaced);
+    for (name, value) in origin.iter().chain(added) {
+        properties::append(&mut list, name, value);
+    }
+    list
+}
+
+/// Appends a copy of the message with its body unchanged, compressed or not.
+pub(super) fn append_message_copy(
+    settings: &SendSettings,
+    redirect: &Redirect,
+    (record, reconsume_times): (&RecordView<'_>, i32),
+    out: &mut RecordBuffer,
+) -> Result<EncodedSend, Error> {
+    let parts = RecordParts {
+        topic: &redirect.topic,
+        queue_id: redirect.queue_id,
+        flag: record.flag(),
+        sys_flag: record.sys_flag(),
+        born_timestamp_ms: record.born_timestamp_ms(),
+        born_host: record.born_host(),
+        store_host: settings.store_host,
+        reconsume_times,
+        prepared_transaction_offset: 0,
+        body: record.body(),
+        properties: &[&redirect.properties],
+    };
+    let bytes = parts.encoded_len() + redirect.delivery_growth_bytes();
+    check_entry_size(settings, bytes.saturating_sub(COPY_GROWTH_BYTES_MAX))?;
+    append_record(settings, &parts, &mut out.bytes)?;
+    Ok(EncodedSend { queue_id: redirect.queue_id, records: 1, may_be_duplicate: false, is_timer: false })
+}

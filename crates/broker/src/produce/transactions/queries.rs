@@ -1,0 +1,128 @@
+//! Queries about pending half messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftmq_store::LogSlice;
+use raftmq_world::Clock as _;
+
+use super::records::HalfMessage;
+use super::replay::TransactionState;
+use super::service::Transactions;
+use crate::queue::whole_queue::record_at;
+use crate::replica::Replica;
+
+/// A pending half message, as reported to operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingTransaction {
+    /// The producer group.
+    pub group: String,
+    /// Topic to which the message was sent.
+    pub topic: String,
+    /// The message's unique key.
+    pub unique_key: String,
+    /// Offset in the queue of half messages.
+    pub queue_offset: u64,
+    /// Physical offset of the half message's record.
+    pub physical_offset: u64,
+    /// Store time in ms since the epoch.
+    pub stored_ms: i64,
+    /// The number of times that producers have been asked for the outcome.
+    pub checks: u32,
+    /// Time until the next check.
+    pub next_check_in: Duration,
+}
+
+/// The pending half messages, for other threads. Its calls wait while the replay waits for the disk.
+#[derive(Clone)]
+pub(crate) struct OpenTransactions(Arc<Mutex<TransactionState>>);
+
+impl OpenTransactions {
+    /// Returns the physical offset below which this member has read all half messages and op messages.
+    pub(crate) fn read_end(&self) -> u64 {
+        self.0.lock().read_end
+    }
+
+    /// Returns [`Self::read_end`], and for each half message below `end` its checks and the time of the last.
+    pub(crate) fn checks_below(&self, end: u64) -> (u64, BTreeMap<u64, (i64, u32)>) {
+        let state = self.0.lock();
+        let below = state.pending.range_from(0).take_while(|(_, half)| half.physical_offset < end);
+        (state.read_end, below.map(|(offset, half)| (offset, (half.since_ms(), half.checks))).collect())
+    }
+
+    /// Returns the last pending half message with this topic and unique key.
+    pub(crate) fn find(&self, replica: &Replica, topic: &str, unique_key: &str) -> Option<LogSlice> {
+        let physical_offset = self.0.lock().pending.by_key(topic, unique_key)?.1.physical_offset;
+        let is_it = |half: HalfMessage<'_>| half.topic() == topic && half.unique_key() == unique_key;
+        record_at(replica, physical_offset).filter(|slice| HalfMessage::read(slice).is_some_and(is_it))
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.lock().pending.count()
+    }
+
+    /// Returns one queue offset in every `step`.
+    pub(crate) fn offsets(&self, step: usize) -> Vec<u64> {
+        self.0.lock().pending.range_from(0).step_by(step).map(|(offset, _)| offset).collect()
+    }
+}
+
+impl Transactions {
+    /// Returns true if this member has seen no commit, rollback or discard for the half message at an offset.
+    pub fn is_pending(&self, queue_offset: u64) -> bool {
+        let transaction_state = self.transaction_state.lock();
+        queue_offset >= transaction_state.next_half_offset()
+            || transaction_state.pending.get(queue_offset).is_some()
+    }
+
+    pub(crate) fn open_transactions(&self) -> OpenTransactions {
+        OpenTransactions(self.transaction_state.clone())
+    }
+
+    /// Returns the number of pending half messages by producer group.
+    pub fn pending_by_group(&self) -> Vec<(Arc<str>, u64)> {
+        let mut counts: Vec<_> = self.transaction_state.lock().pending.by_group().collect();
+        counts.sort_unstable();
+        counts
+    }
+
+    /// Returns up to `max` pending half messages from the offset `from` on, of one producer group or of all.
+    /// May wait for the disk.
+    pub fn pending_transactions(
+        &self,
+        group: Option<&str>,
+        from: u64,
+        max: usize,
+    ) -> Vec<PendingTransaction> {
+        let halves: Vec<_> = {
+            let transaction_state = self.transaction_state.lock();
+            let pending = &transaction_state.pending;
+            let named = pending.range_from(from).map(|(offset, half)| (offset, *half, pending.group(half)));
+            named.filter(|(_, _, name)| group.is_none_or(|group| group == &**name)).take(max).collect()
+        };
+        let described = halves.into_iter().filter_map(|(queue_offset, half, group)| {
+            let record = record_at(&self.replica, half.physical_offset)?;
+            let message = HalfMessage::read(&record)?;
+            Some(PendingTransaction {
+                group: group.to_string(),
+                topic: message.topic().to_owned(),
+                unique_key: message.unique_key().to_owned(),
+                queue_offset,
+                physical_offset: half.physical_offset,
+                stored_ms: message.stored_ms(),
+                checks: half.checks,
+                next_check_in: half.due.saturating_sub(self.clock.monotonic()),
+            })
+        });
+        described.collect()
+    }
+
+    /// Returns the queue offset and physical offset of the last pending half message with this topic and
+    /// unique key.
+    pub fn find_pending(&self, topic: &str, unique_key: &str) -> Option<(u64, u64)> {
+        let slice = self.open_transactions().find(&self.replica, topic, unique_key)?;
+        HalfMessage::read(&slice).map(|message| (message.queue_offset(), message.physical_offset()))
+    }
+}

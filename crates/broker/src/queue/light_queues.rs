@@ -1,0 +1,75 @@
+//! Light queues and the groups of their devices count as existing, although no table has them. A topic or
+//! group of the same name in a table comes first.
+
+use std::sync::Arc;
+
+use raftmq_message::child::{
+    LIGHT_QUEUE_NAME_LEN_MAX, LIGHT_QUEUE_PREFIX, is_light_queue, light_queues_in, reserved_part,
+};
+use raftmq_message::properties::{self, names};
+
+use crate::error::Error;
+use crate::metadata::names::check_group_name;
+use crate::metadata::perm;
+use crate::replica::Replica;
+use crate::state::{CHILDREN_FEATURE_LEVEL, SubscriptionGroup, Topic, may_enter_children};
+
+impl Replica {
+    /// Members of earlier releases would drop the offsets in a light queue, so this needs the feature level.
+    pub fn is_light_queue(&self, name: &str) -> bool {
+        is_light_queue(name) && self.allows_light_name(name) && !self.state().topics.has(name)
+    }
+
+    pub fn is_device_group(&self, name: &str) -> bool {
+        name.starts_with(LIGHT_QUEUE_PREFIX) && self.allows_light_name(name) && !self.state().groups.has(name)
+    }
+
+    /// Returns the names of the devices' groups that have offsets, in no particular order.
+    pub fn device_groups(&self) -> Vec<String> {
+        let mut names = self.state().offsets.groups();
+        names.retain(|name| self.is_device_group(name));
+        names
+    }
+
+    fn allows_light_name(&self, name: &str) -> bool {
+        name.len() <= LIGHT_QUEUE_NAME_LEN_MAX && self.group().feature_level() >= CHILDREN_FEATURE_LEVEL
+    }
+
+    /// Returns the settings of the topic or light queue that a consumer names.
+    pub fn topic_or_light_queue(&self, name: &str) -> Result<Arc<Topic>, Error> {
+        self.state().topics.existing_topic(name).or_else(|missing| {
+            if self.is_light_queue(name) {
+                Ok(Arc::new(Topic::new(name, 1, perm::READ)))
+            } else if is_light_queue(name) {
+                self.check_feature_level(CHILDREN_FEATURE_LEVEL, "a light queue").and(Err(missing))
+            } else if reserved_part(name).is_some() {
+                Err(Error::Unsupported("a lite topic is no light queue: use a lite consumer of its parent"))
+            } else {
+                Err(missing)
+            }
+        })
+    }
+
+    /// Returns the settings of a group that pops. Its name must be fit for that of a dead-letter topic.
+    pub fn popping_group(&self, group: &str, topic: &str) -> Result<Arc<SubscriptionGroup>, Error> {
+        if self.is_device_group(group) && self.is_light_queue(topic) {
+            return check_group_name(group).map(|()| Arc::new(SubscriptionGroup::new(group)));
+        }
+        self.state().groups.get(group).ok_or_else(|| Error::NoGroup(group.to_owned()))
+    }
+
+    /// Returns the group and the topic under which reads are counted. All devices share one series.
+    pub(crate) fn counted_names<'a>(&self, group: &'a str, topic: &'a str) -> (&'a str, &'a str) {
+        (
+            if self.is_device_group(group) { LIGHT_QUEUE_PREFIX } else { group },
+            if self.is_light_queue(topic) { LIGHT_QUEUE_PREFIX } else { topic },
+        )
+    }
+}
+
+/// Returns the light queues that a message to `topic` names in its properties. Its sender needs Pub on each.
+pub fn named_light_queues<'a>(topic: &'a str, list: &'a str) -> impl Iterator<Item = &'a str> {
+    properties::iter(list)
+        .filter(move |(name, _)| *name == names::MULTI_DISPATCH && may_enter_children(topic))
+        .flat_map(|(_, queues)| light_queues_in(queues))
+}

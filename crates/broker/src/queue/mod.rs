@@ -1,0 +1,17 @@
+//! The kinds of queues, and how their messages are read and found, wherever a message is stored.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`queues`] | first and last offsets, and offsets by time |
+//! | [`whole_queue`] | reads from the log, from parcels and from the archive |
+//! | `parcel` | the layout of carried messages |
+//! | [`message_search`] | search for messages by key or tag |
+//! | [`light_queues`] | topics and consumer groups that exist without an entry in a table |
+//! | `retry_names` | the names of retry queues |
+
+pub mod light_queues;
+pub mod message_search;
+pub(crate) mod parcel;
+pub mod queues;
+pub(crate) mod retry_names;
+pub mod whole_queue;
