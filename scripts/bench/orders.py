@@ -4,19 +4,18 @@ import json
 import random
 import secrets
 import socket
-import struct
-import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import cache
 
 from lib.commands import Failure
+from lib.remoting import Frame, connect, now_ms
 
 CONNECTIONS = 4
 IN_FLIGHT = 256
 # Their text is far longer than a block of the archive.
 ORDERS = 50_000
-LENGTHS = struct.Struct(">II")
 
 Queue = tuple[str, int]
 
@@ -47,28 +46,28 @@ def header_template(queue: Queue, key_prefix: str) -> bytes:
     return header.encode()
 
 
-def send_orders(port: int, queues: Sequence[Queue], size: int, messages: int) -> None:
+def send_orders(address: str, queues: Sequence[Queue], size: int, messages: int) -> None:
     """Sends to the queues in turn. No send may fail."""
     texts = bodies(size)
 
-    def frame(templates: list[bytes], number: int, now_ms: int) -> bytes:
-        header = templates[number % len(templates)] % (now_ms, number, number)
-        return LENGTHS.pack(4 + len(header) + size, len(header)) + header + texts[number % len(texts)]
+    def frame(templates: list[bytes], number: int, born_ms: int) -> bytes:
+        header = templates[number % len(templates)] % (born_ms, number, number)
+        return Frame(header, texts[number % len(texts)]).encode()
 
     def send_share(share: int) -> None:
         # Each connection is a producer whose keys ascend, or the leader would search for duplicates.
         key_prefix = secrets.token_hex(8).upper()
         templates = [header_template(queue, key_prefix) for queue in queues]
-        with socket.create_connection(("127.0.0.1", port), 60) as stream, stream.makefile("rb") as answers:
-            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with closing(connect(address, 60)) as connection:
+            connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             for first in range(share * IN_FLIGHT, messages, CONNECTIONS * IN_FLIGHT):
                 numbers = range(first, min(first + IN_FLIGHT, messages))
-                now_ms = time.time_ns() // 1_000_000
-                stream.sendall(b"".join([frame(templates, number, now_ms) for number in numbers]))
+                born_ms = now_ms()
+                connection.socket.sendall(b"".join([frame(templates, number, born_ms) for number in numbers]))
                 for _ in numbers:
-                    answer = answers.read(int.from_bytes(answers.read(4)))
-                    if b'"code":0,' not in answer:
-                        raise Failure(f"a send has failed: {answer[4:].decode() or 'no answer'}")
+                    # Parsing each header would take CPU time from the nodes.
+                    if b'"code":0,' not in (header := connection.read_frame().raw_header):
+                        raise Failure(f"a send has failed: {header.decode()}")
 
     with ThreadPoolExecutor(CONNECTIONS) as pool:
         list(pool.map(send_share, range(CONNECTIONS)))

@@ -2,78 +2,62 @@
 
 from __future__ import annotations
 
-import base64
 import hmac
-import json
 import socket
 import ssl
 import struct
 import uuid
 
-SEND, PULL, POP = 10, 11, 200050
+from lib import remoting
+from lib.remoting import Request, read_exactly
+
 DATA, HEADERS, RESET, SETTINGS, WINDOW_UPDATE = 0, 1, 3, 4, 8
 END_STREAM, END_HEADERS = 1, 4
 WINDOW_BYTES = 1 << 30
 POLL_SECONDS = 25
+POLL_MS = POLL_SECONDS * 1000
 INVISIBLE_SECONDS = 3600
 # Official clients wait this long for an answer.
 TIMEOUT_SECONDS = 3
+# These bits of a pull's sysFlag say that it has a subscription, and that the broker may hold it.
+HELD_PULL = remoting.HAS_SUBSCRIPTION | 2
 
 
-class Connection:
+def connect(tls: ssl.SSLContext, port: int) -> ssl.SSLSocket:
+    plain = socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS)
+    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return tls.wrap_socket(plain, server_hostname="127.0.0.1")
+
+
+class PullClient(remoting.Connection):
     def __init__(self, tls: ssl.SSLContext, port: int, token: str) -> None:
-        plain = socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS)
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.socket = tls.wrap_socket(plain, server_hostname="127.0.0.1")
+        super().__init__(connect(tls, port))
         self.user, _, self.secret = token.partition(":")
-        self.requests = 0
 
-    def signature(self, content: bytes) -> bytes:
-        return hmac.digest(self.secret.encode(), content, "sha1")
-
-    def read(self, count: int) -> bytes:
-        content = bytearray()
-        while len(content) < count:
-            part = self.socket.recv(min(count - len(content), 1 << 16))
-            if not part:
-                raise ConnectionError("the broker has closed the connection")
-            content += part
-        return bytes(content)
-
-
-class PullClient(Connection):
-    def request(self, code: int, body: bytes = b"", **values: object) -> None:
-        self.requests += 1
-        fields = {name: str(value) for name, value in sorted({**values, "AccessKey": self.user}.items())}
-        signature = self.signature("".join(fields.values()).encode() + body)
-        fields["Signature"] = base64.b64encode(signature).decode()
-        header = json.dumps({"code": code, "opaque": self.requests, "extFields": fields}).encode()
-        self.socket.sendall(struct.pack("!2I", len(header) + len(body) + 4, len(header)) + header + body)
+    def write(self, request: Request) -> None:
+        super().write(request.signed(self.user, self.secret))
 
     def answer(self) -> bytes:
         """Returns the body of the next answer, which has to be a success."""
-        frame_bytes, header_bytes = struct.unpack("!2I", self.read(8))
-        header = json.loads(self.read(header_bytes))
-        if header["code"] != 0:
-            raise ConnectionError(f"code {header['code']}: {header.get('remark')}")
-        return self.read(frame_bytes - header_bytes - 4)
+        frame = self.read_frame()
+        if frame.code != remoting.SUCCESS:
+            raise ConnectionError(f"code {frame.code}: {frame.remark}")
+        return frame.body
 
     def send(self, topic: str, queue: int, body: bytes) -> None:
-        self.request(SEND, body, topic=topic, queueId=queue, producerGroup=self.user, defaultTopic="TBW102",
-                     defaultTopicQueueNums=1, sysFlag=0, flag=0, bornTimestamp=0)
+        self.write(remoting.send(topic, queue, body).with_fields(producerGroup=self.user))
         self.answer()
 
     def ask(self, group: str, topic: str, queue: int, offset: int) -> None:
         """Asks for the next message of a queue, without reading the answer."""
-        self.request(PULL, consumerGroup=group, topic=topic, queueId=queue, queueOffset=offset, maxMsgNums=1,
-                     sysFlag=6, commitOffset=0, suspendTimeoutMillis=POLL_SECONDS * 1000, subscription="*",
-                     subVersion=0)
+        pull = remoting.pull(group, topic, queue, offset)
+        self.write(pull.with_fields(maxMsgNums=1, sysFlag=HELD_PULL, suspendTimeoutMillis=POLL_MS))
 
 
 class PopClient(PullClient):
     def ask(self, group: str, topic: str, queue: int, offset: int) -> None:
-        self.request(POP, consumerGroup=group, topic=topic, queueId=queue, maxMsgNums=1, initMode=0,
-                     invisibleTime=INVISIBLE_SECONDS * 1000, pollTime=POLL_SECONDS * 1000, bornTime=0)
+        self.write(Request(remoting.POP, consumerGroup=group, topic=topic, queueId=queue, maxMsgNums=1,
+                           initMode=0, invisibleTime=INVISIBLE_SECONDS * 1000, pollTime=POLL_MS, bornTime=0))
 
 
 def varint(number: int) -> bytes:
@@ -93,16 +77,23 @@ def resource(name: str) -> bytes:
     return field(1, field(2, name.encode()))
 
 
-class GrpcClient(Connection):
+class GrpcClient:
     """Its requests have to be small, as it ignores the broker's flow control."""
 
     def __init__(self, tls: ssl.SSLContext, port: int, token: str) -> None:
-        super().__init__(tls, port, token)
+        self.socket = connect(tls, port)
+        self.input = self.socket.makefile("rb")
+        self.user, _, self.secret = token.partition(":")
+        self.requests = 0
         self.id = uuid.uuid4().hex
         self.responses: dict[int, bytearray] = {}
         self.socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
         self.write_frame(SETTINGS, 0, 0, b"\0\4" + WINDOW_BYTES.to_bytes(4, "big"))
         self.write_frame(WINDOW_UPDATE, 0, 0, WINDOW_BYTES.to_bytes(4, "big"))
+
+    def close(self) -> None:
+        self.input.close()
+        self.socket.close()
 
     def write_frame(self, kind: int, flags: int, stream: int, content: bytes) -> None:
         header = len(content).to_bytes(3, "big") + struct.pack("!BBI", kind, flags, stream)
@@ -112,7 +103,7 @@ class GrpcClient(Connection):
         self.requests += 1
         stream = 2 * self.requests - 1
         date = "19700101T000000Z"
-        signature = self.signature(date.encode()).hex()
+        signature = hmac.digest(self.secret.encode(), date.encode(), "sha1").hex()
         headers = [
             (":method", "POST"),
             (":scheme", "https"),
@@ -130,9 +121,9 @@ class GrpcClient(Connection):
     def answer(self) -> bytes:
         """Returns the responses of the next call that ends, which has to be a success."""
         while True:
-            header = self.read(9)
+            header = read_exactly(self.input, 9)
             kind, flags, stream = struct.unpack("!3xBBI", header)
-            content = self.read(int.from_bytes(header[:3], "big"))
+            content = read_exactly(self.input, int.from_bytes(header[:3], "big"))
             if kind == DATA:
                 self.responses.setdefault(stream, bytearray()).extend(content)
             elif kind == RESET or kind == HEADERS and flags & END_STREAM:

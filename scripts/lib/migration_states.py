@@ -12,8 +12,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from . import migration_clients as wire
-from .migration_clients import Message, Server, now_ms
+from lib import remoting
+from lib.migration_clients import COMMITTED, ROLLED_BACK, Server
+from lib.remoting import Message, Request, now_ms
 
 QUEUES = 4
 LEVEL_SECONDS = [1, 3, 6, 10, 15, 20, 25, 30, 35, 40, 45, 50, 55, 60, 70, 80, 90, 100]
@@ -44,7 +45,7 @@ class Application:
         self.old = self.brokers[0]
         self.new = self.brokers[1]
         self.old.put_topic(self.name, QUEUES, QUEUES)
-        self.old.put(wire.PUT_GROUP, groupName=self.name)
+        self.old.put(remoting.PUT_GROUP, groupName=self.name)
 
     def lost(self) -> set[str]:
         return self.expected.keys() - self.received.keys()
@@ -147,8 +148,8 @@ def retries(app: Application) -> Steps:
 
 def transactions(app: Application) -> Steps:
     app.register()
-    decisions = [app.random.choice([wire.COMMITTED, wire.ROLLED_BACK]) for _ in app.some()]
-    sent = [app.send(0, decision == wire.COMMITTED, TRAN_MSG="true", PGROUP="shop") for decision in decisions]
+    decisions = [app.random.choice([COMMITTED, ROLLED_BACK]) for _ in app.some()]
+    sent = [app.send(0, decision == COMMITTED, TRAN_MSG="true", PGROUP="shop") for decision in decisions]
     app.unchecked.add(GIVEN_UP)
     yield from app.hesitate()
     for half, decision in zip(sent, decisions) if app.old in app.brokers else []:
@@ -166,7 +167,7 @@ def timers(app: Application) -> Steps:
         if seconds > 20 and app.random.random() < 0.2:
             handle = app.send(seconds, False, TIMER_DELAY_SEC=seconds)["recallHandle"]
             for _ in range(app.random.randint(1, 2)):
-                app.old.call(wire.RECALL, producerGroup="shop", topic=app.name, recallHandle=handle)
+                app.old.call(Request(remoting.RECALL, producerGroup="shop", topic=app.name, recallHandle=handle))
     yield from app.repeat(app.read)
 
 
@@ -179,10 +180,10 @@ def pops(app: Application) -> Steps:
             app.unchecked.clear()
 
     app.fill()
-    app.old.put(wire.SET_REQUEST_MODE, topic=app.name, consumerGroup=app.name, mode="POP")
+    app.old.put(remoting.SET_REQUEST_MODE, topic=app.name, consumerGroup=app.name, mode="POP")
     app.unchecked.add("popConsumerKVServiceEnable")
     yield
-    if b"POP" not in app.new.call(wire.REQUEST_MODES).body:
+    if b"POP" not in app.new.call(Request(remoting.REQUEST_MODES)).body:
         app.wrong.append("the request mode")
     for _ in range(3):
         app.old.pop(app.name, app.name, app.random.randint(5_000, 50_000), False)

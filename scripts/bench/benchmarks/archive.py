@@ -65,12 +65,12 @@ class Group:
 
         It stops in the middle of a segment, so that the next call archives as much as it sends.
         """
-        port = client_port(self.system.leader + 1, OFFSETS[self.side])
+        address = f"127.0.0.1:{client_port(self.system.leader + 1, OFFSETS[self.side])}"
         goal = int((self.log_end() // self.segment_bytes + segments + 0.5) * self.segment_bytes)
         messages = 0
         while (missing := goal - self.log_end()) > FILL_TOLERANCE * self.segment_bytes:
             count = missing // (size + OVERHEAD_BYTES_MAX)
-            send_orders(port, queues, size, count)
+            send_orders(address, queues, size, count)
             messages += count
         if self.side == "archive":
             wait_until(lambda: self.metric("archive_lag_bytes") == 0, "the archive has caught up")

@@ -108,7 +108,7 @@ def pause_consumers(group: Group, routes: list[str], token: str, args: Namespace
     except OSError as error:
         note(f"the paused user: {error}")
     for consumer in consumers:
-        consumer.socket.close()
+        consumer.close()
     return resumed
 
 
