@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shlex
 import shutil
 import tempfile
 import time
@@ -13,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from lib.broker_group import BrokerGroup, parse_members
 from lib.commands import REPOSITORY, Child, Failure, note, run, run_afterwards, start
 
 WORK = REPOSITORY / "target/bench"
@@ -34,11 +34,20 @@ class System:
 
     generator: Path
     address: str
-    pids: list[int]
+    pids: list[int] = field(default_factory=list)
     leader: int = 0  # This is an index into `pids`.
     address_flag: str = "--namesrv"
     speaks_remoting: bool = True
     login: dict[str, str] = field(default_factory=dict)
+
+    def read_status(self, status: str) -> None:
+        """Takes the processes and the leader from the status of a broker group."""
+        members = parse_members(status)
+        roles = [member.role for member in members]
+        if "leader" not in roles:
+            raise Failure(f"the group has no leader; the machine may be too busy:\n{status}")
+        self.pids = [member.pid for member in members]
+        self.leader = roles.index("leader")
 
     def start(self, load: str) -> AbstractContextManager[Child]:
         words = ["bench", *load.split(), "--json"] if self.speaks_remoting else load.split()
@@ -62,6 +71,11 @@ class System:
         """Repeats a load of sends until it has stored at least this many messages."""
         while messages > 0:
             messages -= self.send(load)["acked"]
+
+
+@dataclass(kw_only=True)
+class RaftMq(System):
+    group: BrokerGroup
 
 
 # Starts a system with its data in a folder.
@@ -91,38 +105,16 @@ def new_folder(parent: Path = WORK) -> Iterator[Path]:
     os.sync()
 
 
-def from_status(binary: Path, port: int, status: str) -> System:
-    nodes = re.findall(r"^\d +(\d+) +(\w+)", status, re.MULTILINE)
-    roles = [role for _, role in nodes]
-    if "leader" not in roles:
-        raise Failure(f"the group has no leader; the machine may be too busy:\n{status}")
-    return System(binary, f"127.0.0.1:{port}", [int(pid) for pid, _ in nodes], roles.index("leader"))
-
-
-def admin_address(node: int, offset: int = PORT_OFFSET) -> str:
-    return f"127.0.0.1:{8080 + node + offset}"
-
-
-def client_port(node: int, offset: int = PORT_OFFSET) -> int:
-    return 10811 + 100 * node + offset
-
-
-def read_login(folder: Path, account: str) -> dict[str, str]:
-    """Returns the variables with which the "admin" or the "client" of a secured group connects."""
-    words = shlex.split((folder / f"security/{account}.env").read_text(), comments=True)
-    return dict(word.split("=", 1) for word in words if word != "export")
-
-
 @contextmanager
 def raftmq(
     binary: Path, folder: Path, flags: str = "", offset: int = PORT_OFFSET, server: Path | None = None
-) -> Iterator[System]:
+) -> Iterator[RaftMq]:
     """Starts three nodes with these flags of `cluster up`. Without supervisors, the pids are the brokers'."""
-    cluster = [binary, "cluster", "--dir", folder]
-    with run_afterwards(*cluster, "down"):
-        variables = {"RAFTMQ_BIN": str(server or binary)}
-        run(*cluster, "up", "--unsupervised", "--port-offset", offset, *flags.split(), env=variables)
-        yield from_status(binary, 9876 + offset, run(*cluster, "status"))
+    group = BrokerGroup(binary, folder, offset)
+    with group.running("--unsupervised", *flags.split(), server=server):
+        system = RaftMq(binary, group.name_server(1), group=group)
+        system.read_status(group.cluster("status"))
+        yield system
 
 
 @contextmanager
@@ -133,7 +125,9 @@ def rocketmq(
     place = ["--dir", folder, "--port", JAVA_PORT, "--version", version]
     with run_afterwards(JAVA_CLUSTER, "down", *place):
         run(JAVA_CLUSTER, "up", *place, "--flush", "ASYNC_FLUSH", *flags.split())
-        yield from_status(binary, JAVA_PORT, run(JAVA_CLUSTER, "status", *place))
+        system = System(binary, f"127.0.0.1:{JAVA_PORT}")
+        system.read_status(run(JAVA_CLUSTER, "status", *place))
+        yield system
 
 
 @contextmanager
@@ -147,8 +141,8 @@ def server_process(*command: object) -> Iterator[int]:
 
 
 @contextmanager
-def null_server(binary: Path, _folder: Path) -> Iterator[System]:
-    address = f"127.0.0.1:{client_port(1)}"
+def null_server(binary: Path, folder: Path) -> Iterator[System]:
+    address = BrokerGroup(binary, folder, PORT_OFFSET).client_address(1)
     with server_process(binary, "null-server", "--listen", address) as pid:
         yield System(binary, address, [pid], address_flag="--addr")
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bench.applications.java import Application
 from bench.applications.rows import Row, measure_application, measure_generator
-from bench.applications.servers import Group, Servers, kafka, raftmq, rocketmq
+from bench.applications.servers import Servers, kafka, raftmq, rocketmq
 from bench.applications.warm_up import warm_up
 from bench.systems import Report, new_folder
 from lib.commands import Failure, note
@@ -75,10 +75,10 @@ class Runner:
     def measure_row(self, servers: Servers, client: str, row: Row) -> Report:
         if client == "generator":
             return measure_generator(self.generator, servers, row, self.args.seconds)
-        if row.leader and isinstance(servers, Group):
-            servers.transfer_leadership(row.leader)
+        if row.leader and servers.group:
+            servers.group.make_leader(row.leader)
         report = measure_application(self.applications[client], servers, row, self.args.seconds)
-        if row.leader and isinstance(servers, Group) and servers.leader() != row.leader:
+        if row.leader and servers.group and servers.group.leader() != row.leader:
             raise Failure(f"the leader has changed during {row.name}; the machine may be too busy")
         return report
 
@@ -89,7 +89,7 @@ class Runner:
                 self.record("sample", system=system, row=row.name, round=number, steady=steady, **report)
 
     @contextmanager
-    def new_group(self, binary: Path, clients: list[str]) -> Iterator[Group]:
+    def new_group(self, binary: Path, clients: list[str]) -> Iterator[Servers]:
         with (
             new_folder(self.args.dir) as folder,
             raftmq(binary, folder, self.args.port_offset, clients) as group,

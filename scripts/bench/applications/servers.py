@@ -1,7 +1,6 @@
 """Starts the compared systems, with their topics."""
 
 import os
-import re
 import signal
 import socket
 from collections.abc import Iterator
@@ -11,7 +10,8 @@ from pathlib import Path
 
 from bench import systems
 from bench.applications import java
-from bench.systems import JAVA_CLUSTER, admin_address, client_port
+from bench.systems import JAVA_CLUSTER
+from lib.broker_group import BrokerGroup
 from lib.commands import Failure, run, run_afterwards, start
 
 QUEUES = 8
@@ -38,36 +38,19 @@ ROCKETMQ = {
 class Servers:
     pids: list[int]
     addresses: dict[str, str]  # These are by client. RaftMQ and RocketMQ have a topic named after each.
-
-
-@dataclass
-class Group(Servers):
-    """Three nodes of RaftMQ."""
-
-    binary: Path
-    folder: Path
-    admin: str
-
-    def leader(self) -> int | None:
-        status = run(self.binary, "cluster", "--dir", self.folder, "status")
-        found = re.search(r"^(\d) +\d+ +leader", status, re.MULTILINE)
-        return int(found[1]) if found else None
-
-    def transfer_leadership(self, node: int) -> None:
-        if self.leader() != node:
-            run(self.binary, "member", "transfer", node, "--addr", self.admin)
+    group: BrokerGroup | None = None  # Only RaftMQ has this.
 
 
 @contextmanager
-def raftmq(binary: Path, folder: Path, offset: int, clients: list[str]) -> Iterator[Group]:
+def raftmq(binary: Path, folder: Path, offset: int, clients: list[str]) -> Iterator[Servers]:
     """A gRPC client picks any address of a route, so in its group all nodes advertise that of node 1."""
-    admin, first_node = admin_address(1, offset), f"127.0.0.1:{client_port(1, offset)}"
+    first_node = BrokerGroup(binary, folder, offset).client_address(1)
     flags = f"-- --advertise {first_node}" if "grpc" in clients else ""
     with systems.raftmq(binary, folder, flags, offset) as system:
         addresses = {client: first_node if client == "grpc" else system.address for client in clients}
         for topic in addresses:
-            run(binary, "topic", "create", topic, "--queues", QUEUES, "--addr", admin)
-        yield Group(system.pids, addresses, binary, folder, admin)
+            system.group.command("topic", "create", topic, "--queues", QUEUES)
+        yield Servers(system.pids, addresses, system.group)
 
 
 @contextmanager

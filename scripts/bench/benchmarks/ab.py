@@ -20,8 +20,9 @@ from statistics import median
 from bench import loads
 from bench.loads import Load
 from bench.rounds import Results, in_turn, sign_test
-from bench.systems import WORK, System, admin_address, new_folder, raftmq
+from bench.systems import WORK, RaftMq, new_folder, raftmq
 from bench.usage import CpuMeter
+from lib.broker_group import NODES
 from lib.commands import REPOSITORY, Failure, build_raftmq, check_raftmq, find_raftmq, run, run_afterwards
 from lib.reports import table
 
@@ -64,9 +65,9 @@ def has_cluster_command(binary: Path) -> bool:
     return subprocess.run([binary, "cluster", "--help"], capture_output=True).returncode == 0
 
 
-def measure(system: System, server: Path, load: Load, offset: int) -> dict[str, float]:
+def measure(system: RaftMq, server: Path, load: Load) -> dict[str, float]:
     def count() -> int:
-        stats = (run(server, "admin", "--addr", admin_address(node, offset), "stats") for node in (1, 2, 3))
+        stats = (run(server, "admin", "--addr", system.group.admin_address(node), "stats") for node in NODES)
         return sum(json.loads(text)["totals"][load.counter] for text in stats)
 
     before = count()
@@ -127,7 +128,7 @@ def main(args: Namespace) -> bool:
                 if any(load.name.startswith(("drain", "pop")) for load in selected):
                     system.run(f"{loads.DRAIN} {QUEUES}")
                 for load in selected:
-                    figures = measure(system, builds[side], load, args.port_offset)
+                    figures = measure(system, builds[side], load)
                     results.add(side, load.name, figures)
                     for figure, value in figures.items():
                         print(turn // 2 + 1, side, load.name, figure, f"{value:.3f}", sep="\t", file=file)

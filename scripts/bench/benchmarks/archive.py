@@ -13,12 +13,12 @@ from pathlib import Path
 from statistics import median
 
 from bench.machine import evict_files
-from bench.nodes import NODES, log_start, read_metric, wait_until_ready
 from bench.orders import Queue, send_orders
 from bench.rounds import Results, in_turn, with_range
-from bench.systems import PORT_OFFSET, WORK, System, admin_address, client_port, new_folder, raftmq
+from bench.systems import PORT_OFFSET, WORK, RaftMq, new_folder, raftmq
 from bench.usage import CpuMeter
-from lib.commands import Failure, find_raftmq, run, wait_until
+from lib.broker_group import NODES
+from lib.commands import Failure, find_raftmq, wait_until
 from lib.reports import publish, table
 from lib.s3_server import BUCKET, S3Server
 
@@ -44,20 +44,21 @@ DRAIN_RATIO_MIN = 0.5
 
 
 @dataclass
-class Group:
-    system: System
+class Workload:
+    """The sends and drains on the broker group with an archive, or on the one without."""
+
+    system: RaftMq
     side: str
     segment_bytes: int
 
     def metric(self, name: str) -> float:
-        return read_metric(name, self.system.leader + 1, OFFSETS[self.side])
+        return self.system.group.metric(name, self.system.leader + 1)
 
     def log_end(self) -> int:
         return int(self.metric("log_appended_bytes_total"))
 
     def create(self, topic: str, queues: int = FEW_QUEUES) -> list[Queue]:
-        address = admin_address(1, OFFSETS[self.side])
-        run(self.system.generator, "topic", "create", topic, "--queues", queues, "--addr", address)
+        self.system.group.command("topic", "create", topic, "--queues", queues)
         return [(topic, queue) for queue in range(queues)]
 
     def fill(self, queues: list[Queue], size: int, segments: int) -> int:
@@ -65,7 +66,7 @@ class Group:
 
         It stops in the middle of a segment, so that the next call archives as much as it sends.
         """
-        address = f"127.0.0.1:{client_port(self.system.leader + 1, OFFSETS[self.side])}"
+        address = self.system.group.client_address(self.system.leader + 1)
         goal = int((self.log_end() // self.segment_bytes + segments + 0.5) * self.segment_bytes)
         messages = 0
         while (missing := goal - self.log_end()) > FILL_TOLERANCE * self.segment_bytes:
@@ -104,7 +105,7 @@ class Benchmark:
     results: Results
 
     @contextmanager
-    def group(self, side: str, folder: Path, keeps_all: bool = False) -> Iterator[Group]:
+    def start(self, side: str, folder: Path, keeps_all: bool = False) -> Iterator[Workload]:
         flags = f"-- --segment-size {self.segment_bytes}"
         local_bytes = LOCAL_SEGMENTS * self.segment_bytes
         if side == "archive":
@@ -113,37 +114,37 @@ class Benchmark:
             flags += f" --retention-bytes {local_bytes}"
         with raftmq(self.binary, folder, flags, OFFSETS[side]) as system:
             for node in NODES:
-                wait_until_ready(self.binary, node, OFFSETS[side])
-            yield Group(system, side, self.segment_bytes)
+                system.group.wait_until_ready(node)
+            yield Workload(system, side, self.segment_bytes)
 
     def compare_sends(self) -> None:
         with ExitStack() as stack:
             folders = {side: stack.enter_context(new_folder()) for side in OFFSETS}
-            groups = {side: stack.enter_context(self.group(side, folders[side])) for side in OFFSETS}
-            queues = {side: group.create("orders") for side, group in groups.items()}
+            loads = {side: stack.enter_context(self.start(side, folders[side])) for side in OFFSETS}
+            queues = {side: load.create("orders") for side, load in loads.items()}
             for name, size in BODIES.items():
-                for side, group in groups.items():
-                    group.fill(queues[side], size, LOCAL_SEGMENTS)
-                for side in in_turn(groups, self.rounds):
-                    self.results.add(side, f"send {name}", groups[side].measure_sends(queues[side], size))
+                for side, load in loads.items():
+                    load.fill(queues[side], size, LOCAL_SEGMENTS)
+                for side in in_turn(loads, self.rounds):
+                    self.results.add(side, f"send {name}", loads[side].measure_sends(queues[side], size))
 
     def count_uploads(self) -> None:
         # Some disks take minutes to sync and delete the files of so many queues.
         has_room = RAM_DISK.is_dir() and shutil.disk_usage(RAM_DISK).free > RAM_DISK_BYTES_MIN
-        with new_folder(RAM_DISK if has_room else WORK) as folder, self.group("archive", folder) as group:
+        with new_folder(RAM_DISK if has_room else WORK) as folder, self.start("archive", folder) as load:
             topics = [f"many-{number}" for number in range(MANY_QUEUES // QUEUES_PER_TOPIC)]
-            many = [queue for topic in topics for queue in group.create(topic, QUEUES_PER_TOPIC)]
-            self.results.add("archive", "many queues", group.measure_sends(many, BODIES["128 B"]))
+            many = [queue for topic in topics for queue in load.create(topic, QUEUES_PER_TOPIC)]
+            self.results.add("archive", "many queues", load.measure_sends(many, BODIES["128 B"]))
 
     def store_backlogs(self, side: str, folder: Path) -> dict[int, int]:
         """Returns the number of messages for each size of body. No backlog is in the last segments."""
-        with self.group(side, folder, keeps_all=True) as group:
+        with self.start(side, folder, keeps_all=True) as load:
             sizes = BODIES.values()
-            counts = {size: group.fill(group.create(f"old-{size}"), size, DRAIN_SEGMENTS) for size in sizes}
-            end = group.log_end()
-            group.fill(group.create("recent"), max(sizes), LOCAL_SEGMENTS + 2)
+            counts = {size: load.fill(load.create(f"old-{size}"), size, DRAIN_SEGMENTS) for size in sizes}
+            end = load.log_end()
+            load.fill(load.create("recent"), max(sizes), LOCAL_SEGMENTS + 2)
             if side == "archive":
-                wait_until(lambda: log_start(folder) > end, "the backlogs have left the log")
+                wait_until(lambda: load.system.group.log_start() > end, "the backlogs have left the log")
         return counts
 
     def compare_drains(self, store: S3Server) -> None:
@@ -154,9 +155,9 @@ class Benchmark:
             for side in in_turn(folders, self.rounds):
                 # Only stopped nodes have no mapped pages, and their start empties the archive's cache.
                 evict_files(folders[side])
-                with self.group(side, folders[side], keeps_all=True) as group:
+                with self.start(side, folders[side], keeps_all=True) as load:
                     for name, size in BODIES.items():
-                        figures = group.measure_drain(f"old-{size}", counts[side][size])
+                        figures = load.measure_drain(f"old-{size}", counts[side][size])
                         self.results.add(side, f"drain {name}", figures)
 
 

@@ -12,7 +12,8 @@ from pathlib import Path
 from statistics import mean
 
 from bench.machine import evict_files
-from bench.systems import admin_address, new_folder, raftmq
+from bench.systems import new_folder, raftmq
+from lib.broker_group import BrokerGroup
 from lib.commands import Failure, find_raftmq, run
 from lib.reports import publish, table
 
@@ -21,10 +22,11 @@ MESSAGES_A_MIB = 16
 SENDS = f"--topic live --body-size {(1 << 20) // MESSAGES_A_MIB} --seconds 1"
 
 
-def back_up(binary: Path, place: Path) -> float:
+def back_up(group: BrokerGroup) -> float:
     """Makes a whole backup, and returns its MiB a second."""
+    place = group.folder / "backup"
     began = time.monotonic()
-    run(binary, "backup", place, "--addr", admin_address(1))
+    group.command("backup", place)
     seconds = time.monotonic() - began
     copied = int(run("du", "-sm", place).split()[0])
     shutil.rmtree(place)
@@ -35,9 +37,9 @@ def measure(binary: Path, mib: int) -> list[str]:
     with new_folder() as folder, raftmq(binary, folder) as system, ThreadPoolExecutor() as pool:
         system.fill(SENDS, mib * MESSAGES_A_MIB)
         evict_files(folder)
-        alone = back_up(binary, folder / "backup")
+        alone = back_up(system.group)
         evict_files(folder)
-        beside = pool.submit(back_up, binary, folder / "backup")
+        beside = pool.submit(back_up, system.group)
         rates: list[float] = []
         while not rates or not beside.done():
             rates.append(system.send(SENDS)["acked_per_s"] / MESSAGES_A_MIB)

@@ -11,16 +11,16 @@ import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from bench.nodes import NODES, log_start
 from bench.rounds import Results, in_turn, with_range
-from bench.systems import PORT_OFFSET, System, admin_address, client_port, from_status, new_folder, raftmq
+from bench.systems import PORT_OFFSET, RaftMq, new_folder, raftmq
 from bench.usage import CpuMeter, measure_sends, memory_mib
-from lib.commands import Failure, find_raftmq, note, run, wait_until
+from lib.broker_group import NODES
+from lib.commands import Failure, find_raftmq, note, wait_until
 from lib.reports import publish, table
 
 OPTIONS = {"--children": 1_000_000, "--rounds": 5, "--write": False}
@@ -72,20 +72,20 @@ def repeat_until_done(action: Callable[[], object]) -> None:
     action()
 
 
-@dataclass
-class Group:
-    """Three nodes with a parent, and a consumer group that reads all its lite topics."""
+class Workload:
+    """A parent on a broker group, and a consumer group that reads all its lite topics."""
 
-    system: System
-    folder: Path
-    offset: int
-
-    def command(self, line: str, node: int = 1) -> None:
-        run(self.system.generator, *line.split(), "--addr", admin_address(node, self.offset))
+    def __init__(self, system: RaftMq) -> None:
+        self.system = system
+        self.group = system.group
+        self.group.command("topic", "create", ORDINARY)
+        self.group.command("topic", "create", PARENT, "--attribute", "message.type=LITE")
+        wildcard = ["--attribute", f"lite.bind.topic={PARENT}", "--attribute", "lite.sub.wildcard=true"]
+        self.group.command("group", "create", READER, *wildcard)
 
     def grpc(self, load: str, node: int | None = None) -> float:
         """Runs a load, by default on the leader, and returns its rate."""
-        address = f"127.0.0.1:{client_port(node or self.system.leader + 1, self.offset)}"
+        address = self.group.client_address(node or self.system.leader + 1)
         return float(replace(self.system, address=address, address_flag="--addr").run(load)["acked_per_s"])
 
     def lite(self, load: str, children: int, messages: int, node: int | None = None) -> float:
@@ -101,17 +101,17 @@ class Group:
         sizes = []
         for node in NODES:
             with suppress(Failure, OSError, IndexError):
-                sizes.append(memory_mib(int((self.folder / f"n{node}.pid").read_text().split()[0])))
+                sizes.append(memory_mib(int((self.group.folder / f"n{node}.pid").read_text().split()[0])))
         if not sizes:
-            raise Failure(f"no node in {self.folder} runs; see their logs")
+            raise Failure(f"no node in {self.group.folder} runs; see their logs")
         return max(sizes)
 
     def purge_segment(self) -> None:
         """Lets the log roll and delete a segment, which takes a snapshot of all lite topics."""
         sends = f"--topic {ORDINARY} --body-size {LARGE_BODY_BYTES} --in-flight 8 --seconds 1"
         self.system.fill(sends, SEGMENT_BYTES // LARGE_BODY_BYTES)
-        self.command(f"settings set retention_bytes {SEGMENT_BYTES} --yes")
-        wait_until(lambda: log_start(self.folder) > 0, "every node has deleted a segment")
+        self.group.command("settings", "set", "retention_bytes", SEGMENT_BYTES, "--yes")
+        wait_until(lambda: self.group.log_start() > 0, "every node has deleted a segment")
 
     def measure_receives(self) -> dict[str, float]:
         self.lite(f"send {BUSY}", ACTIVE_CHILDREN, RECEIVES)
@@ -123,42 +123,36 @@ class Group:
     def measure_failover(self) -> dict[str, float]:
         leader = self.system.leader + 1
         survivor = leader % len(NODES) + 1
-        cluster = [self.system.generator, "cluster", "--dir", self.folder]
         killed = time.monotonic()
         os.kill(self.system.pids[self.system.leader], signal.SIGKILL)
         repeat_until_done(lambda: self.lite(f"send {ALONE}", 1, 1, survivor))
         sent = time.monotonic()
         repeat_until_done(lambda: self.lite(f"receive {ALONE}", 1, 1, survivor))
         received = time.monotonic()
-        run(*cluster, "start", leader)
-        repeat_until_done(lambda: self.command("admin ready", leader))
+        self.group.cluster("start", leader)
+        repeat_until_done(lambda: self.group.command("admin", "ready", node=leader))
         seconds = {"send": sent - killed, "receive": received - killed, "start": time.monotonic() - received}
         # The new leader's pass over the lite topics must not slow down the next round.
         self.lite(f"wait --seconds 2 {ALONE}", 1, 1, survivor)
-        self.system = from_status(self.system.generator, 9876 + self.offset, run(*cluster, "status"))
+        self.system.read_status(self.group.cluster("status"))
         return {f"{name}_ms": 1000 * value for name, value in seconds.items()}
 
 
 @contextmanager
-def new_group(binary: Path, offset: int) -> Iterator[Group]:
+def new_workload(binary: Path, offset: int) -> Iterator[Workload]:
     with new_folder() as folder, raftmq(binary, folder, offset=offset) as system:
-        group = Group(system, folder, offset)
-        group.command(f"topic create {ORDINARY}")
-        group.command(f"topic create {PARENT} --attribute message.type=LITE")
-        wildcard = f"--attribute lite.bind.topic={PARENT} --attribute lite.sub.wildcard=true"
-        group.command(f"group create {READER} {wildcard}")
-        yield group
+        yield Workload(system)
 
 
 @contextmanager
-def sample_memory(group: Group) -> Iterator[list[float]]:
+def sample_memory(workload: Workload) -> Iterator[list[float]]:
     """Yields a list that grows during the block. The kernel's own peak would include mapped files."""
-    samples = [group.memory_mib()]
+    samples = [workload.memory_mib()]
     is_over = threading.Event()
 
     def sample() -> None:
         while not is_over.wait(2 * POLL_SECONDS):
-            samples.append(group.memory_mib())
+            samples.append(workload.memory_mib())
 
     thread = threading.Thread(target=sample)
     thread.start()
@@ -169,17 +163,17 @@ def sample_memory(group: Group) -> Iterator[list[float]]:
         thread.join()
 
 
-def compare(full: Group, children: int, rounds: int) -> Results:
+def compare(full: Workload, children: int, rounds: int) -> Results:
     results = Results()
-    with new_group(full.system.generator, SECOND_OFFSET) as small:
+    with new_workload(full.system.generator, SECOND_OFFSET) as small:
         small.fill(ACTIVE_CHILDREN)
-        groups = {"lite": full, "baseline": small}
-        for side in in_turn(groups, rounds):
-            results.add(side, "receive", groups[side].measure_receives())
-    with new_group(full.system.generator, SECOND_OFFSET) as empty:
-        groups = {"lite": full, "baseline": empty}
-        for side in in_turn(groups, rounds):
-            results.add(side, "failover", groups[side].measure_failover())
+        workloads = {"lite": full, "baseline": small}
+        for side in in_turn(workloads, rounds):
+            results.add(side, "receive", workloads[side].measure_receives())
+    with new_workload(full.system.generator, SECOND_OFFSET) as empty:
+        workloads = {"lite": full, "baseline": empty}
+        for side in in_turn(workloads, rounds):
+            results.add(side, "failover", workloads[side].measure_failover())
     # Sends come last, as they leave a backlog.
     loads = {"lite": f"--topic {PARENT} --children {children}", "baseline": f"--topic {ORDINARY}"}
     for side in in_turn(loads, rounds):
@@ -202,7 +196,7 @@ def cells_of(row: Row, results: Results) -> list[str]:
 def main(args: Namespace) -> bool:
     if args.children < ACTIVE_CHILDREN:
         raise Failure(f"--children needs at least {ACTIVE_CHILDREN}, as the receives use that many")
-    with new_group(find_raftmq(), PORT_OFFSET) as full, sample_memory(full) as samples:
+    with new_workload(find_raftmq(), PORT_OFFSET) as full, sample_memory(full) as samples:
         full.fill(args.children)
         consumed = full.memory_mib()
         results = compare(full, args.children, args.rounds)

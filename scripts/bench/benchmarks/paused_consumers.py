@@ -8,7 +8,6 @@ It fails if a request of the other user fails, a term ends, or a node's own memo
 --bytes is the size of each large message, and --seconds the length of the pause.
 """
 
-import http.client
 import json
 import os
 import ssl
@@ -16,12 +15,14 @@ import threading
 import time
 from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from pathlib import Path
 
 from bench.raw_clients import GrpcClient, PopClient, PullClient
-from bench.systems import System, admin_address, client_port, new_folder, raftmq, read_login
+from bench.systems import RaftMq, new_folder, raftmq
 from bench.usage import memory_mib
-from lib.commands import find_raftmq, note, run
+from lib.broker_group import BrokerGroup
+from lib.commands import find_raftmq, note
 from lib.reports import publish, table
 
 CLIENTS: dict[str, type[PullClient | GrpcClient]] = {"pull": PullClient, "pop": PopClient, "grpc": GrpcClient}
@@ -37,44 +38,36 @@ POLL_TIMEOUT_SECONDS = 30
 MEMORY_MIB_MAX = 256
 
 
-class Group:
-    """A running group, which node 1 leads."""
-
-    def __init__(self, system: System, folder: Path, offset: int) -> None:
-        self.system = system
-        self.offset = offset
-        self.address = admin_address(1, offset)
-        self.login = read_login(folder, "admin")
-        self.tls = ssl.create_default_context(cafile=folder / "security/ca.pem")
-        self.manage("member transfer 1")
-
-    def manage(self, command: str) -> str:
-        return run(self.system.generator, *command.split(), "--addr", self.address, env=self.login).strip()
-
-    def add_user(self, name: str) -> str:
-        return self.manage(f"user add {name} --allow Topic:{name}*=Pub,Sub --allow Group:{name}*=Sub")
-
-    def connect(self, route: str, token: str) -> PullClient | GrpcClient:
-        protocol, role = route.split("-")
-        return CLIENTS[protocol](self.tls, client_port(NODES[role], self.offset), token)
-
-    def term(self) -> int:
-        connection = http.client.HTTPSConnection(self.address, context=self.tls, timeout=30)
-        token = self.login["RAFTMQ_CLIENT_TOKEN"]
-        connection.request("GET", "/cluster", headers={"Authorization": f"Bearer {token}"})
-        return int(json.load(connection.getresponse())["term"])
-
-    def peak_memory_mib(self, done: threading.Event) -> int:
-        """Returns the most resident memory that any node has had, without mapped files."""
-        peak = 0.0
-        while not done.wait(0.02):
-            peak = max(peak, *map(memory_mib, self.system.pids))
-        return int(peak)
+def add_user(group: BrokerGroup, name: str) -> str:
+    rules = ["--allow", f"Topic:{name}*=Pub,Sub", "--allow", f"Group:{name}*=Sub"]
+    return group.command("user", "add", name, *rules).strip()
 
 
-def exchange_messages(group: Group, route: str, token: str, done: threading.Event) -> list[float]:
+@cache
+def trusting(authority: Path) -> ssl.SSLContext:
+    return ssl.create_default_context(cafile=authority)
+
+
+def connect(group: BrokerGroup, route: str, token: str) -> PullClient | GrpcClient:
+    protocol, role = route.split("-")
+    return CLIENTS[protocol](trusting(group.authority), group.client_port(NODES[role]), token)
+
+
+def read_term(group: BrokerGroup) -> int:
+    return int(json.loads(group.command("admin", "cluster"))["term"])
+
+
+def peak_memory_mib(pids: list[int], done: threading.Event) -> int:
+    """Returns the most resident memory that any node has had, without mapped files."""
+    peak = 0.0
+    while not done.wait(0.02):
+        peak = max(peak, *map(memory_mib, pids))
+    return int(peak)
+
+
+def exchange_messages(group: BrokerGroup, route: str, token: str, done: threading.Event) -> list[float]:
     """Sends and receives one message after another, and returns the time of each pair. A failure raises."""
-    client = group.connect(route, token)
+    client = connect(group, route, token)
     name = f"healthy-{route}"
     times: list[float] = []
     while not done.wait(0.02):
@@ -88,9 +81,9 @@ def exchange_messages(group: Group, route: str, token: str, done: threading.Even
     return times
 
 
-def pause_consumers(group: Group, routes: list[str], token: str, args: Namespace) -> int:
+def pause_consumers(group: BrokerGroup, routes: list[str], token: str, args: Namespace) -> int:
     """Returns the number of consumers that have got their message when they read again."""
-    consumers = [group.connect(routes[number % len(routes)], token) for number in range(args.consumers)]
+    consumers = [connect(group, routes[number % len(routes)], token) for number in range(args.consumers)]
     for number, consumer in enumerate(consumers):
         consumer.socket.settimeout(POLL_TIMEOUT_SECONDS)
         for queue in range(QUEUES):
@@ -99,7 +92,7 @@ def pause_consumers(group: Group, routes: list[str], token: str, args: Namespace
     body = os.urandom(args.bytes)
     resumed = 0
     try:
-        producer = group.connect("pull-leader", token)
+        producer = connect(group, "pull-leader", token)
         for queue in range(QUEUES):
             producer.send("paused", queue, body)
         time.sleep(args.seconds)
@@ -112,19 +105,21 @@ def pause_consumers(group: Group, routes: list[str], token: str, args: Namespace
     return resumed
 
 
-def measure(group: Group, row: str, args: Namespace) -> tuple[list[object], bool]:
+def measure(system: RaftMq, row: str, args: Namespace) -> tuple[list[object], bool]:
     """Returns the cells of a row, and whether it has passed."""
-    group.manage(f"topic create paused --queues {QUEUES}")
+    group = system.group
+    group.make_leader(NODES["leader"])
+    group.command("topic", "create", "paused", "--queues", QUEUES)
     for route in ROUTES:
-        group.manage(f"topic create healthy-{route} --queues 1")
-    paused = group.add_user("paused")
-    healthy = group.add_user("healthy")
+        group.command("topic", "create", f"healthy-{route}", "--queues", 1)
+    paused = add_user(group, "paused")
+    healthy = add_user(group, "healthy")
     # The followers have to know the users.
     time.sleep(0.5)
-    term = group.term()
+    term = read_term(group)
     done = threading.Event()
     with ThreadPoolExecutor(len(ROUTES) + 1) as threads:
-        memory = threads.submit(group.peak_memory_mib, done)
+        memory = threads.submit(peak_memory_mib, system.pids, done)
         loops = [threads.submit(exchange_messages, group, route, healthy, done) for route in ROUTES]
         try:
             resumed = pause_consumers(group, ROUTES if row == "mixed" else [row], paused, args)
@@ -135,7 +130,7 @@ def measure(group: Group, row: str, args: Namespace) -> tuple[list[object], bool
     note(f"{row} is measured", *failures)
     times = [seconds for loop in loops if not loop.exception() for seconds in loop.result()]
     slowest = f"{max(times) * 1000:.0f} ms" if times else "unknown"
-    elections = group.term() - term
+    elections = read_term(group) - term
     expected = min(RESUMED_CONSUMERS, args.consumers)
     peak = memory.result()
     cells = [f"{len(times):,}", len(failures), slowest, elections, f"{peak} MiB", f"{resumed} of {expected}"]
@@ -147,7 +142,7 @@ def main(args: Namespace) -> bool:
     results = []
     for row in args.only or [*ROUTES, "mixed"]:
         with new_folder() as data, raftmq(binary, data, "--secure -- --drain 0", args.port_offset) as system:
-            results.append(measure(Group(system, data, args.port_offset), row, args))
+            results.append(measure(system, row, args))
     heading = ["other user's messages", "failures", "slowest", "elections", "memory", "read again"]
     text = table(["paused consumers", *heading], (cells for cells, _ in results))
     publish(text, "bench-paused-consumers", args.write, "security.md")

@@ -14,8 +14,9 @@ from pathlib import Path
 
 from bench.loads import sends
 from bench.rounds import Results, in_turn, with_range
-from bench.systems import System, client_port, new_folder, raftmq, read_login
+from bench.systems import RaftMq, System, new_folder, raftmq
 from bench.usage import measure_sends, memory_mib
+from lib.broker_group import HOST, read_login
 from lib.commands import Failure, find_raftmq, run
 from lib.reports import publish, table
 
@@ -28,7 +29,7 @@ MODES = {"plain text": NO_TLS | NO_ACL, "ACL": NO_TLS, "TLS": NO_ACL, "both": {}
 
 
 @contextmanager
-def secured(binary: Path, offset: int, mode: str) -> Iterator[System]:
+def secured(binary: Path, offset: int, mode: str) -> Iterator[RaftMq]:
     with new_folder() as data, raftmq(binary, data, f"--secure -- {' '.join(MODES[mode])}", offset) as system:
         system.login = read_login(data, "client")
         for variable in MODES[mode].values():
@@ -75,7 +76,7 @@ def measure_handshakes(binary: Path, args: Namespace) -> None:
     """
     hello = client_hello()
     with secured(binary, args.port_offset, "both") as system:
-        leader = ("127.0.0.1", client_port(system.leader + 1, args.port_offset))
+        leader = (HOST, system.group.client_port(system.leader + 1))
 
         def probe(when: str) -> None:
             report = system.send(f"--in-flight 1 --seconds {args.seconds}")

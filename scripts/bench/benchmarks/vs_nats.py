@@ -5,7 +5,6 @@ names another binary of RaftMQ to compare. This needs Go, which builds the NATS 
 """
 
 import re
-import urllib.request
 from argparse import Namespace
 from collections import Counter
 from functools import partial
@@ -14,6 +13,7 @@ from bench import loads, systems
 from bench.machine import describe_disk
 from bench.rounds import Results, in_turn, with_range
 from bench.usage import measure_sends
+from lib.broker_group import BrokerGroup
 from lib.commands import check_raftmq, find_raftmq
 from lib.reports import publish, table, write_chart
 
@@ -25,10 +25,9 @@ UNSYNCED = ("RaftMQ, no sync", "NATS, no sync")
 NULL = "null server"
 
 
-def log_syncs() -> Counter[float]:
+def log_syncs(group: BrokerGroup) -> Counter[float]:
     """Returns the number of syncs of node 1 that have taken at most each number of seconds."""
-    with urllib.request.urlopen(f"http://{systems.admin_address(1)}/metrics", timeout=30) as answer:
-        buckets = re.findall(r'(?m)^raftmq_sync_seconds_bucket.*le="([^"]+)".* (\d+)', answer.read().decode())
+    buckets = re.findall(r'(?m)^raftmq_sync_seconds_bucket.*le="([^"]+)".* (\d+)', group.metrics(1))
     return Counter({float(bound): int(count) for bound, count in buckets})
 
 
@@ -82,12 +81,13 @@ def main(args: Namespace) -> None:
     syncs = {load: Counter[float]() for load in LOADS}
     for name in in_turn(starts, args.rounds):
         with systems.new_folder() as folder, starts[name](folder) as system:
+            group = system.group if name == "RaftMQ" and isinstance(system, systems.RaftMq) else None
             system.send(f"{LOADS[SINGLE]} --seconds 0.5")
             for load, arguments in LOADS.items():
-                before = log_syncs() if name == "RaftMQ" else None
+                before = log_syncs(group) if group else Counter()
                 results.add(name, load, measure_sends(system, arguments, args.seconds))
-                if before is not None:
-                    syncs[load] += log_syncs() - before
+                if group:
+                    syncs[load] += log_syncs(group) - before
     text = report(results, syncs, args) + describe_disk(args.seconds)
     if args.write:
         bars = {load: {one: results.median(one, load, "rate") for one in SYNCED + UNSYNCED} for load in LOADS}

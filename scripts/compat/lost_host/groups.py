@@ -3,12 +3,12 @@
 import json
 import os
 import re
-import shlex
 import signal
 import time
 from abc import ABC, abstractmethod
 from pathlib import Path
 
+from lib.broker_group import read_login
 from lib.commands import REPOSITORY, Failure, run
 
 from lost_host.network import Host, Process, Switch, address, children_of, wait_for
@@ -58,8 +58,7 @@ class RaftMQ(Group):
         flags = [*self.init_flags, *(["--secure"] if secure else [])]
         run(binary, "init", "--out", self.out, *flags, *(host.ip for host in self.hosts))
         if secure:
-            words = shlex.split((self.out / "security/admin.env").read_text())
-            self.login = dict(word.split("=", 1) for word in words if "=" in word)
+            self.login = read_login(self.out, "admin")
         for host in self.hosts:
             self.start_node(host)
         self.start_address()
