@@ -6,13 +6,13 @@
 import re
 import shlex
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import NamedTuple
 
-from lib.commands import Failure, run, run_afterwards, wait_until
+from lib.commands import Failure, retry, run, run_afterwards, wait_until
 
 HOST = "127.0.0.1"
 NODES = (1, 2, 3)
@@ -97,13 +97,7 @@ class BrokerGroup:
         return wait_until(lambda: [node for node in nodes if self.metric("leader", node)], "a node leads")[0]
 
     def wait_until_ready(self, node: int) -> None:
-        def is_ready() -> bool:
-            with suppress(Failure):
-                self.command("admin", "ready", node=node)
-                return True
-            return False
-
-        wait_until(is_ready, f"node {node} is ready")
+        retry(lambda: self.command("admin", "ready", node=node))
 
     def metrics(self, node: int) -> str:
         with closing(HTTPConnection(self.admin_address(node), timeout=30)) as connection:

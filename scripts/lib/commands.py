@@ -9,7 +9,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, TypeVar
@@ -106,6 +106,16 @@ def wait_until(condition: Callable[[], T], goal: str, seconds: float = 120) -> T
             raise Failure(f"waited {seconds:g} s in vain until {goal}")
         time.sleep(POLL_SECONDS)
     return value
+
+
+def retry(action: Callable[[], T], seconds: float = 120, pause: float = POLL_SECONDS) -> T:
+    """Repeats an action until it succeeds. When the time is over, the action's own error is raised."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        with suppress(Failure, OSError):
+            return action()
+        time.sleep(pause)
+    return action()
 
 
 def note(*words: object) -> None:

@@ -17,7 +17,6 @@ from bench.orders import Queue, send_orders
 from bench.rounds import Results, in_turn, with_range
 from bench.systems import PORT_OFFSET, WORK, RaftMq, new_folder, raftmq
 from bench.usage import CpuMeter
-from lib.broker_group import NODES
 from lib.commands import Failure, find_raftmq, wait_until
 from lib.reports import publish, table
 from lib.s3_server import BUCKET, S3Server
@@ -113,8 +112,6 @@ class Benchmark:
         elif not keeps_all:
             flags += f" --retention-bytes {local_bytes}"
         with raftmq(self.binary, folder, flags, OFFSETS[side]) as system:
-            for node in NODES:
-                system.group.wait_until_ready(node)
             yield Workload(system, side, self.segment_bytes)
 
     def compare_sends(self) -> None:

@@ -9,7 +9,7 @@ import signal
 import threading
 import time
 from argparse import Namespace
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -20,7 +20,7 @@ from bench.rounds import Results, in_turn, with_range
 from bench.systems import PORT_OFFSET, RaftMq, new_folder, raftmq
 from bench.usage import CpuMeter, measure_sends, memory_mib
 from lib.broker_group import NODES
-from lib.commands import Failure, find_raftmq, note, wait_until
+from lib.commands import Failure, find_raftmq, note, retry, wait_until
 from lib.reports import publish, table
 
 OPTIONS = {"--children": 1_000_000, "--rounds": 5, "--write": False}
@@ -34,7 +34,6 @@ GRPC_SENDS = 20_000
 REMOTING_SECONDS = 1
 ALONE = "--connections 1 --in-flight 1"
 BUSY = "--connections 4 --in-flight 64"
-WAIT_SECONDS = 120
 POLL_SECONDS = 0.01
 SEGMENT_BYTES = 1 << 30
 LARGE_BODY_BYTES = 64 << 10
@@ -60,16 +59,6 @@ ROWS = [
     Row("nodes' CPU time for a receive, in µs", f"{ACTIVE_CHILDREN:,} lite topics", "receive", "servers_us",
         at_most=1.2),
 ]
-
-
-def repeat_until_done(action: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while time.monotonic() < deadline:
-        with suppress(Failure):
-            action()
-            return
-        time.sleep(POLL_SECONDS)
-    action()
 
 
 class Workload:
@@ -125,12 +114,12 @@ class Workload:
         survivor = leader % len(NODES) + 1
         killed = time.monotonic()
         os.kill(self.system.pids[self.system.leader], signal.SIGKILL)
-        repeat_until_done(lambda: self.lite(f"send {ALONE}", 1, 1, survivor))
+        retry(lambda: self.lite(f"send {ALONE}", 1, 1, survivor), pause=POLL_SECONDS)
         sent = time.monotonic()
-        repeat_until_done(lambda: self.lite(f"receive {ALONE}", 1, 1, survivor))
+        retry(lambda: self.lite(f"receive {ALONE}", 1, 1, survivor), pause=POLL_SECONDS)
         received = time.monotonic()
         self.group.cluster("start", leader)
-        repeat_until_done(lambda: self.group.command("admin", "ready", node=leader))
+        retry(lambda: self.group.command("admin", "ready", node=leader), pause=POLL_SECONDS)
         seconds = {"send": sent - killed, "receive": received - killed, "start": time.monotonic() - received}
         # The new leader's pass over the lite topics must not slow down the next round.
         self.lite(f"wait --seconds 2 {ALONE}", 1, 1, survivor)
