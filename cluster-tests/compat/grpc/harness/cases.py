@@ -264,7 +264,7 @@ async def slow_listener_keeps_message(fixture: Fixture) -> None:
 async def log_in(fixture: Fixture, topic_actions: str) -> None:
     """Creates the topic, the group and a user with these rights in a secured group, and lets the case's clients use that user."""
     assert isinstance(fixture.system, Group)
-    administer = fixture.system.administer
+    administer = partial(asyncio.to_thread, fixture.system.command)
     await administer("topic", "create", fixture.topic)
     await administer("group", "create", fixture.group)
     rules = ["--allow", f"Topic:{fixture.topic}={topic_actions}", "--allow", f"Group:{fixture.group}=Sub"]

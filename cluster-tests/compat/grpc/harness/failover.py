@@ -43,10 +43,10 @@ class Fault(Generic[System]):
 
 async def kill_each(group: Group, restart: bool) -> None:
     for node in await group.process_ids():
-        await group.cluster("kill", str(node))
+        await asyncio.to_thread(group.cluster, "kill", node)
         if restart:
             await asyncio.sleep(ABSENCE_SECONDS)
-            await group.cluster("start", str(node))
+            await asyncio.to_thread(group.cluster, "start", node)
         await asyncio.sleep(RECOVERY_SECONDS)
 
 
@@ -84,7 +84,7 @@ FAULTS: dict[str, Fault[Any]] = {
     "rolling-supervisors": Fault[Group](
         "RaftMQ: rolling restart with the supervisors",
         "`raftmq cluster restart` restarts each node with its supervisor, so the node's ports are closed for a moment.",
-        run_group, lambda group: group.cluster("restart"),
+        run_group, lambda group: asyncio.to_thread(group.cluster, "restart"),
     ),
     "kill": Fault[Group](
         "RaftMQ: each member is killed", "The three members are killed (SIGKILL) 5 s apart, the leader first. The supervisor starts each again.",

@@ -23,7 +23,7 @@ LITE_SETTINGS = {"enableLmq": "true", "enableMultiDispatch": "true"}
 
 
 async def kill_leader(group: Group) -> None:
-    await group.cluster("kill", str(await group.leader()))
+    await asyncio.to_thread(group.cluster, "kill-leader")
     await asyncio.sleep(RECOVERY_SECONDS)
 
 
@@ -60,7 +60,7 @@ async def run_setup(name: str, languages: list[str], only: str, port_offset: int
             system = await stack.enter_async_context(server)
         else:
             system = group = await stack.enter_async_context(run_group(logs, port_offset))
-            await group.make_leader(leader)
+            group.make_leader(leader)
         async with asyncio.TaskGroup() as tasks:
             if name in FAULTS:
                 tasks.create_task(fault.inject(len(cases) * len(languages), partial(FAULTS[name], group)))
@@ -68,7 +68,7 @@ async def run_setup(name: str, languages: list[str], only: str, port_offset: int
                 tasks.create_task(suite.run_client(name, system, language, cases, logs))
                 for language in languages
             ]
-        if name in ("leader", "follower") and (await group.leader() == 1) != (leader == 1):
+        if name in ("leader", "follower") and (group.leader() == 1) != (leader == 1):
             raise RuntimeError(f"node 1 has not stayed a {name}: repeat the run on a less busy machine")
     return all(all(run.result()) for run in runs)
 

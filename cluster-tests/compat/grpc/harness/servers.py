@@ -12,79 +12,45 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from lib.broker_group import NODES, BrokerGroup
+
 from .drivers import BUILD, JAVA
 from .remoting import Remoting
 
-NODES = (1, 2, 3)
 # Both systems ask about a half message after 6 s, and repeat that at this interval in place of their default, 30 s or more.
 CHECK_INTERVAL_MS = 3000
 START_SECONDS = 120
 SMALL_JAVA = (*JAVA, "-Xmx1g")
 
 
-async def run(*command: str | Path, environment: Mapping[str, str] | None = None) -> str:
-    """Returns the output of a command, and fails if the command does."""
-    process = await asyncio.create_subprocess_exec(
-        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE, env={**os.environ, **(environment or {})}
-    )
-    output, errors = await process.communicate()
-    if process.returncode:
-        raise RuntimeError(f"{' '.join(map(str, command))} failed: {(output + errors).decode()}")
-    return output.decode()
+class Group(BrokerGroup):
+    """The nodes of the binary RAFTMQ_BIN. The methods of BrokerGroup block, so they need a thread while clients run."""
 
-
-class Group:
-    """Three nodes of the binary RAFTMQ_BIN."""
-
-    def __init__(self, directory: Path, port_offset: int) -> None:
-        self.binary = os.environ["RAFTMQ_BIN"]
-        self.directory = directory
-        self.port_offset = port_offset
-        self.addresses = [f"127.0.0.1:{8080 + node + port_offset}" for node in NODES]
+    def __init__(self, folder: Path, port_offset: int) -> None:
+        super().__init__(Path(os.environ["RAFTMQ_BIN"]).absolute(), folder, port_offset)
+        self.addresses = [self.admin_address(node) for node in NODES]
         self.remoting = Remoting(self.client_port(1))
-        self.authority = directory / "security/ca.pem"
-
-    def client_port(self, node: int) -> int:
-        return 10911 + 100 * (node - 1) + self.port_offset
 
     def access(self, language: str) -> dict[str, str]:
         # docs/develop/grpc.md explains why the other clients cannot use a list.
         takes_list = language in ("java", "go-plain") or language == "python" and not self.authority.exists()
         return {"endpoints": ";".join(self.addresses) if takes_list else self.addresses[0]}
 
-    async def cluster(self, command: str, *arguments: str) -> str:
-        return await run(self.binary, "cluster", command, "--dir", self.directory, "--port-offset", str(self.port_offset), *arguments)
-
-    async def administer(self, *arguments: str) -> str:
-        """Runs a command of `raftmq` as the administrator of a secured group."""
-        script = 'source "$1" && exec "${@:2}"'
-        login = self.directory / "security/admin.env"
-        return await run("bash", "-c", script, "-", login, self.binary, *arguments, "--addr", self.addresses[0])
-
     async def process_ids(self) -> dict[int, int]:
         """Returns the process id of each node's broker, that of the leader first."""
-        rows = [line.split() for line in (await self.cluster("status")).splitlines()]
-        members = sorted((row for row in rows if row[2:3] in (["leader"], ["follower"])), key=lambda row: row[2] != "leader")
-        return {int(row[0]): int(row[1]) for row in members}
-
-    async def leader(self) -> int:
-        return next(iter(await self.process_ids()))
-
-    async def make_leader(self, node: int) -> None:
-        if await self.leader() != node:
-            await run(self.binary, "member", "transfer", str(node), "--addr", self.addresses[0])
+        members = await asyncio.to_thread(self.members)
+        return {member.node: member.pid for role in ("leader", "follower") for member in members if member.role == role}
 
 
 @asynccontextmanager
 async def run_group(logs: Path, port_offset: int, *options: str) -> AsyncIterator[Group]:
     group = Group(logs / "raftmq", port_offset)
     try:
-        await group.cluster("up", *options, "--", "--transaction-check-interval-ms", str(CHECK_INTERVAL_MS))
-        yield group
+        with group.running(*options, "--", "--transaction-check-interval-ms", CHECK_INTERVAL_MS):
+            yield group
     finally:
-        await group.cluster("down")
         for node in NODES:
-            shutil.rmtree(group.directory / f"n{node}", ignore_errors=True)
+            shutil.rmtree(group.folder / f"n{node}", ignore_errors=True)
 
 
 class RocketMq:

@@ -9,10 +9,12 @@ import statistics
 import time
 from pathlib import Path
 
+from lib.commands import run
+
 from . import results
 from .fixture import SETTLE_SECONDS
 from .remoting import Remoting
-from .servers import run, run_group, run_rocketmq
+from .servers import run_group, run_rocketmq
 
 # Each rate is the median of this many runs, which follow runs that warm the server up. A JVM needs many of those.
 RUNS = 3
@@ -31,7 +33,7 @@ Rates = dict[str, list[float]]
 
 async def bench(*arguments: str) -> float:
     """Returns the messages a second of a run of `raftmq bench`."""
-    report = json.loads(await run(os.environ["RAFTMQ_BIN"], "bench", *arguments, "--json"))
+    report = json.loads(await asyncio.to_thread(run, os.environ["RAFTMQ_BIN"], "bench", *arguments, "--json"))
     if report["errors"]:
         raise RuntimeError(f"raftmq bench {' '.join(arguments)} had errors: {report}")
     return float(report["acked_per_s"])
@@ -106,7 +108,7 @@ async def measure_raftmq(port_offset: int) -> None:
             await measure_waiting(group.remoting, group.addresses[node - 1], processes)
             results.save("rates", {f"RaftMQ's {role}, gRPC": await measure_rates(group.remoting, role, group.addresses[node - 1])})
             if role == "leader":
-                rates = await measure_rates(group.remoting, "remoting", f"127.0.0.1:{group.client_port(leader)}", grpc=False)
+                rates = await measure_rates(group.remoting, "remoting", group.client_address(leader), grpc=False)
                 results.save("rates", {"RaftMQ's leader, remoting": rates})
 
 
