@@ -21,6 +21,8 @@ JAVA_PORT = 29876
 NATS_VERSION = "2.15.2"
 NATS_PORTS = [24222, 24223, 24224]
 PORT_OFFSET = 21500
+# A second broker group has lower ports, because Linux gives those from 32768 to outgoing connections.
+SECOND_OFFSET = PORT_OFFSET - 400
 # A load counts as hung after its own seconds, these, and the time to store its messages at the lowest rate.
 LOAD_EXTRA_SECONDS = 300
 FILL_RATE_MIN = 1000

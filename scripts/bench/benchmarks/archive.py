@@ -15,14 +15,14 @@ from statistics import median
 from bench.machine import evict_files
 from bench.orders import Queue, send_orders
 from bench.rounds import Results, in_turn, with_range
-from bench.systems import PORT_OFFSET, WORK, RaftMq, new_folder, raftmq
+from bench.systems import PORT_OFFSET, SECOND_OFFSET, WORK, RaftMq, new_folder, raftmq
 from bench.usage import CpuMeter
 from lib.commands import Failure, find_raftmq, wait_until
 from lib.reports import publish, table
 from lib.s3_server import BUCKET, S3Server
 
 OPTIONS = {"--segment-mib": 64, "--rounds": 5, "--write": False}
-OFFSETS = {"archive": PORT_OFFSET, "local": PORT_OFFSET + 400}
+OFFSETS = {"archive": PORT_OFFSET, "local": SECOND_OFFSET}
 STORE_PORT = PORT_OFFSET + 9000
 BODIES = {"128 B": 128, "1 KiB": 1024}
 FEW_QUEUES = 8

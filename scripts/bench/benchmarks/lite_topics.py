@@ -17,14 +17,13 @@ from statistics import median
 from typing import NamedTuple
 
 from bench.rounds import Results, in_turn, with_range
-from bench.systems import PORT_OFFSET, RaftMq, new_folder, raftmq
+from bench.systems import PORT_OFFSET, SECOND_OFFSET, RaftMq, new_folder, raftmq
 from bench.usage import CpuMeter, measure_sends, memory_mib
 from lib.broker_group import NODES
 from lib.commands import Failure, find_raftmq, note, retry, wait_until
 from lib.reports import publish, table
 
 OPTIONS = {"--children": 1_000_000, "--rounds": 5, "--write": False}
-SECOND_OFFSET = PORT_OFFSET + 400
 PARENT = "chats"
 ORDINARY = "ordinary"
 READER = "everything"
