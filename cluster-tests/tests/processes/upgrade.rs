@@ -1,9 +1,10 @@
-//! Members of the last release are upgraded to this build, also while some of their files are corrupt, and rolled back.
+//! Members of a release are upgraded to this build, also while some of their files are corrupt, and rolled back. Members of the
+//! release and of this build also elect each other, transfer the leadership and send snapshots to each other.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raftmq_cluster_tests::commit_logs::CommitLogFiles;
+use raftmq_cluster_tests::commit_logs::{self, CommitLogFiles};
 use raftmq_cluster_tests::corruption::FlippedByte;
 use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, raftmq_binary};
 use raftmq_cluster_tests::readback::{disable_expiry, read_back};
@@ -14,6 +15,14 @@ use crate::{SERVING_ACKS_MIN, TIMEOUT, check_no_messages_lost, share_machine};
 
 /// The number of acknowledged messages needed to fill several segments.
 const SEVERAL_SEGMENTS_ACKS: u64 = 800;
+/// In a mixed broker group, this node runs the release.
+const OLD_NODE: u64 = 1;
+/// In a mixed broker group, this node runs this build.
+const NEW_NODE: u64 = 2;
+/// In a mixed broker group, this node runs the program that a test gives it.
+const THIRD_NODE: u64 = 3;
+/// A member that is paused for this many entries stays behind, although it reads the up to 64 append requests in its socket later.
+const MISSED_ENTRIES: u64 = 160;
 
 /// The file of a member in which a bit is flipped.
 #[derive(Clone, Copy, Debug)]
@@ -133,11 +142,124 @@ fn rollback_works_after_messages_have_expired() {
     assert!(verdict.is_clean() && verdict.read > 0 && history.unacknowledged_count() == 0, "{verdict}");
 }
 
+#[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
+fn mixed_group_with_an_old_majority_transfers_and_elects_in_both_directions() {
+    check_changes_of_leader(&released_binary().unwrap());
+}
+
+#[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
+fn mixed_group_with_a_new_majority_transfers_and_elects_in_both_directions() {
+    check_changes_of_leader(&raftmq_binary().unwrap());
+}
+
+#[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
+fn new_member_restores_the_snapshot_of_an_old_leader() {
+    check_snapshot(NEW_NODE, &released_binary().unwrap());
+}
+
+#[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
+fn old_member_restores_the_snapshot_of_a_new_leader() {
+    check_snapshot(OLD_NODE, &raftmq_binary().unwrap());
+}
+
+/// Moves the leadership between the old and the new node under load, by transfers and by elections. The third node runs
+/// `third_binary`.
+fn check_changes_of_leader(third_binary: &Path) {
+    let mut group = start_mixed_group(third_binary, &[]);
+    let workload = Workload::start(workload_options(&group)).unwrap();
+    for successor in [OLD_NODE, NEW_NODE, OLD_NODE] {
+        transfer_leadership(&mut group, successor);
+        workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
+    }
+    for (candidate, voter) in [(NEW_NODE, OLD_NODE), (OLD_NODE, NEW_NODE)] {
+        transfer_leadership(&mut group, THIRD_NODE);
+        // The voter's log falls behind, so only the candidate can win, and only with the voter's vote. A pause, unlike a
+        // restart, leaves the voter's Raft core following the old leader.
+        group.pause_node(voter).unwrap();
+        let paused_at = group.wait_ready(TIMEOUT).unwrap().last_index.unwrap();
+        let is_far_ahead = |group: &Group| {
+            group.leader().filter(|leader| leader.commit_index > Some(paused_at + MISSED_ENTRIES))
+        };
+        let leader = group.wait_for(TIMEOUT, "the voter to fall behind", is_far_ahead).unwrap();
+        group.kill_node(THIRD_NODE).unwrap();
+        group.resume_node(voter).unwrap();
+        assert_eq!(group.wait_new_leader(&leader, TIMEOUT).unwrap().node_id, candidate);
+        // The voter is the only follower, so it has a part in each of these acknowledgements.
+        workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
+        group.start_node(THIRD_NODE).unwrap();
+    }
+    group.wait_all_caught_up(TIMEOUT).unwrap();
+    check_no_messages_lost(group, workload);
+}
+
+/// Keeps the node `absent` down under load until it needs a snapshot, and then reads all messages from that node. The other two
+/// nodes run `leader_binary`, so it does not matter which of them leads.
+fn check_snapshot(absent: u64, leader_binary: &Path) {
+    let mut group = start_mixed_group(leader_binary, &["--retention-ms=2000"]);
+    let workload = Workload::start(workload_options(&group)).unwrap();
+    workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
+    group.kill_node(absent).unwrap();
+    // The log of the absent node ends at or before this offset.
+    let log_end = group.wait_ready(TIMEOUT).unwrap().max_physical_offset;
+    let has_expired = |group: &Group| {
+        let mut others = NODE_IDS.into_iter().filter(|id| *id != absent);
+        others.try_for_each(|id| (group.status(id)?.min_physical_offset > log_end).then_some(()))
+    };
+    group.wait_for(TIMEOUT, "the others to delete the entries that the node lacks", has_expired).unwrap();
+    let options = workload.options().clone();
+    let first_offsets = disable_expiry(&options).unwrap();
+
+    group.start_node(absent).unwrap();
+    transfer_leadership(&mut group, absent);
+    let node = group.node(absent);
+    assert!(node.log().contains("restores the leader's snapshot"), "{}", node.log_tail());
+    workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
+    let mut history = workload.stop().unwrap();
+    history.first_offsets = first_offsets;
+    let commit_index = group.wait_converged(TIMEOUT).unwrap();
+    let verdict = read_back(&options, &history).unwrap();
+    assert!(verdict.is_clean() && verdict.read >= SERVING_ACKS_MIN, "{verdict}");
+    assert_eq!(history.unacknowledged_count(), 0);
+    group.kill_all().unwrap();
+    let dirs: Vec<_> = group.nodes().map(|node| node.dir().to_owned()).collect();
+    commit_logs::compare(&dirs, commit_index).unwrap();
+}
+
+/// Starts a broker group of the release, and then upgrades [`NEW_NODE`] and gives [`THIRD_NODE`] the program `third_binary`.
+fn start_mixed_group(third_binary: &Path, flags: &[&str]) -> Group {
+    let released = released_binary().unwrap();
+    // A busy machine must cause no election, because the tests choose each leader.
+    let flags = flags.iter().chain(&["--election-ms=1200-1500"]).map(|flag| (*flag).to_owned()).collect();
+    let options = GroupOptions { flags, ..released_options(released.clone()) };
+    let mut group = Group::start(&options).unwrap();
+    group.wait_feature_level(TIMEOUT).unwrap();
+    group.restart_with(NEW_NODE, &raftmq_binary().unwrap(), TIMEOUT).unwrap();
+    if third_binary != released {
+        group.restart_with(THIRD_NODE, third_binary, TIMEOUT).unwrap();
+    }
+    group
+}
+
+/// Waits until all members have caught up, and makes `successor` the leader unless it leads already.
+pub(crate) fn transfer_leadership(group: &mut Group, successor: u64) {
+    let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
+    if leader != successor {
+        group.run_member_command(leader, &format!("transfer {successor}")).unwrap();
+        assert_eq!(group.wait_all_caught_up(TIMEOUT).unwrap().node_id, successor);
+    }
+}
+
+fn released_options(binary: PathBuf) -> GroupOptions {
+    GroupOptions { segment_size: "256KiB".to_owned(), binary: Some(binary), ..GroupOptions::default() }
+}
+
 /// Starts a group that runs `binary`, the program of an earlier release.
 pub(crate) fn start_released_group(binary: PathBuf) -> Group {
-    let binary = Some(binary);
-    let options = GroupOptions { segment_size: "256KiB".to_owned(), binary, ..GroupOptions::default() };
-    let mut group = Group::start(&options).unwrap();
+    let mut group = Group::start(&released_options(binary)).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     group
 }
