@@ -1,10 +1,13 @@
 //! Tests that this build can open data directories that an earlier build has written. For each version of the on-disk format,
 //! `tests/golden/` has an archive of a three-node group's directories, written by the first build with that format.
 //!
-//! `cargo test -p raftmq-cluster-tests --test processes golden:: -- --ignored` replaces the archive of the current format. That
-//! is only allowed before a release has used the format. Later the archive must not change, as every later build has to read it.
+//! The ignored test `golden::write_the_archive` replaces the archive of the current format. That is only allowed before a
+//! release has used the format. Later the archive must not change, as every later build has to read it.
+//!
+//! `owed` and `release` have further files, with the features that later releases have added.
 
 mod owed;
+mod release;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
