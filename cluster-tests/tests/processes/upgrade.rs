@@ -216,7 +216,8 @@ fn check_snapshot(absent: u64, leader_binary: &Path) {
     group.start_node(absent).unwrap();
     transfer_leadership(&mut group, absent);
     let node = group.node(absent);
-    assert!(node.log().contains("restores the leader's snapshot"), "{}", node.log_tail());
+    // Every release logs these words when it restores a snapshot.
+    assert!(node.log().contains("the group's log begins at physical offset"), "{}", node.log_tail());
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     let mut history = workload.stop().unwrap();
     history.first_offsets = first_offsets;
