@@ -23,7 +23,7 @@ import java.util.jar.JarFile;
 import java.util.stream.Stream;
 
 /**
- * Writes the results of RocketMQ's own decoders for headers and bodies, for crates/protocol/remoting/tests/decoding.rs. scripts/compat/decoders
+ * Writes the results of RocketMQ's own decoders for headers and bodies, for crates/protocol/remoting/tests/recorded/decoding.rs. scripts/compat/decoders
  * runs it once for each version, with that version's jars as class path.
  *
  * Each field of each class gets each kind of value in turn, while the other fields hold valid ones. A result is JSON in a

@@ -28,6 +28,7 @@
 //! | `send_receive` | the commands `raftmq send` and `raftmq receive` |
 //! | `several_groups` | a member that restarts on a node with several groups |
 //! | `shared_address` | members behind a load balancer |
+//! | `spread_groups` | several groups whose leaders spread over the nodes, and that fail one by one |
 //! | `supervised` | a broker whose client sockets another process holds |
 //! | `systemd_unit` | the system calls and limits of the systemd unit |
 //! | `tenants` | every request of one tenant with the names and positions of another; rate limits |
@@ -70,6 +71,7 @@ mod send_receive;
 mod settings;
 mod several_groups;
 mod shared_address;
+mod spread_groups;
 mod supervised;
 mod systemd_unit;
 mod targets;

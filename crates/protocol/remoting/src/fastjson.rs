@@ -2,7 +2,7 @@
 //!
 //! The decoder accepts what fastjson 1 (RocketMQ 4.x) or fastjson 2 (5.x) accepts, and gives the same values.
 //! [`text`](self::text) parses the text, and [`value`](self::value) converts the values to the types of a body's fields. Depth
-//! and size are limited. `tests/decoding.rs` compares the results with the two libraries' and lists the
+//! and size are limited. `tests/recorded/decoding.rs` compares the results with the two libraries' and lists the
 //! exceptions.
 
 mod text;

@@ -1,8 +1,5 @@
 //! Tests a ConsumeQueue against a plain list of units as its model, across file boundaries, restarts and crashes.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests reach for the system")]
-#![allow(clippy::unwrap_used)]
-
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

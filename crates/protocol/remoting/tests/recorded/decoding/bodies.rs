@@ -4,7 +4,7 @@ use raftmq_remoting::body::*;
 use raftmq_remoting::fastjson::{BodyError, parse, to_vec};
 use serde_json::Value;
 
-use crate::outcome::Outcome;
+use super::outcome::Outcome;
 
 type BodyRoundTrip = fn(&[u8]) -> Result<Vec<u8>, BodyError>;
 

@@ -5,8 +5,8 @@ use raftmq_remoting::header::*;
 use raftmq_remoting::{Command, HeaderError};
 use serde_json::Value;
 
-use crate::outcome::{Outcome, from_java};
-use crate::record::VersionResults;
+use super::outcome::{Outcome, from_java};
+use super::record::VersionResults;
 
 type HeaderRoundTrip = fn(&Command) -> Result<Ext, HeaderError>;
 

@@ -5,8 +5,6 @@
 //! line has the original header and the body, with message bodies shortened. The test compares each decoded field with the value
 //! in the line. [`OTHER_UNREAD_MEMBERS`] lists the fields that no decoder reads.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, BytesMut};
@@ -23,15 +21,15 @@ use serde_json::{Map, Value, json};
 /// Each client's name, its recorded frames, and the request codes that the frames must cover. A code with a minus sign stands for
 /// the client's answer to that request from the broker.
 const CLIENTS: &[(&str, &str, &str)] = &[
-    ("java-4.2.0", include_str!("clients/java-4.2.0.jsonl"), "11 14 15 34 35 38 105 310 320 -307"),
-    ("java-4.9.7", include_str!("clients/java-4.9.7.jsonl"), "11 14 15 34 35 36 38 41 42 46 105 310 -307"),
-    ("java-5.4.0", include_str!("clients/java-5.4.0.jsonl"), "11 14 15 34 35 36 38 41 42 46 105 310 -307"),
-    ("java-5.5.0", include_str!("clients/java-5.5.0.jsonl"), "11 14 15 34 35 36 38 41 42 46 105 310 -307"),
-    ("cpp", include_str!("clients/cpp.jsonl"), "11 14 15 34 35 36 38 41 105"),
-    ("go", include_str!("clients/go.jsonl"), "10 11 14 15 34 36 38 41 42 105"),
-    ("node", include_str!("clients/node.jsonl"), "11 14 15 34 35 36 38 105"),
-    ("dotnet", include_str!("clients/dotnet.jsonl"), "11 15 34 35 36 41 310"),
-    ("php", include_str!("clients/php.jsonl"), "10 11 34 36 41 206"),
+    ("java-4.2.0", include_str!("../clients/java-4.2.0.jsonl"), "11 14 15 34 35 38 105 310 320 -307"),
+    ("java-4.9.7", include_str!("../clients/java-4.9.7.jsonl"), "11 14 15 34 35 36 38 41 42 46 105 310 -307"),
+    ("java-5.4.0", include_str!("../clients/java-5.4.0.jsonl"), "11 14 15 34 35 36 38 41 42 46 105 310 -307"),
+    ("java-5.5.0", include_str!("../clients/java-5.5.0.jsonl"), "11 14 15 34 35 36 38 41 42 46 105 310 -307"),
+    ("cpp", include_str!("../clients/cpp.jsonl"), "11 14 15 34 35 36 38 41 105"),
+    ("go", include_str!("../clients/go.jsonl"), "10 11 14 15 34 36 38 41 42 105"),
+    ("node", include_str!("../clients/node.jsonl"), "11 14 15 34 35 36 38 105"),
+    ("dotnet", include_str!("../clients/dotnet.jsonl"), "11 15 34 35 36 41 310"),
+    ("php", include_str!("../clients/php.jsonl"), "10 11 34 36 41 206"),
 ];
 
 /// Decodes a command's header fields and encodes them again.

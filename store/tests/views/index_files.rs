@@ -1,8 +1,5 @@
 //! Tests the IndexFiles against a plain list of keys as their model.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests reach for the system")]
-#![allow(clippy::unwrap_used)]
-
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -38,7 +38,7 @@ pub(crate) struct VersionResults<'a> {
 impl RecordedResults {
     /// Returns the results of 4.9.7 and 5.4.0.
     pub(crate) fn load_both_versions() -> [Self; 2] {
-        [include_str!("java-4.9.7.json"), include_str!("java-5.4.0.json")]
+        [include_str!("../../decoding/java-4.9.7.json"), include_str!("../../decoding/java-5.4.0.json")]
             .map(|text| serde_json::from_str(text).unwrap())
     }
 

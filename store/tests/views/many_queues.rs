@@ -1,9 +1,6 @@
 //! Very many queues on a disk that counts its operations. The tests check upper bounds on the number of open files and of
 //! operations that wait for the disk.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests reach for the system")]
-#![allow(clippy::unwrap_used)]
-
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -3,8 +3,6 @@
 //! `java.json` was recorded with that library: each expression was compiled and evaluated with the given properties.
 //! Version 4.9.7 gives the same results, but does not have CONTAINS, STARTSWITH and ENDSWITH.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests reach for the system")]
-
 use std::collections::HashMap;
 
 use raftmq_filter::Expression;

@@ -1,9 +1,6 @@
 //! Expressions that try to exhaust memory, stack or time. They are refused with a reason and a position, or they
 //! compile and run within the limits.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests reach for the system")]
-#![allow(clippy::unwrap_used)]
-
 use std::cell::RefCell;
 use std::collections::HashMap;
 

@@ -1,8 +1,5 @@
 //! Tests of the table of ConsumeQueues: queues are created, found, dropped and recovered by topic and queue id.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests reach for the system")]
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;

@@ -1,14 +1,6 @@
 //! Several groups on the same nodes: each group has its leader on a different node, elects a new leader when a node is killed,
 //! and keeps serving when another group fails.
 
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "works on real processes in real time"
-)]
-// Clippy allows `unwrap` in tests, but not in their helper functions.
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -16,8 +8,8 @@ use std::time::{Duration, Instant};
 use raftmq_client::{Client, ClientConfig, Message, Producer, TopicConfig};
 use raftmq_cluster_tests::harness::{Group, GroupOptions};
 
-/// How long to wait for an expected event before failing.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::TIMEOUT;
+
 /// The broker names of the groups. The preferred leader of the first group is node 1, of the second node 2, and of the third node
 /// 3.
 const BROKER_NAMES: [&str; 3] = ["broker-a", "broker-b", "broker-c"];

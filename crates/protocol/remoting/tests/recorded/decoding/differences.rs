@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::Case;
-use crate::outcome::Outcome;
+use super::Case;
+use super::outcome::Outcome;
 
 /// The reason for a known difference, and a predicate for the cases that it explains. The first matching entry applies.
 type Difference = (&'static str, fn(&Case<'_>) -> bool);

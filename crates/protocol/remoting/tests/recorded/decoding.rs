@@ -6,17 +6,10 @@
 //! result must be the same. Where they differ, it must match one of them, and we must accept any input that either accepts.
 //! [`differences`] lists the exceptions with their reasons.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "decoding/bodies.rs"]
 mod bodies;
-#[path = "decoding/differences.rs"]
 mod differences;
-#[path = "decoding/headers.rs"]
 mod headers;
-#[path = "decoding/outcome.rs"]
 mod outcome;
-#[path = "decoding/record.rs"]
 mod record;
 
 use bytes::Bytes;
