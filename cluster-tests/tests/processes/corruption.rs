@@ -11,7 +11,7 @@ use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 
-use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
+use crate::{SERVING_ACKS_MIN, TIMEOUT};
 
 /// The number of acknowledged messages needed to fill several segments.
 const SEVERAL_SEGMENTS_ACKS: u64 = 1200;
@@ -83,7 +83,6 @@ fn choose_last_frames(_: &CommitLogFiles, frames: &[FrameInfo]) -> [FrameInfo; 3
 /// Stores messages, takes all members down, corrupts their files and restarts them. Checks that no message is lost and that the
 /// logs are repaired.
 fn check_recovery(member_end: MemberEnd, view: CorruptView, choose: FrameChoice) {
-    let _shared = share_machine();
     let options = GroupOptions { segment_size: "256KiB".to_owned(), ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
     let options = WorkloadOptions { body_bytes: 1000, ..WorkloadOptions::new(group.name_servers(), 1) };

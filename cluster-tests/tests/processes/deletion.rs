@@ -9,14 +9,13 @@ use raftmq_client::{Client, ClientConfig, TopicConfig, World};
 use raftmq_cluster_tests::harness::{Group, GroupOptions};
 use tokio::task::JoinSet;
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 /// The number of topics. Each has its own task that repeatedly deletes and recreates it.
 const TOPICS: u32 = 4;
 
 #[test]
 fn recreated_topic_is_empty_despite_killed_members() {
-    let _shared = share_machine();
     let options = GroupOptions { segment_size: "1MiB".to_owned(), ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();

@@ -6,13 +6,12 @@ use raftmq_cluster_tests::harness::{Group, GroupOptions};
 use raftmq_cluster_tests::readback::{disable_expiry, read_back};
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 #[test]
 fn messages_expire_on_every_member_and_absent_ones_catch_up() {
-    let _shared = share_machine();
     let flags = ["--retention-ms", "3000"].map(str::to_owned).to_vec();
     let options = GroupOptions { segment_size: "1MiB".to_owned(), flags, ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();

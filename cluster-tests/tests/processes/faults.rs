@@ -15,7 +15,7 @@ use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 use raftmq_remoting::codes::response;
 use serde_json::json;
 
-use crate::{SERVING_ACKS_MIN, TIMEOUT, check_no_messages_lost, share_machine};
+use crate::{SERVING_ACKS_MIN, TIMEOUT, check_no_messages_lost};
 
 /// A broker that refuses to start must exit within this time.
 const REFUSED_START_TIMEOUT: Duration = Duration::from_secs(15);
@@ -49,7 +49,6 @@ fn start_load(group: &Group, run: u64) -> Workload {
 
 #[test]
 fn killed_leader_loses_no_messages() {
-    let _shared = share_machine();
     let mut group = start_group();
     let workload = start_load(&group, 1);
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap();
@@ -64,7 +63,6 @@ fn killed_leader_loses_no_messages() {
 
 #[test]
 fn hanging_leader_loses_no_messages() {
-    let _shared = share_machine();
     let mut group = start_group();
     let workload = start_load(&group, 2);
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap();
@@ -78,7 +76,6 @@ fn hanging_leader_loses_no_messages() {
 
 #[test]
 fn killing_all_members_at_once_loses_no_messages() {
-    let _shared = share_machine();
     let mut group = start_group();
     let workload = start_load(&group, 3);
     group.wait_all_caught_up(TIMEOUT).unwrap();
@@ -90,7 +87,6 @@ fn killing_all_members_at_once_loses_no_messages() {
 
 #[test]
 fn killed_follower_loses_no_messages_and_fills_no_logs() {
-    let _shared = share_machine();
     let mut group = start_group();
     let workload = start_load(&group, 4);
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap();
@@ -116,7 +112,6 @@ fn killed_follower_loses_no_messages_and_fills_no_logs() {
 /// A follower loses its disk, then the leader loses its disk, and each comes back with an empty one.
 #[test]
 fn members_with_lost_disks_rejoin_without_lost_messages() {
-    let _shared = share_machine();
     let mut group = start_group();
     let workload = start_load(&group, 10);
     for _ in 0..2 {
@@ -137,7 +132,6 @@ fn members_with_lost_disks_rejoin_without_lost_messages() {
 
 #[test]
 fn bad_input_on_every_port_does_no_harm() {
-    let _shared = share_machine();
     let mut group = start_group();
     let workload = start_load(&group, 5);
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
@@ -214,7 +208,6 @@ fn assert_error_codes(to: std::net::SocketAddr, kind: PortKind) {
 
 #[test]
 fn directory_in_use_or_with_other_settings_is_refused() {
-    let _shared = share_machine();
     let mut group = start_group();
     let workload = start_load(&group, 6);
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap();
@@ -294,7 +287,6 @@ fn changed_bytes_in_old_segments_are_repaired_while_group_serves() {
 /// Stops a follower, flips one bit per segment in the first half of its log, and checks that the follower repairs them all after
 /// its restart. `run` is the id of the workload.
 fn check_repair_of_changed_bytes(segment_size: &str, run: u64) {
-    let _shared = share_machine();
     let mut group = start_group_with_segments(segment_size);
     let workload = start_load(&group, run);
     workload.wait_for_acks(2000, TIMEOUT).unwrap();
@@ -321,7 +313,6 @@ fn check_repair_of_changed_bytes(segment_size: &str, run: u64) {
 
 #[test]
 fn torn_end_of_log_is_discarded() {
-    let _shared = share_machine();
     // A large segment size keeps the whole log in one segment.
     let mut group = start_group_with_segments("64MiB");
     let workload = start_load(&group, 9);

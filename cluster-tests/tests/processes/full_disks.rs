@@ -16,7 +16,7 @@ use raftmq_remoting::codes::request;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 /// Long enough for the leader to learn a member's free disk space: about twenty heartbeats, each of which carries a report.
 const DISK_REPORTS_TIME: Duration = Duration::from_secs(1);
@@ -109,7 +109,6 @@ impl RetentionScanDetector {
 
 #[test]
 fn last_disk_report_of_dead_follower_deletes_no_messages() {
-    let _shared = share_machine();
     if !enter_mount_namespace("last_disk_report_of_dead_follower_deletes_no_messages") {
         return;
     }
@@ -135,7 +134,6 @@ fn last_disk_report_of_dead_follower_deletes_no_messages() {
 
 #[test]
 fn full_disk_of_joining_node_deletes_no_messages() {
-    let _shared = share_machine();
     if !enter_mount_namespace("full_disk_of_joining_node_deletes_no_messages") {
         return;
     }
@@ -158,7 +156,6 @@ fn full_disk_of_joining_node_deletes_no_messages() {
 
 #[test]
 fn group_serves_again_when_messages_expire_on_disks_filled_by_others() {
-    let _shared = share_machine();
     if !enter_mount_namespace("group_serves_again_when_messages_expire_on_disks_filled_by_others") {
         return;
     }
@@ -176,7 +173,6 @@ fn group_serves_again_when_messages_expire_on_disks_filled_by_others() {
 
 #[test]
 fn group_serves_again_when_messages_expire_on_disks_filled_by_producers() {
-    let _shared = share_machine();
     if !enter_mount_namespace("group_serves_again_when_messages_expire_on_disks_filled_by_producers") {
         return;
     }
@@ -190,7 +186,6 @@ fn group_serves_again_when_messages_expire_on_disks_filled_by_producers() {
 
 #[test]
 fn node_that_starts_on_a_spent_disk_reports_it_and_goes_on_by_itself() {
-    let _shared = share_machine();
     if !enter_mount_namespace("node_that_starts_on_a_spent_disk_reports_it_and_goes_on_by_itself") {
         return;
     }

@@ -20,7 +20,7 @@ use raftmq_client::{
 use raftmq_cluster_tests::commit_logs;
 use raftmq_cluster_tests::harness::{BROKER_NAME, Group, GroupOptions, pack};
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 /// The number of queues of the topic `Plain`.
 const QUEUES: u32 = 3;
@@ -161,7 +161,6 @@ fn run_with_client<F: Future<Output = ()>>(group: &Group, work: impl FnOnce(Clie
 
 #[test]
 fn directories_of_format_3_open() {
-    let _shared = share_machine();
     let mut group =
         Group::start(&GroupOptions { archive: Some(archive_path(3)), ..group_options() }).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();

@@ -9,9 +9,9 @@ use raftmq_grpc::pb::receive_message_response::Content;
 use raftmq_grpc::pb::{self, Code, Resource};
 use raftmq_grpc::{Connection, Method, ProtoMessage, duration_of};
 
+use crate::TIMEOUT;
 use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::security::SecureNode;
-use crate::{TIMEOUT, share_machine};
 
 fn named(name: &str) -> Option<Resource> {
     Some(Resource::named(name))
@@ -74,7 +74,6 @@ async fn handles(
 
 #[test]
 fn every_method_needs_its_rights_on_both_ports_and_revocation_ends_a_waiting_receive() {
-    let _shared = share_machine();
     let node = SecureNode::start("--segment-size 1MiB");
     let (token, nobody) = (
         node.manage("user add shop --allow Topic:mine=Pub,Sub --allow Group:shop=Sub"),
@@ -148,7 +147,6 @@ fn every_method_needs_its_rights_on_both_ports_and_revocation_ends_a_waiting_rec
 
 #[test]
 fn http_port_serves_all_groups_of_its_node_and_has_a_self_signed_certificate() {
-    let _shared = share_machine();
     let (folder, ports, guard) =
         (Folder::new(), PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
     let (flags, admin) = (address_flags(&ports), ports.addr(PortKind::Admin).to_string());

@@ -14,10 +14,10 @@ use raftmq_remoting::codes::request;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
+use crate::TIMEOUT;
 use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::security::SecureNode;
 use crate::shared_address::fetch_broker_addresses;
-use crate::{TIMEOUT, share_machine};
 
 const PROXY_HEADER: &[u8] = b"PROXY TCP4 203.0.113.7 203.0.113.1 4000 9876\r\n";
 
@@ -27,7 +27,6 @@ fn dev_command(ports: &PortBlock) -> String {
 
 #[test]
 fn name_server_of_a_new_node_has_routes_until_the_node_leaves() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_feature_level(TIMEOUT).unwrap();
     group.join_node(4, 1).unwrap();
@@ -43,7 +42,6 @@ fn name_server_of_a_new_node_has_routes_until_the_node_leaves() {
 
 #[test]
 fn audit_log_names_the_client_behind_a_proxy() {
-    let _shared = share_machine();
     let node = SecureNode::start("--proxy-protocol-from 127.0.0.1 --tls permissive");
     let unsigned = encode_request(request::GET_ALL_TOPIC_CONFIG, &json!({}), b"");
     let answer = call(node.address(PortKind::Client).parse().unwrap(), &[PROXY_HEADER, &unsigned].concat());
@@ -53,7 +51,6 @@ fn audit_log_names_the_client_behind_a_proxy() {
 
 #[test]
 fn dev_node_gives_the_mapped_address_only_to_outside_clients() {
-    let _shared = share_machine();
     let folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();
@@ -80,7 +77,6 @@ fn dev_node_gives_the_mapped_address_only_to_outside_clients() {
 
 #[test]
 fn dev_node_creates_the_topics_of_variables_and_of_grpc_clients() {
-    let _shared = share_machine();
     let mut folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();
@@ -108,7 +104,6 @@ fn dev_node_creates_the_topics_of_variables_and_of_grpc_clients() {
 
 #[test]
 fn overview_names_a_name_server_that_only_a_follower_knows() {
-    let _shared = share_machine();
     let folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();
@@ -136,7 +131,6 @@ fn overview_names_a_name_server_that_only_a_follower_knows() {
 
 #[test]
 fn sighup_stops_a_node_cleanly_unless_it_was_ignored_at_the_start() {
-    let _shared = share_machine();
     let guard = ProcessGroupGuard::new().unwrap();
     for (disposition, stopped_by) in [("--default-signal=HUP", "SIGHUP"), ("--ignore-signal=HUP", "SIGTERM")]
     {

@@ -6,7 +6,7 @@ use raftmq_cluster_tests::released::released_binary;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Connection};
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 /// Sends `PUT_KV_CONFIG` or `GET_KV_CONFIG` (`code`) to a node's name server and returns the reply. The request is for the
 /// topic's *order configuration*: its entry in the KV namespace `ORDER_TOPIC_CONFIG`.
@@ -48,7 +48,6 @@ fn wait_for_order_configs(group: &mut Group, topics: &[&str]) {
 
 #[test]
 fn name_servers_keep_topic_orders_after_all_nodes_are_killed() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     let topics = ["T1", "T2", "T3"];
@@ -64,7 +63,6 @@ fn name_servers_keep_topic_orders_after_all_nodes_are_killed() {
 #[test]
 #[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn topic_order_set_during_upgrade_reaches_all_name_servers() {
-    let _shared = share_machine();
     let released = released_binary().unwrap();
     let options = GroupOptions { binary: Some(released), ..GroupOptions::default() };
     let (mut group, upgraded) = (Group::start(&options).unwrap(), raftmq_binary().unwrap());

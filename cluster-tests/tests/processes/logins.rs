@@ -12,8 +12,8 @@ use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};
 
+use crate::TIMEOUT;
 use crate::folder::{Folder, address_flags, stop, wait_until};
-use crate::{TIMEOUT, share_machine};
 
 const INITIAL_ACL: &str = "accounts:
 - {accessKey: admin, secretKey: first-secret, admin: true}
@@ -140,7 +140,6 @@ fn answer_code(address: SocketAddr, token: &str, code: i32) -> Option<i32> {
 
 #[test]
 fn removed_node_follows_the_users_of_its_cluster() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     for node in [1, 2] {
         cluster.start(node, &["broker-a", "broker-b"], &[1, 2], &[1, 2]);
@@ -182,7 +181,6 @@ fn expect_revocation_through_removed_node(cluster: &SecuredCluster) {
 
 #[test]
 fn removed_node_revokes_a_login_on_the_broker_group_that_it_has_left() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     for node in [1, 2] {
         cluster.start(node, &["broker-a", "broker-b"], &[1, 2], &[1, 2]);
@@ -196,7 +194,6 @@ fn removed_node_revokes_a_login_on_the_broker_group_that_it_has_left() {
 
 #[test]
 fn node_that_was_down_during_its_removal_revokes_a_login() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     for node in [1, 2, 3] {
         cluster.start(node, &["broker-a", "broker-b"], &[1, 2, 3], &[2]);
@@ -214,7 +211,6 @@ fn node_that_was_down_during_its_removal_revokes_a_login() {
 
 #[test]
 fn copy_never_takes_away_the_last_super_user() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     cluster.start(1, &["broker-a", "broker-b"], &[1], &[1]);
     cluster.wait_until_ready(1);
@@ -241,7 +237,6 @@ fn copy_never_takes_away_the_last_super_user() {
 
 #[test]
 fn login_names_the_name_servers_while_the_initial_file_waits_for_one() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     cluster.start(1, &["broker-a"], &[1], &[1, 2]);
     wait_until("the HTTP port", || TcpStream::connect(cluster.address(1, PortKind::Admin)).is_ok());
@@ -251,7 +246,6 @@ fn login_names_the_name_servers_while_the_initial_file_waits_for_one() {
 
 #[test]
 fn node_without_a_leader_keeps_only_the_users_that_other_groups_have_not_changed() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     cluster.start(1, &["broker-a"], &[1, 2], &[1, 3]);
     cluster.start(2, &["broker-a"], &[1, 2], &[1, 3]);
@@ -276,7 +270,6 @@ fn expect_only_current_logins(broker: SocketAddr, tokens: &[String]) {
 
 #[test]
 fn group_that_is_added_to_a_node_copies_the_current_users() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     cluster.start(1, &["broker-a"], &[1], &[1]);
     cluster.wait_until_ready(1);
@@ -288,7 +281,6 @@ fn group_that_is_added_to_a_node_copies_the_current_users() {
 
 #[test]
 fn group_on_a_new_node_waits_for_the_users_of_a_group_that_is_down() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     let name_server = cluster.address(3, PortKind::NameServer);
     cluster.spawn(3, &format!("namesrv --listen {name_server} --dir names {ACCESS_FLAGS}"));
@@ -315,7 +307,6 @@ fn group_on_a_new_node_waits_for_the_users_of_a_group_that_is_down() {
 
 #[test]
 fn overview_names_the_users_that_differ_until_they_are_copied() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     cluster.start(1, &["broker-a", "broker-b"], &[1], &[1]);
     cluster.wait_until_ready(1);
@@ -338,7 +329,6 @@ fn overview_names_the_users_that_differ_until_they_are_copied() {
 
 #[test]
 fn restored_group_disables_the_users_that_were_changed_since_its_backup() {
-    let _shared = share_machine();
     let mut cluster = SecuredCluster::new();
     cluster.start(1, &["broker-a"], &[1], &[1]);
     cluster.start(2, &["broker-b"], &[2], &[1]);

@@ -78,7 +78,6 @@ mod targets;
 mod tenants;
 mod upgrade;
 
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use raftmq_cluster_tests::commit_logs;
@@ -90,20 +89,6 @@ use raftmq_cluster_tests::workload::Workload;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The group counts as serving once it has acknowledged this many more messages.
 const SERVING_ACKS_MIN: u64 = 300;
-
-/// Tests hold this lock while they run, so that a test that is sensitive to load can have the machine to itself.
-static MACHINE_LOCK: RwLock<()> = RwLock::new(());
-
-/// Takes `MACHINE_LOCK` in shared mode, so that other tests can run at the same time. Most tests spend their time waiting.
-fn share_machine() -> RwLockReadGuard<'static, ()> {
-    MACHINE_LOCK.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Takes `MACHINE_LOCK` exclusively, which keeps other tests from running. Tests that allow only a fixed number of leader changes
-/// need this, as a busy machine can cause extra elections.
-fn reserve_machine() -> RwLockWriteGuard<'static, ()> {
-    MACHINE_LOCK.write().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Stops the workload, reads all messages back and compares the members' logs.
 fn check_no_messages_lost(mut group: Group, workload: Workload) {

@@ -14,12 +14,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use crate::folder::{Folder, address_flags, connect_active_client, wait_until};
-use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
+use crate::{SERVING_ACKS_MIN, TIMEOUT};
 
 /// The group grows from nodes 1 to 3 to five nodes, and ends up with nodes 4 to 6. Node 1 is removed while it is the leader.
 #[test]
 fn nodes_join_and_leave_under_load() {
-    let _shared = share_machine();
     let options = GroupOptions { segment_size: "1MiB".to_owned(), ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
@@ -76,7 +75,6 @@ fn nodes_join_and_leave_under_load() {
 /// Node 1 is replaced by node 4, and that by node 5, while both replaced nodes keep running.
 #[test]
 fn replaced_node_stays_out_when_its_successor_is_replaced_too() {
-    let _shared = share_machine();
     let options = GroupOptions { segment_size: "1MiB".to_owned(), ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
@@ -106,7 +104,6 @@ fn replaced_node_stays_out_when_its_successor_is_replaced_too() {
 /// A replaced member restarts by itself, to return under a new Raft id. A signal to stop has precedence.
 #[test]
 fn node_that_is_replaced_while_it_stops_does_not_restart() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     let folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
@@ -131,7 +128,6 @@ fn node_that_is_replaced_while_it_stops_does_not_restart() {
 /// A rolling restart would otherwise stop the next node too.
 #[test]
 fn node_is_not_ready_while_it_stops() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     let folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();

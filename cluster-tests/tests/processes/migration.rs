@@ -13,8 +13,8 @@ use raftmq_remoting::header::CreateTopicHeader;
 use raftmq_remoting::{Command, fastjson};
 use tokio::runtime::Runtime;
 
+use crate::TIMEOUT;
 use crate::folder::{Folder, wait_until};
-use crate::{TIMEOUT, share_machine};
 
 const OLD: &str = "broker-a";
 const NEW: &str = "broker-b";
@@ -146,7 +146,6 @@ impl Site {
 
 #[test]
 fn drained_group_holds_orderly_consumers_back_until_it_is_empty() {
-    let _shared = share_machine();
     let (site, guard) = (Site::start(), ProcessGroupGuard::new().unwrap());
     site.expect("migrate plan", 1, "choose the new one with --to");
     site.expect("migrate plan --to nobody", 1, "there is no broker nobody");
@@ -217,7 +216,6 @@ fn drained_group_holds_orderly_consumers_back_until_it_is_empty() {
 
 #[test]
 fn undo_restores_the_routes_and_keeps_the_order() {
-    let _shared = share_machine();
     let (site, guard) = (Site::start(), ProcessGroupGuard::new().unwrap());
     let order = [("namespace", "ORDER_TOPIC_CONFIG"), ("key", "Orders"), ("value", "broker-a:2")];
     assert_eq!(site.call_name_server(request::PUT_KV_CONFIG, &order).code, response::SUCCESS);
@@ -252,7 +250,6 @@ fn undo_restores_the_routes_and_keeps_the_order() {
 
 #[test]
 fn plan_names_a_parent_its_bound_group_and_light_queues() {
-    let _shared = share_machine();
     let site = Site::start();
     for command in [
         "topic change Orders --yes --attribute message.type=LITE",

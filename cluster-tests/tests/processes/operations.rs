@@ -12,13 +12,14 @@ use raftmq_remoting::codes::request;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::TIMEOUT;
 use crate::folder::{Folder, address_flags, addresses, connect_active_client, stop, wait_until};
-use crate::{TIMEOUT, share_machine};
 
 #[test]
 fn dev_node_prints_commands_that_work() {
-    let (_shared, folder, ports, guard) =
-        (share_machine(), Folder::new(), PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
+    let folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let guard = ProcessGroupGuard::new().unwrap();
     let flags = address_flags(&ports);
     let node = folder.start(&format!("dev {flags}"), &guard);
     wait_until("the commands", || folder.read("output").contains("raftmq receive"));
@@ -40,8 +41,9 @@ fn dev_node_prints_commands_that_work() {
 
 #[test]
 fn file_gives_settings_to_a_new_group_and_later_edits_are_reported() {
-    let (_shared, folder, ports, guard) =
-        (share_machine(), Folder::new(), PortBlock::reserve().unwrap(), ProcessGroupGuard::new().unwrap());
+    let folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let guard = ProcessGroupGuard::new().unwrap();
     let (admin, raft) = (ports.addr(PortKind::Admin), ports.addr(PortKind::Raft));
     let write_settings = |more: &str| {
         let own = addresses(&ports).map(|(key, address)| format!("{key} = '{address}'\n")).concat();
@@ -116,7 +118,6 @@ impl Drop for TrialGroup {
 
 #[test]
 fn message_that_falls_due_after_a_deletion_is_readable_in_a_topic_with_fewer_queues() {
-    let _shared = share_machine();
     let folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();
@@ -140,7 +141,6 @@ fn message_that_falls_due_after_a_deletion_is_readable_in_a_topic_with_fewer_que
 
 #[test]
 fn trial_group_does_not_start_with_a_missing_archive_from_a_flag_or_a_file() {
-    let _shared = share_machine();
     let trial = TrialGroup(Folder::new());
     let folder = &trial.0;
     fs::write(folder.path("nodes.toml"), "archive = 'missing'").unwrap();
@@ -155,7 +155,7 @@ fn trial_group_does_not_start_with_a_missing_archive_from_a_flag_or_a_file() {
 
 #[test]
 fn trial_group_starts_fails_over_and_is_wiped() {
-    let (_shared, trial) = (share_machine(), TrialGroup(Folder::new()));
+    let trial = TrialGroup(Folder::new());
     let folder = &trial.0;
     folder.expect("cluster status", 1, "no group was started");
     folder.expect("context add shop --addr 127.0.0.1:1", 0, "");
@@ -230,7 +230,7 @@ fn sum_of_samples(group: &Group, name: &str, label: &str) -> f64 {
 
 #[test]
 fn metrics_count_each_message_once_over_all_nodes() {
-    let (_shared, folder) = (share_machine(), Folder::new());
+    let folder = Folder::new();
     let flags = ["--histogram-topics", "Orders"].map(str::to_owned).to_vec();
     let mut group = Group::start(&GroupOptions { flags, ..GroupOptions::default() }).unwrap();
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;

@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, PortBlock, PortKind, raftmq_binary};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 #[test]
 fn name_server_with_closed_log_pipe_serves_and_stops() {
-    let _shared = share_machine();
     let (ports, binary) = (PortBlock::reserve().unwrap(), raftmq_binary().unwrap());
     let address = ports.addr(PortKind::NameServer).to_string();
     let mut command = Command::new(binary);
@@ -31,7 +30,6 @@ fn name_server_with_closed_log_pipe_serves_and_stops() {
 
 #[test]
 fn command_with_closed_output_pipe_succeeds() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
     let admin = group.node(leader).addr(PortKind::Admin).to_string();
@@ -57,7 +55,6 @@ fn wait_for_log(group: &mut Group, node: u64, text: &str) -> String {
 
 #[test]
 fn log_names_dead_leader_and_lost_majority() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     let first = group.wait_all_caught_up(TIMEOUT).unwrap();
     let dead = first.node_id;
@@ -79,7 +76,6 @@ fn log_names_dead_leader_and_lost_majority() {
 
 #[test]
 fn removed_node_logs_its_removal() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     group.wait_feature_level(TIMEOUT).unwrap();
@@ -91,7 +87,6 @@ fn removed_node_logs_its_removal() {
 fn reserve_larger_than_disk_is_logged_once() {
     /// Long enough for several attempts of a leader to create the system topics.
     const RETRIES_TIME: Duration = Duration::from_secs(1);
-    let _shared = share_machine();
     let flags = ["--disk-reserve", "1000000GiB"].map(str::to_owned).to_vec();
     let mut group = Group::start(&GroupOptions { flags, ..GroupOptions::default() }).unwrap();
     let find_leader = |group: &Group| {

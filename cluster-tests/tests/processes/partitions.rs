@@ -21,7 +21,7 @@ use raftmq_remoting::{Command as Request, Connection, fastjson};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 /// The polling interval while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -272,7 +272,6 @@ fn wait_for_topic_leader(nodes: &ProxiedNodes, topic: &str) -> SocketAddr {
 
 #[test]
 fn leader_without_followers_loses_its_producers() {
-    let _shared = share_machine();
     let nodes = ProxiedNodes::start();
     let leader = nodes.node_at(wait_for_topic_leader(&nodes, "T"));
     let mut producers = [0, 1, 2].map(|at| Producer::new(&nodes, at));
@@ -289,7 +288,6 @@ fn leader_without_followers_loses_its_producers() {
 
 #[test]
 fn name_server_cut_off_from_leader_learns_new_topic() {
-    let _shared = share_machine();
     let nodes = ProxiedNodes::start();
     let leader = nodes.node_at(wait_for_topic_leader(&nodes, "T"));
     let follower = NODE_IDS.into_iter().find(|other| *other != leader).unwrap();

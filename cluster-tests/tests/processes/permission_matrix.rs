@@ -24,7 +24,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const ROCKETMQ_VERSIONS: [&str; 2] = ["4.9.7", "5.5.0"];
@@ -514,7 +514,6 @@ impl Matrix {
 
 #[test]
 fn every_port_serves_exactly_the_permitted_callers() {
-    let _shared = share_machine();
     let group = SecuredGroup::start().unwrap();
     let mut matrix = Matrix::set_up(&group);
     let mut failures = Vec::new();

@@ -6,11 +6,10 @@ use raftmq_cluster_tests::released::released_binary;
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 
 use crate::folder::{Folder, wait_until};
-use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
+use crate::{SERVING_ACKS_MIN, TIMEOUT};
 
 #[test]
 fn last_member_forces_new_group_and_others_rejoin() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     let workload = Workload::start(WorkloadOptions::new(group.name_servers(), 1)).unwrap();
@@ -77,7 +76,6 @@ fn last_member_forces_new_group_and_others_rejoin() {
 #[test]
 #[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn member_of_the_last_release_stops_when_it_meets_a_recovered_group() {
-    let _shared = share_machine();
     let released = released_binary().unwrap();
     // The release knows no id that is later than one which ends in ff.
     let mut group = loop {

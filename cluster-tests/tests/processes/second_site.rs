@@ -8,7 +8,7 @@ use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 use serde_json::Value;
 
 use crate::folder::Folder;
-use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
+use crate::{SERVING_ACKS_MIN, TIMEOUT};
 
 const LEARNER: u64 = 4;
 
@@ -69,13 +69,11 @@ fn drill(unreplicated: u64) -> u64 {
 
 #[test]
 fn second_site_takes_over_with_all_that_has_reached_it() {
-    let _shared = share_machine();
     drill(0);
 }
 
 #[test]
 fn messages_after_a_failure_of_the_link_are_lost_and_no_others() {
-    let _shared = share_machine();
     // Some of these may have been stored before the failure.
     assert!(drill(3 * SERVING_ACKS_MIN) >= 2 * SERVING_ACKS_MIN);
 }

@@ -14,8 +14,8 @@ use raftmq_message::id::OffsetMessageId;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{CallError, Command, frame, signature};
 
+use crate::TIMEOUT;
 use crate::folder::{Folder, address_flags, stop, wait_until};
-use crate::{TIMEOUT, share_machine};
 
 /// A node of `raftmq dev --secure`.
 pub(crate) struct SecureNode {
@@ -145,7 +145,6 @@ fn files_below(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
 
 #[test]
 fn messages_of_other_topics_are_out_of_reach_and_revocation_ends_waiting_pulls() {
-    let _shared = share_machine();
     let node = SecureNode::start("--segment-size 1MiB --log debug,openraft=error");
     let token = node.manage("user add shop --allow Topic:mine=Pub,Sub --allow Group:shop=Sub");
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -232,7 +231,6 @@ fn messages_of_other_topics_are_out_of_reach_and_revocation_ends_waiting_pulls()
 
 #[test]
 fn transaction_is_checked_only_with_producers_that_may_send_to_its_topic() {
-    let _shared = share_machine();
     let node = SecureNode::start(
         "--transaction-timeout-ms 0 --transaction-check-interval-ms 50 --transaction-check-max 9999",
     );
@@ -264,7 +262,6 @@ fn transaction_is_checked_only_with_producers_that_may_send_to_its_topic() {
 
 #[test]
 fn captured_signature_serves_no_other_request_and_none_after_a_new_secret() {
-    let _shared = share_machine();
     let node = SecureNode::start("--tls permissive");
     let token = node.manage("user add shop --allow Topic:mine=Pub");
     let mut captured = send("mine");
@@ -315,7 +312,6 @@ fn captured_signature_serves_no_other_request_and_none_after_a_new_secret() {
 
 #[test]
 fn unfinished_requests_of_strangers_leave_memory_for_users() {
-    let _shared = share_machine();
     let node = SecureNode::start("--tls permissive");
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         for (kind, small) in [
@@ -342,7 +338,6 @@ fn unfinished_requests_of_strangers_leave_memory_for_users() {
 
 #[test]
 fn http_needs_a_role_and_limits_failed_logins() {
-    let _shared = share_machine();
     let node = SecureNode::start("--tls permissive");
     let bearer = |token: &str| format!("Authorization: Bearer {token}");
     let [none, view, operate] = ["none", "view", "operate"]
@@ -379,7 +374,6 @@ fn http_needs_a_role_and_limits_failed_logins() {
 
 #[test]
 fn loopback_needs_no_login_if_a_setting_says_so() {
-    let _shared = share_machine();
     let node = SecureNode::start("--tls permissive --admin-trust-loopback");
     assert_eq!(
         ["X-Nobody: 1", "Host: rebound.example:8081"].map(|header| node.http("GET /users", header).0),
@@ -389,7 +383,6 @@ fn loopback_needs_no_login_if_a_setting_says_so() {
 
 #[test]
 fn doctor_without_settings_examines_a_node_with_the_login_of_the_environment() {
-    let _shared = share_machine();
     let node = SecureNode::start("");
     let (_, output) = node.folder.run(&format!("doctor --admin {}", node.address(PortKind::Admin)));
     assert!(output.contains("broker-a") && !output.contains("does not run"), "{output}");
@@ -399,7 +392,6 @@ fn doctor_without_settings_examines_a_node_with_the_login_of_the_environment() {
 
 #[test]
 fn node_with_another_key_is_not_ready() {
-    let _shared = share_machine();
     let mut node = SecureNode::start("");
     node.processes.drain(..).for_each(stop);
     fs::write(node.folder.path("data/security/acl.key"), "the key of another cluster").unwrap();
@@ -422,7 +414,6 @@ fn node_with_another_key_is_not_ready() {
 
 #[test]
 fn enforcing_node_refuses_plain_text_and_serves_through_stalled_handshakes_and_a_renewal() {
-    let _shared = share_machine();
     let node = SecureNode::start("--log info,openraft=error");
     for kind in PortKind::ALL {
         assert_eq!(node.exchange(kind, b"GET /health HTTP/1.1\r\n\r\n"), "", "{kind:?}");
@@ -471,7 +462,7 @@ fn enforcing_node_refuses_plain_text_and_serves_through_stalled_handshakes_and_a
 
 #[test]
 fn name_server_without_a_group_checks_requests_with_the_users_of_a_registered_one() {
-    let (_shared, own_ports) = (share_machine(), PortBlock::reserve().unwrap());
+    let own_ports = PortBlock::reserve().unwrap();
     let address = own_ports.addr(PortKind::NameServer).to_string();
     let node = SecureNode::start_beside(&format!("--namesrv {address}"), |folder, guard| {
         wait_until("the files", || folder.path("data/security/raftmq.toml").exists());
@@ -504,7 +495,6 @@ fn name_server_without_a_group_checks_requests_with_the_users_of_a_registered_on
 
 #[test]
 fn imported_file_is_reported_by_line_and_stored_only_without_errors() {
-    let _shared = share_machine();
     let node = SecureNode::start("");
     let account =
         |at| format!("- accessKey: app{at}\r\n  secretKey: 0000{at}\r\n  topicPerms:\r\n  - t{at}=PUB\r\n");
@@ -529,7 +519,6 @@ fn imported_file_is_reported_by_line_and_stored_only_without_errors() {
 
 #[test]
 fn api_and_pages_need_a_login_and_the_rights_to_topics() {
-    let _shared = share_machine();
     let node = SecureNode::start("--segment-size 1MiB --tls permissive");
     let viewer = node.manage("user add viewer --role view --allow Topic:open=Sub");
     for topic in ["open", "closed"] {
@@ -597,7 +586,6 @@ Content-Length: {}",
 
 #[test]
 fn denials_add_up_and_a_change_that_lifts_one_says_so() {
-    let _shared = share_machine();
     let node = SecureNode::start("--segment-size 1MiB --tls permissive");
     let token = node.manage("user add ann --allow *=All --deny Topic:B=Pub --deny Cluster:*=Update");
     assert_eq!(node.manage("user set ann --deny Topic:B=Sub --role view"), "the user ann is stored");
@@ -642,7 +630,6 @@ fn open_files_with(text: &str, path: &std::path::Path) -> Vec<std::path::PathBuf
 
 #[test]
 fn new_and_existing_data_is_closed_to_other_users_of_the_host() {
-    let _shared = share_machine();
     let mut folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();
@@ -674,7 +661,6 @@ fn new_and_existing_data_is_closed_to_other_users_of_the_host() {
 
 #[test]
 fn commands_escape_the_text_of_clients() {
-    let _shared = share_machine();
     let node = SecureNode::start("--segment-size 1MiB --log debug,openraft=error");
     let text = "mark\u{202e}\u{9b}";
     let runtime = tokio::runtime::Runtime::new().unwrap();

@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 use raftmq_cluster_tests::harness::{Group, GroupOptions, PortBlock, PortKind, raftmq_binary};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 /// Returns a command that uses these name servers.
 fn raftmq_command(name_servers: &str, arguments: &[&str]) -> Command {
@@ -44,7 +44,6 @@ fn printed_bodies(received: &str) -> Vec<&str> {
 
 #[test]
 fn receive_prints_sent_messages_in_order_and_creates_no_group() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
     let servers = group.name_servers();
@@ -75,7 +74,6 @@ fn receive_prints_sent_messages_in_order_and_creates_no_group() {
 
 #[test]
 fn group_continues_after_its_last_message() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     let servers = group.name_servers();
@@ -101,7 +99,6 @@ fn group_continues_after_its_last_message() {
 
 #[test]
 fn receive_follow_without_group_prints_new_messages() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     let servers = group.name_servers();
@@ -120,7 +117,6 @@ fn receive_follow_without_group_prints_new_messages() {
 
 #[test]
 fn missing_name_server_and_large_message_are_reported() {
-    let _shared = share_machine();
     let unused = PortBlock::reserve().unwrap();
     let nobody = unused.addr(PortKind::NameServer).to_string();
     for arguments in [&["send", "orders", "one"][..], &["receive", "orders"]] {

@@ -3,11 +3,9 @@
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
 
 use crate::folder::{Folder, address_flags, stop, wait_until};
-use crate::share_machine;
 
 #[test]
 fn start_reports_a_flag_that_the_group_overrides() {
-    let _shared = share_machine();
     let folder = Folder::new();
     let ports = PortBlock::reserve().unwrap();
     let guard = ProcessGroupGuard::new().unwrap();

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use raftmq_cluster_tests::harness::{Group, GroupOptions, PortKind};
 
+use crate::TIMEOUT;
 use crate::supervised::wait_for;
-use crate::{TIMEOUT, share_machine};
 
 /// Copies the files of a node's first group: everything except the subdirectory `groups`, which holds the other groups.
 fn copy_first_group(from: &Path, to: &Path) {
@@ -24,7 +24,6 @@ fn copy_first_group(from: &Path, to: &Path) {
 
 #[test]
 fn node_keeps_running_while_one_member_rejoins_with_new_raft_id() {
-    let _shared = share_machine();
     let options = GroupOptions { more_groups: vec!["broker-b".to_owned()], ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap();

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::folder::{Folder, wait_until};
 use crate::supervised::wait_for;
-use crate::{SERVING_ACKS_MIN, TIMEOUT, check_no_messages_lost, share_machine};
+use crate::{SERVING_ACKS_MIN, TIMEOUT, check_no_messages_lost};
 
 /// The request code with which a client asks a name server for the route of a topic.
 const ROUTE_CODE: i32 = 105;
@@ -47,7 +47,6 @@ pub(crate) fn fetch_broker_addresses(name_server: SocketAddr) -> Option<Vec<(i64
 
 #[test]
 fn members_behind_one_address_serve_after_leader_is_killed() {
-    let _shared = share_machine();
     let ports = PortBlock::reserve().unwrap();
     let balancer = ports.addr(PortKind::Client);
     let listener = TcpListener::bind(balancer).unwrap();

@@ -8,7 +8,6 @@ use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::RwLockReadGuard;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -23,7 +22,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::{TIMEOUT, share_machine};
+use crate::TIMEOUT;
 
 const RUNTIME_INFO_CODE: i32 = 28;
 const PULL_CODE: i32 = 11;
@@ -42,7 +41,6 @@ pub(crate) struct SupervisedNode {
     ports: PortBlock,
     process_group_guard: ProcessGroupGuard,
     dir: TempDir,
-    _shared: RwLockReadGuard<'static, ()>,
 }
 
 impl SupervisedNode {
@@ -52,7 +50,6 @@ impl SupervisedNode {
         arguments: impl Fn(&PortBlock, Vec<String>) -> Vec<String>,
         spawn: impl FnOnce(&mut Command) -> Child,
     ) -> Self {
-        let shared = share_machine();
         let (ports, dir, process_group_guard) =
             (PortBlock::reserve().unwrap(), tempfile::tempdir().unwrap(), ProcessGroupGuard::new().unwrap());
         let addr = |kind| ports.addr(kind).to_string();
@@ -71,7 +68,7 @@ impl SupervisedNode {
         let flags = flags.chain(["--found".to_owned()]).collect();
         let command_line: Vec<_> = [program.to_owned()].into_iter().chain(arguments(&ports, flags)).collect();
         let process = spawn(&mut create_command(&command_line, &process_group_guard));
-        Self { process, command_line, ports, process_group_guard, dir, _shared: shared }
+        Self { process, command_line, ports, process_group_guard, dir }
     }
 
     /// Starts `raftmq supervise` with this node id. `--peers` lists only node 1, so with any other id the broker refuses to

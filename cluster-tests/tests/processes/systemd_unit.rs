@@ -10,7 +10,7 @@ use seccompiler::{BpfMap, apply_filter, compile_from_json};
 use serde_json::json;
 
 use crate::supervised::{SupervisedNode, assert_served};
-use crate::{TIMEOUT, check_no_messages_lost, share_machine};
+use crate::{TIMEOUT, check_no_messages_lost};
 
 const UNIT_PATH: &str = "../scripts/systemd/raftmq@.service";
 /// The system calls in systemd's set `@system-service`, which the unit's `SystemCallFilter` allows.
@@ -62,7 +62,6 @@ fn run_with_unit_limits<T: Send>(action: impl FnOnce() -> T + Send) -> T {
 
 #[test]
 fn group_serves_old_messages_to_lagging_follower() {
-    let _shared = share_machine();
     // The binary is built outside the filter, as cargo may need other system calls.
     let binary = Some(raftmq_binary().unwrap());
     let options = GroupOptions { segment_size: "1MiB".to_owned(), binary, ..GroupOptions::default() };

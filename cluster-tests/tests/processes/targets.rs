@@ -8,8 +8,8 @@ use std::process::Stdio;
 use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, PortBlock, PortKind};
 use serde_json::Value;
 
+use crate::TIMEOUT;
 use crate::folder::Folder;
-use crate::{TIMEOUT, share_machine};
 
 /// The examples with these words name files or name servers, and no node.
 const OTHER_PLACES: [&str; 6] = ["context", "completion", "--dir", "backup", "--from old", "cluster drain"];
@@ -72,7 +72,6 @@ fn map_port(node: SocketAddr, reported: Vec<String>, other: SocketAddr) -> Strin
 
 #[test]
 fn commands_reach_only_their_target_and_end_as_the_table_says() {
-    let _shared = share_machine();
     let folder = Folder::new();
     std::fs::write(folder.path("key"), "a key that is long enough for secrets").unwrap();
     std::fs::write(folder.path("acl.yml"), "accounts:\n- accessKey: imported\n  secretKey: abcdefgh")
@@ -184,7 +183,6 @@ fn variables_precede_the_selected_context_and_that_the_default() {
 
 #[test]
 fn commands_lose_no_message_unseen() {
-    let _shared = share_machine();
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     let mut folder = Folder::new();
@@ -222,7 +220,6 @@ fn commands_lose_no_message_unseen() {
 
 #[test]
 fn missing_permission_has_one_exit_status() {
-    let _shared = share_machine();
     let node = crate::security::SecureNode::start("--tls permissive");
     let mut folder = Folder::new();
     folder.set_variable("RAFTMQ_CLIENT_TOKEN", &node.manage("user add viewer --role view"));

@@ -11,7 +11,7 @@ use raftmq_cluster_tests::readback::{disable_expiry, read_back};
 use raftmq_cluster_tests::released::released_binary;
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 
-use crate::{SERVING_ACKS_MIN, TIMEOUT, check_no_messages_lost, share_machine};
+use crate::{SERVING_ACKS_MIN, TIMEOUT, check_no_messages_lost};
 
 /// The number of acknowledged messages needed to fill several segments.
 const SEVERAL_SEGMENTS_ACKS: u64 = 800;
@@ -36,7 +36,6 @@ enum CorruptFile {
 #[test]
 #[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn members_upgraded_one_by_one_under_load_lose_nothing() {
-    let _shared = share_machine();
     let released = released_binary().unwrap();
     let mut group = start_released_group(released);
     let workload = Workload::start(workload_options(&group)).unwrap();
@@ -57,7 +56,6 @@ fn members_upgraded_one_by_one_under_load_lose_nothing() {
 #[test]
 #[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn directories_of_last_release_with_corrupt_logs_open_without_loss() {
-    let _shared = share_machine();
     let released = released_binary().unwrap();
     let mut group = start_released_group(released);
     let workload = Workload::start(workload_options(&group)).unwrap();
@@ -77,7 +75,6 @@ fn directories_of_last_release_with_corrupt_logs_open_without_loss() {
 #[test]
 #[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn rollback_works_until_the_upgrade_is_finished() {
-    let _shared = share_machine();
     let released = released_binary().unwrap();
     let (mut group, upgraded) = (start_released_group(released.clone()), raftmq_binary().unwrap());
     group.wait_feature_level(TIMEOUT).unwrap();
@@ -116,7 +113,6 @@ fn rollback_works_until_the_upgrade_is_finished() {
 #[test]
 #[ignore = "needs a released binary: run scripts/check/upgrade"]
 fn rollback_works_after_messages_have_expired() {
-    let _shared = share_machine();
     let released = released_binary().unwrap();
     let flags = ["--retention-ms", "3000"].map(str::to_owned).to_vec();
     let (segment_size, binary) = ("256KiB".to_owned(), Some(released.clone()));

@@ -21,6 +21,13 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 const SUSPEND_DURATION: Duration = Duration::from_secs(3600);
 
 fn main() {
+    // Test runners ask a program for the names of its tests, and for those of its ignored tests.
+    let has_flag = |flag: &str| std::env::args().any(|argument| argument == flag);
+    if has_flag("--ignored") {
+        return;
+    } else if has_flag("--list") {
+        return println!("clock_counts_the_time_of_a_suspension: test");
+    }
     let (clock, began) = (SystemClock::default(), Instant::now());
     let mut command = Command::new("unshare");
     command.args(["--time", "--boottime", &SUSPEND_DURATION.as_secs().to_string(), "--fork", "cat"]);

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use raftmq_cluster_tests::harness::{BROKER_NAME, Group, PortBlock, PortKind, ProcessGroupGuard};
 
 use super::{Site, lone_node, sorted_lines};
+use crate::TIMEOUT;
 use crate::folder::wait_until;
-use crate::{TIMEOUT, share_machine};
 
 /// `Site::fill` completes the segments below this physical offset.
 const FILLED_END: u64 = 3 << 16;
@@ -25,7 +25,6 @@ fn objects(archive: &Path) -> BTreeSet<PathBuf> {
 
 #[test]
 fn archived_messages_outlive_their_leader_and_their_group() {
-    let _shared = share_machine();
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("archive");
     let flag = format!("--archive={}", archive.display());

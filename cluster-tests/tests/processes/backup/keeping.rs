@@ -4,11 +4,9 @@ use std::fs;
 
 use super::Site;
 use crate::folder::wait_until;
-use crate::share_machine;
 
 #[test]
 fn commands_keep_what_the_retention_of_a_topic_promises() {
-    let _shared = share_machine();
     let archive = tempfile::tempdir().unwrap();
     let mut site = Site::start_with(vec![format!("--archive={}", archive.path().display())]);
 

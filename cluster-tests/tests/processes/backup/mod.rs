@@ -26,7 +26,7 @@ use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 use serde_json::Value;
 
 use crate::folder::{Folder, address_flags, stop, wait_until};
-use crate::{SERVING_ACKS_MIN, TIMEOUT, share_machine};
+use crate::{SERVING_ACKS_MIN, TIMEOUT};
 use bucket::{ACCESS_KEY, Bucket};
 
 /// A group with small segments, and a folder from which an operator works with it.
@@ -116,7 +116,6 @@ fn with_client(group: &Group, work: impl AsyncFnOnce(Client)) {
 
 #[test]
 fn backup_under_load_restores_messages_offsets_timers_and_transactions() {
-    let _shared = share_machine();
     let mut site = Site::start();
     site.client("send Orders first", "");
     site.client("send Orders later --delay 2h", "");
@@ -175,7 +174,6 @@ fn backup_under_load_restores_messages_offsets_timers_and_transactions() {
 
 #[test]
 fn backup_follows_retention_and_reports_a_flipped_byte_in_any_file() {
-    let _shared = share_machine();
     let mut site = Site::start();
     site.fill("Old");
     site.manage("backup copy", "is complete");
@@ -224,7 +222,6 @@ fn backup_follows_retention_and_reports_a_flipped_byte_in_any_file() {
 
 #[test]
 fn backup_without_a_leader_fails_and_its_restored_group_deletes_nothing_until_told() {
-    let _shared = share_machine();
     let mut site = Site::start();
     site.fill("Orders");
     let leader = site.group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
@@ -248,7 +245,6 @@ fn backup_without_a_leader_fails_and_its_restored_group_deletes_nothing_until_to
 
 #[test]
 fn second_restore_stops_beside_the_first_and_can_be_chosen_later() {
-    let _shared = share_machine();
     let mut site = Site::start();
     site.manage("backup copy", "is complete");
     site.group.kill_all().unwrap();
@@ -270,7 +266,6 @@ fn second_restore_stops_beside_the_first_and_can_be_chosen_later() {
 
 #[test]
 fn restore_that_has_only_delivered_a_timer_yields_to_one_that_clients_used() {
-    let _shared = share_machine();
     let mut site = Site::start();
     site.client("send Orders later --delay 3s", "");
     site.manage("backup copy", "is complete");
@@ -310,7 +305,6 @@ fn lone_node(ports: &PortBlock, dir: &str) -> String {
 
 #[test]
 fn deleted_topic_is_read_from_a_bucket_while_its_group_runs() {
-    let _shared = share_machine();
     let (mut site, bucket) = (Site::start(), Bucket::start());
     site.fill("Orders");
     site.manage("topic delete Orders --yes", "");
@@ -345,7 +339,6 @@ fn deleted_topic_is_read_from_a_bucket_while_its_group_runs() {
 
 #[test]
 fn corrupt_entry_is_explained_and_backed_up_from_another_member() {
-    let _shared = share_machine();
     let mut site = Site::start();
     site.fill("Orders");
     // A stranger's web page can make its own name resolve to a node.
@@ -389,7 +382,6 @@ fn corrupt_entry_is_explained_and_backed_up_from_another_member() {
 
 #[test]
 fn recovery_erases_the_rest_of_a_corrupt_log_only_when_told() {
-    let _shared = share_machine();
     let mut site = Site::start();
     site.fill("Orders");
     wait_until("the files of the queues", || site.group.node(1).dir().join("consumequeue").exists());

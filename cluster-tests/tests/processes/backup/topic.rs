@@ -15,7 +15,6 @@ fn content(site: &Site, topic: &str) -> BTreeMap<(u64, u64), Value> {
 
 #[test]
 fn deleted_topic_returns_with_its_queues_order_ids_and_settings() {
-    let _shared = share_machine();
     let site = Site::start();
     site.manage("topic create Orders --queues 16 --attribute dedup.window.ms=654321", "");
     fs::write(site.folder.path("lines"), (0..20).map(|n| format!("{n}\n")).collect::<String>()).unwrap();

@@ -6,7 +6,6 @@ use super::*;
 
 #[test]
 fn delayed_messages_arrive_once_despite_killed_leader() {
-    let _guard = reserve_machine();
     let mut group = start_group(&["--message-delay-level", "1s 2s"]);
     let kinds = [
         ("ByLevel", "DELAY\u{1}1\u{2}", 51, 1000),
@@ -41,7 +40,6 @@ fn delayed_messages_arrive_once_despite_killed_leader() {
 
 #[test]
 fn overdue_message_is_delivered_at_once_and_too_long_delay_is_refused() {
-    let _guard = reserve_machine();
     let group = start_group(&[]);
     create_topic(&group, "Due");
     let test_client = TestClient::new(&group);

@@ -24,7 +24,6 @@ fn expect_refusal(to: SocketAddr, code: i32, fields: &Value, body: &[u8]) -> Com
 
 #[test]
 fn hostile_consumers_are_refused_without_effect_on_others() {
-    let _guard = reserve_machine();
     let mut group = start_group(&[]);
     let options = load_options(&group, 71);
     workload::prepare_topic(&options).unwrap();

@@ -37,7 +37,7 @@ use raftmq_remoting::Command;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::{TIMEOUT, reserve_machine};
+use crate::TIMEOUT;
 
 /// The polling interval while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -48,9 +48,13 @@ const SERVING_ACKS_MIN: u64 = 500;
 /// The number of queues of a topic.
 const QUEUES: u32 = 8;
 
+/// These tests allow duplicates only for the leader changes that they cause. With leases of this length, a busy machine
+/// causes no other election.
+const LONG_LEASES: [&str; 2] = ["--election-ms", "1900-2000"];
+
 /// Starts a group with these extra flags for its brokers, and waits until all members have caught up.
 fn start_group(flags: &[&str]) -> Group {
-    let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    let flags = flags.iter().chain(&LONG_LEASES).map(|flag| (*flag).to_owned()).collect();
     let mut group = Group::start(&GroupOptions { flags, ..GroupOptions::default() }).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     group

@@ -15,7 +15,6 @@ fn ordered_options(group: &Group, topic: &str, name: &str) -> TestConsumerOption
 
 #[test]
 fn queue_order_survives_killed_leader_and_changing_consumers() {
-    let _guard = reserve_machine();
     let mut group = start_group(&[]);
     let options = load_options(&group, 31);
     workload::prepare_topic(&options).unwrap();
@@ -39,7 +38,6 @@ fn queue_order_survives_killed_leader_and_changing_consumers() {
 
 #[test]
 fn queue_waits_for_unconsumed_message() {
-    let _guard = reserve_machine();
     let group = start_group(&[]);
     let options = load_options(&group, 32);
     workload::prepare_topic(&options).unwrap();

@@ -78,7 +78,6 @@ fn unpolled_count(history: &SendHistory, polled: &BTreeMap<(u64, u32, u64), usiz
 
 #[test]
 fn polling_group_gets_all_messages_and_resumes_after_killed_leader() {
-    let _guard = reserve_machine();
     let mut group = start_group(&[]);
     let options = load_options(&group, 81);
     workload::prepare_topic(&options).unwrap();

@@ -23,7 +23,6 @@ fn property(message: &MessageExt, name: &str) -> Option<String> {
 #[test]
 fn message_becomes_dead_letter_with_original_id_after_last_retry() {
     const MESSAGES: usize = 20;
-    let _guard = reserve_machine();
     let group = start_group(&SHORT_RETRY_DELAYS);
     create_topic(&group, "Hopeless");
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -78,7 +77,6 @@ fn message_becomes_dead_letter_with_original_id_after_last_retry() {
 
 #[test]
 fn message_sent_back_is_redelivered_despite_killed_leader() {
-    let _guard = reserve_machine();
     let mut group = start_group(&SHORT_RETRY_DELAYS);
     let options = load_options(&group, 41);
     workload::prepare_topic(&options).unwrap();

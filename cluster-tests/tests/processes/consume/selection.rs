@@ -45,7 +45,6 @@ fn start_recording_consumers(
 #[test]
 fn filters_select_matching_messages() {
     const MESSAGES: usize = 120;
-    let _guard = reserve_machine();
     let group = start_group(&[]);
     create_topic(&group, "Choice");
     // The tags "AaAa" and "BBBB" have the same hash code.
@@ -87,7 +86,6 @@ fn filters_select_matching_messages() {
 #[test]
 fn every_consumer_of_broadcasting_group_gets_all_messages() {
     const MESSAGES: usize = 100;
-    let _guard = reserve_machine();
     let group = start_group(&[]);
     create_topic(&group, "Choice");
     let offsets = tempfile::tempdir().unwrap();
@@ -139,7 +137,6 @@ fn every_consumer_of_broadcasting_group_gets_all_messages() {
 #[test]
 fn group_consumes_messages_again_after_offset_reset() {
     const MESSAGES: usize = 60;
-    let _guard = reserve_machine();
     let mut group = start_group(&[]);
     create_topic(&group, "Choice");
     let (consumers, bodies) = start_recording_consumers(&group, "set-back", MessageSelector::all());
@@ -195,7 +192,6 @@ fn count_delivered_by_leader(group: &Group, leader: u64, follower: u64) -> u64 {
 
 #[test]
 fn group_loses_no_messages_when_its_follower_is_killed() {
-    let _guard = reserve_machine();
     let mut group = start_group(&[]);
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
     let follower = raftmq_cluster_tests::harness::NODE_IDS.into_iter().find(|id| *id != leader).unwrap();

@@ -4,7 +4,6 @@ use super::*;
 
 #[test]
 fn messages_are_delivered_once_without_faults_and_after_restart_of_consumers() {
-    let _guard = reserve_machine();
     let group = start_group(&[]);
     let options = load_options(&group, 21);
     workload::prepare_topic(&options).unwrap();
@@ -23,7 +22,6 @@ fn messages_are_delivered_once_without_faults_and_after_restart_of_consumers() {
 
 #[test]
 fn killed_leader_and_crashed_consumer_lose_no_messages_or_offsets() {
-    let _guard = reserve_machine();
     let mut group = start_group(&[]);
     let options = load_options(&group, 22);
     workload::prepare_topic(&options).unwrap();

@@ -13,8 +13,8 @@ use raftmq_remoting::header::{AckHeader, PopResponse};
 use tokio::time::sleep;
 
 use super::group_options;
+use crate::TIMEOUT;
 use crate::folder::Folder;
-use crate::{TIMEOUT, share_machine};
 
 const ACL_KEY: &str = "the key of the golden archive";
 const USER: &str = "shop";
@@ -147,7 +147,6 @@ impl User {
 
 #[test]
 fn leases_and_stranded_retries_of_level_6_are_delivered() {
-    let _shared = share_machine();
     let folder = Folder::new();
     let group = start_group(&folder, Some(archive_path()));
     tokio::runtime::Runtime::new().unwrap().block_on(async {

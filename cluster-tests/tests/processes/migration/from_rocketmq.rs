@@ -15,8 +15,8 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::rocketmq::RocketMq;
+use crate::TIMEOUT;
 use crate::folder::{Folder, addresses, wait_until};
-use crate::{TIMEOUT, share_machine};
 
 const REVIVE_TOPIC: &str = "rmq_sys_REVIVE_LOG_C";
 
@@ -132,7 +132,6 @@ impl Site {
 
 #[test]
 fn finish_counts_the_messages_that_statistics_omit() {
-    let _shared = share_machine();
     let site = Site::start();
     site.migrate("start", 0, &[]);
     site.old().store(SCHEDULE_TOPIC, 17, "x", "");
@@ -166,7 +165,6 @@ fn finish_counts_the_messages_that_statistics_omit() {
 
 #[test]
 fn finish_waits_for_popped_messages_until_they_are_acknowledged_or_retried() {
-    let _shared = share_machine();
     let site = Site::start();
     site.migrate("start", 0, &[]);
     let pop = |rest| format!(r#"{{"c":"billing","t":"Orders","q":0,"pt":1,"so":0,{rest}}}"#);
@@ -186,7 +184,6 @@ fn finish_waits_for_popped_messages_until_they_are_acknowledged_or_retried() {
 
 #[test]
 fn each_unknown_blocks_finish_until_it_is_waived() {
-    let _shared = share_machine();
     let site = Site::start();
     for topic in ["Unread", "rmq_sys_novel", TRANS_CHECK_MAX_TIME_TOPIC, "%RETRY%gone", "%DLQ%billing"] {
         site.old().store(topic, 0, "x", "");
@@ -220,7 +217,6 @@ fn each_unknown_blocks_finish_until_it_is_waived() {
 
 #[test]
 fn plan_names_every_problem_and_start_copies_request_modes() {
-    let _shared = share_machine();
     let site = Site::start();
     let long = "g".repeat(121);
     site.old().put_group(&long);
@@ -281,7 +277,6 @@ fn plan_names_every_problem_and_start_copies_request_modes() {
 
 #[test]
 fn plan_refuses_a_broker_that_needs_a_login_which_clients_lack() {
-    let _shared = share_machine();
     let site = Site::start();
     site.create_lopsided_topic();
     site.old().settings.insert("aclEnable", "true");
@@ -290,7 +285,6 @@ fn plan_refuses_a_broker_that_needs_a_login_which_clients_lack() {
 
 #[test]
 fn ignored_group_counts_again_when_it_runs() {
-    let _shared = share_machine();
     let site = Site::start();
     site.old().store("Orders", 0, "x", "");
     site.migrate("start --ignore-group billing", 0, &[]);
@@ -304,7 +298,6 @@ fn ignored_group_counts_again_when_it_runs() {
 
 #[test]
 fn carrying_resumes_and_copies_each_pending_message_once() {
-    let _shared = share_machine();
     let site = Site::start();
     site.migrate("start", 0, &[]);
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
@@ -348,7 +341,6 @@ fn carrying_resumes_and_copies_each_pending_message_once() {
 
 #[test]
 fn existing_group_leaves_the_route_to_a_broker_of_its_name() {
-    let _shared = share_machine();
     let mut site = Site::start();
     site.kill_node();
     let holder = site.server.addr.to_string();

@@ -2,7 +2,6 @@
 //! the number of spaces does not count. The last line has the exit status unless it is 0.
 
 use super::shop::{Shop, assert_inert};
-use crate::share_machine;
 
 const TRANSCRIPT: &str = include_str!("commands.txt");
 /// `operations`, `membership`, `targets` and `migration` run these, as they need nodes of their own.
@@ -52,7 +51,6 @@ fn entries() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 #[test]
 fn commands_print_what_the_transcript_says() {
-    let _shared = share_machine();
     let mut shop = Shop::start();
     std::fs::write(shop.folder.path("lines.txt"), "\u{feff}one\r\n\r\ntwo\r\n").unwrap();
     std::fs::write(

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use super::schema;
 use super::shop::{HOSTILE, Shop, api, assert_inert, http};
 use crate::folder::{Folder, address_flags, stop, wait_until};
-use crate::share_machine;
 
 fn encoded(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
@@ -45,7 +44,6 @@ fn operation_of<'a>(description: &'a Value, request: &str) -> &'a Value {
 
 #[test]
 fn every_operation_answers_as_the_description_says() {
-    let _shared = share_machine();
     let shop = Shop::start();
     let (description, mut used) = (shop.get("/openapi.json"), BTreeSet::new());
     let mut call = |request: &str, body: Value, status: u16| {
@@ -251,7 +249,6 @@ fn every_operation_answers_as_the_description_says() {
 
 #[test]
 fn pages_of_a_list_have_every_item_once_and_in_order() {
-    let _shared = share_machine();
     let shop = Shop::start();
     shop.ok("POST /topics", json!({ "topic": "Many", "queues": 3 }));
     let delayed = |number| json!({ "body": number, "tag": if number % 10 == 0 { "tenth" } else { "other" }, "delay": (number >= 200).then_some("2h") });
@@ -298,7 +295,6 @@ fn pages_of_a_list_have_every_item_once_and_in_order() {
 
 #[test]
 fn list_of_delayed_messages_continues_behind_recalled_ones() {
-    let _shared = share_machine();
     let mut shop = Shop::start();
     for number in 0..6 {
         let properties = format!("UNIQ_KEY\u{1}R{number}\u{2}TIMER_DELAY_SEC\u{1}{}\u{2}", 1000 + number);
@@ -333,7 +329,6 @@ fn list_of_delayed_messages_continues_behind_recalled_ones() {
 
 #[test]
 fn every_dead_letter_is_resent_once_whatever_its_id_and_its_neighbours() {
-    let _shared = share_machine();
     let mut shop = Shop::start();
     shop.send(
         "%DLQ%billing",
@@ -376,7 +371,6 @@ fn every_dead_letter_is_resent_once_whatever_its_id_and_its_neighbours() {
 
 #[test]
 fn queries_work_without_a_majority_and_say_so() {
-    let _shared = share_machine();
     let mut shop = Shop::start();
     let own = shop.get("/session")["node"].as_u64().unwrap();
     let others: Vec<_> = NODE_IDS.into_iter().filter(|id| *id != own).collect();
@@ -403,7 +397,6 @@ fn queries_work_without_a_majority_and_say_so() {
 
 #[test]
 fn node_reaches_brokers_on_other_nodes_through_the_name_server() {
-    let _shared = share_machine();
     let (folder, guard, ports) =
         (Folder::new(), ProcessGroupGuard::new().unwrap(), [(); 2].map(|()| PortBlock::reserve().unwrap()));
     let start = |name: &str, own: &PortBlock| {
@@ -441,7 +434,6 @@ fn node_reaches_brokers_on_other_nodes_through_the_name_server() {
 
 #[test]
 fn messages_in_flight_are_listed_released_and_acknowledged() {
-    let _shared = share_machine();
     let mut shop = Shop::start();
     shop.pop_orders();
     let metrics = NODE_IDS

@@ -9,7 +9,6 @@ use serde_json::json;
 use super::http_api::{all_items, column};
 use super::shop::{Shop, http};
 use crate::folder::wait_until;
-use crate::share_machine;
 
 #[track_caller]
 fn run(shop: &Shop, command: &str, expected: &str) {
@@ -32,7 +31,6 @@ fn wait_for_lag(shop: &Shop, lag: u64, in_flight: u64) {
 
 #[test]
 fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
-    let _shared = share_machine();
     let mut shop = Shop::start();
     run(&shop, "topic create Chats --broker broker-b --attribute message.type=LITE", "");
     run(&shop, "group create agents --attribute lite.bind.topic=Chats", "");
@@ -109,7 +107,6 @@ fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
 
 #[test]
 fn operators_see_and_change_lite_topics_and_priorities() {
-    let _shared = share_machine();
     let mut shop = Shop::start();
     run(&shop, "topic create Jobs --queues 4 --broker broker-a --attribute message.type=PRIORITY", "Jobs");
     run(&shop, "group create urgent --priority-factor 80", "urgent");

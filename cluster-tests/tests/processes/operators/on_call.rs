@@ -10,12 +10,11 @@ use serde_json::{Value, json};
 
 use super::http_api::{all_items, column};
 use super::shop::{Shop, api, http};
+use crate::TIMEOUT;
 use crate::folder::wait_until;
-use crate::{TIMEOUT, share_machine};
 
 #[test]
 fn on_call_questions_have_answers() {
-    let _shared = share_machine();
     let mut shop = Shop::start();
     shop.ok("POST /topics", json!({ "topic": "Notes", "queues": 1, "broker": "broker-a" }));
     check_timeline(&mut shop);

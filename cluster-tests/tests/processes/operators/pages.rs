@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::shop::{Shop, assert_inert, http};
-use crate::share_machine;
 
 #[test]
 fn every_linked_page_renders_and_keeps_users_text_as_text() {
-    let _shared = share_machine();
     let mut shop = Shop::start();
     shop.pop_orders();
     assert!(http(shop.address, "GET /", "Accept: text/html\r\n", "").head.contains("location: /ui\r\n"));
@@ -50,7 +48,6 @@ fn every_linked_page_renders_and_keeps_users_text_as_text() {
 
 #[test]
 fn action_runs_only_when_it_is_confirmed_on_an_own_page() {
-    let _shared = share_machine();
     let shop = Shop::start();
     let post = |headers: &str, more: &str| {
         http(

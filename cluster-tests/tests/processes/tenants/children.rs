@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use super::client::{Attempt, Client, command, send};
 use super::scene::{A_CLIENT, B_CLIENT, B_KEY, MARKER, Scene};
-use crate::share_machine;
 
 pub(super) const B_PARENT: &str = "b-sessions";
 const B_PRIORITY_TOPIC: &str = "b-urgent";
@@ -63,7 +62,6 @@ fn with_body(code: i32, body: &Value) -> Command {
 
 #[test]
 fn binding_a_group_and_filling_a_light_queue_need_rights() {
-    let _shared = share_machine();
     let scene = Scene::start();
     store(&scene.root);
     let right = format!("Topic:{B_PARENT}=Sub");

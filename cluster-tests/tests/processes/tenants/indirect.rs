@@ -5,11 +5,9 @@ use raftmq_remoting::codes::{request, response};
 
 use super::client::{Attempt, command, send};
 use super::scene::{A_CLIENT, A_GROUP, A_TOPIC, B_POP_GROUP, B_TOPIC, Scene};
-use crate::share_machine;
 
 #[test]
 fn consumer_does_not_get_the_signature_of_the_operator_who_calls_it() {
-    let _shared = share_machine();
     let scene = Scene::start();
     let id = scene.root.store(send(A_TOPIC, "", "own")).format();
     scene.root.join(A_GROUP, A_CLIENT);
@@ -23,7 +21,6 @@ fn consumer_does_not_get_the_signature_of_the_operator_who_calls_it() {
 
 #[test]
 fn transactions_of_another_topic_with_the_same_id_do_not_prevent_a_commit() {
-    let _shared = share_machine();
     let scene = Scene::start();
     let half = "UNIQ_KEY=same TRAN_MSG=true PGROUP=p";
     scene.root.store(send(B_TOPIC, half, "first"));
@@ -43,7 +40,6 @@ fn transactions_of_another_topic_with_the_same_id_do_not_prevent_a_commit() {
 
 #[test]
 fn deleted_group_keeps_its_retries_in_a_queue_that_it_has_shared() {
-    let _shared = share_machine();
     let scene = Scene::start();
     scene.store_data();
     let rules = [&*format!("Topic:{B_TOPIC}=Sub"), &format!("Group:{B_POP_GROUP}=Sub")];

@@ -24,7 +24,6 @@ mod scene;
 
 use raftmq_checks::rng::Rng;
 
-use crate::share_machine;
 use children::{B_FURTHER_TOPICS, B_LIGHT_QUEUE, B_LITE_GROUP};
 use choices::{Chooser, Row};
 use client::{Attempt, pull};
@@ -42,7 +41,6 @@ fn all_rows(scene: &Scene, seed: u64) -> Vec<Row> {
 
 /// Runs all requests as a user with these rules, who is also denied B's groups.
 fn check_isolation(allow: &[&str], deny: &[&str], archive: Option<tempfile::TempDir>) {
-    let _shared = share_machine();
     let seed = std::env::var("TENANTS_SEED").map_or(1, |seed| seed.parse().unwrap());
     let scene = Scene::start_with(archive);
     let groups = [B_PULL_GROUP, B_POP_GROUP, B_LITE_GROUP].map(|group| format!("Group:{group}=All"));

@@ -9,7 +9,6 @@ use super::all_rows;
 use super::client::{Attempt, Client, pull, send, send_back};
 use super::scene::{A_GROUP, A_TOPIC, B_TOPIC, BROKER, Scene};
 use crate::folder::wait_until;
-use crate::share_machine;
 
 const RULES: [&str; 2] = ["Topic:a*=All", "Group:shop-*=All"];
 /// A large message takes minutes to pay off at this rate, and a request without one less than a second.
@@ -27,7 +26,6 @@ fn reply(properties: &str) -> Command {
 
 #[test]
 fn user_over_its_limit_stores_no_message_with_any_request() {
-    let _shared = share_machine();
     let scene = Scene::start();
     let rows = all_rows(&scene, 1);
     let user = scene.add_user("a", &RULES, &[], 1);
@@ -42,7 +40,6 @@ fn user_over_its_limit_stores_no_message_with_any_request() {
 
 #[test]
 fn properties_and_copies_count_towards_the_limit() {
-    let _shared = share_machine();
     let scene = Scene::start();
     let large = "x".repeat(LARGE_BYTES);
     let property = format!("large={large}");
@@ -74,7 +71,6 @@ fn properties_and_copies_count_towards_the_limit() {
 
 #[test]
 fn delivered_messages_count_although_their_connection_ends() {
-    let _shared = share_machine();
     let scene = Scene::start();
     scene.root.store(send(A_TOPIC, "", vec![0; LARGE_BYTES]));
     scene.wait_for_message(A_TOPIC);
@@ -99,7 +95,6 @@ fn delivered_messages_count_although_their_connection_ends() {
 
 #[test]
 fn requests_that_run_together_pass_the_limit_once() {
-    let _shared = share_machine();
     let scene = Scene::start();
     let stored = scene.root.store(send(A_TOPIC, "KEYS=k", vec![b'x'; LARGE_BYTES]));
     scene.root.call_ok(send_back(A_GROUP, stored, -1));
@@ -122,7 +117,6 @@ fn requests_that_run_together_pass_the_limit_once() {
 
 #[test]
 fn search_neither_tells_of_nor_pays_for_a_forbidden_topic() {
-    let _shared = share_machine();
     let scene = Scene::start();
     let user = scene.add_user("a", &RULES, &[], 0);
     user.store(send(A_TOPIC, "KEYS=k", "mine"));
