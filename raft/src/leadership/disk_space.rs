@@ -93,6 +93,8 @@ impl Drop for AdmittedChange<'_> {
 struct FollowerSpace {
     joint_config: JointConfig,
     reports: BTreeMap<NodeId, FollowerDiskReport>,
+    /// The end of the leader's log at its last check for new messages.
+    log_end: u64,
 }
 
 /// The last disk report of a follower.
@@ -113,6 +115,16 @@ struct FollowerDiskReport {
 impl FollowerDiskReport {
     fn has_space(&self) -> bool {
         self.level == SpaceLevel::Messages
+    }
+
+    /// Returns true if a log that ends at `log_end` has taken the space for messages that the follower has reported, and a
+    /// quarter of its reserve too. A leader with a larger disk would otherwise take the whole reserve before the next report.
+    fn is_used_up(&self, log_end: u64) -> bool {
+        self.sizes.is_some_and(|sizes| {
+            let free_bytes = sizes.capacity_bytes.saturating_sub(sizes.log_bytes);
+            let allowed_bytes = free_bytes.saturating_sub(sizes.reserve_bytes) + sizes.reserve_bytes / 4;
+            log_end.saturating_sub(self.log_end) > allowed_bytes
+        })
     }
 
     /// Returns true if the follower can store `bytes` bytes of the entries that need the space level `needed`.
@@ -171,13 +183,15 @@ impl FollowerSpace {
         bytes: u64,
         now: Duration,
     ) -> Result<(), ProposeError> {
-        let full = |id: &&NodeId| self.reports.get(*id).is_some_and(|report| !report.accepts(needed, bytes));
+        let accepts = |report: &FollowerDiskReport| {
+            report.accepts(needed, bytes)
+                && !(needed == SpaceLevel::Messages && report.is_used_up(self.log_end))
+        };
+        let full = |id: &&NodeId| self.reports.get(*id).is_some_and(|report| !accepts(report));
         let has_reported_space = |id: &&NodeId| {
             **id == own
                 || self.reports.get(*id).is_some_and(|report| {
-                    !report.is_assumed
-                        && report.accepts(needed, bytes)
-                        && now < report.received_at + DISK_REPORT_TIMEOUT
+                    !report.is_assumed && accepts(report) && now < report.received_at + DISK_REPORT_TIMEOUT
                 })
         };
         let lacks_space = |voter_set: &BTreeSet<NodeId>| {
@@ -312,7 +326,10 @@ impl GroupDiskSpace {
     /// Checks that this member and a majority have disk space for a new proposal.
     pub(crate) fn check_new_proposal(&self) -> Result<(), ProposeError> {
         self.check_own_disk().map_err(|disk_full| ProposeError::DiskFull(disk_full.to_string()))?;
-        self.follower_space.lock().check_majority(self.own, SpaceLevel::Messages, 0, self.clock.monotonic())
+        let log_end = self.store.log().end();
+        let mut followers = self.follower_space.lock();
+        followers.log_end = log_end;
+        followers.check_majority(self.own, SpaceLevel::Messages, 0, self.clock.monotonic())
     }
 
     /// Checks that there is space for a term entry (see the module documentation).
@@ -351,7 +368,7 @@ impl GroupDiskSpace {
             })
         };
         let reports = joint_config.voters().into_iter().map(|id| (id, report(&id))).collect();
-        *follower_space = FollowerSpace { joint_config, reports };
+        *follower_space = FollowerSpace { joint_config, reports, log_end: 0 };
     }
 
     /// Returns the sizes of this member's disk, if it has been measured.
@@ -516,7 +533,7 @@ mod tests {
         };
         let joint_config = JointConfig::from(voter_sets);
         let reports = joint_config.voters().into_iter().map(report).collect();
-        FollowerSpace { joint_config, reports }
+        FollowerSpace { joint_config, reports, log_end: 0 }
     }
 
     #[test]
@@ -525,6 +542,19 @@ mod tests {
             let mut space = follower_space(&[&[1, 2, 3]], full, &[]);
             space.reports.get_mut(&3).unwrap().is_assumed = true;
             assert_eq!(space.check_majority(1, SpaceLevel::Messages, 0, NOW).is_ok(), is_accepted);
+        }
+    }
+
+    #[test]
+    fn messages_take_no_more_than_the_reported_space_and_a_quarter_of_the_reserve() {
+        let mut space = follower_space(&[&[1, 2, 3]], &[3], &[]);
+        let sizes =
+            DiskSizes { total_bytes: 9000, capacity_bytes: 8000, log_bytes: 7000, reserve_bytes: 400 };
+        space.reports.get_mut(&2).unwrap().sizes = Some(sizes);
+        for (log_end, is_accepted) in [(700, true), (701, false)] {
+            space.log_end = log_end;
+            assert_eq!(space.check_majority(1, SpaceLevel::Messages, 0, NOW).is_ok(), is_accepted);
+            assert!(space.check_majority(1, SpaceLevel::Consumers, 0, NOW).is_ok());
         }
     }
 
