@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use raftmq_cluster_tests::commit_logs;
-use raftmq_cluster_tests::harness::{DiskFiller, FileSystem, Group, GroupOptions, SmallDisk};
+use raftmq_cluster_tests::harness::{DiskFiller, FileSystem, Group, GroupOptions, Leases, SmallDisk};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 
@@ -55,7 +55,13 @@ fn run(on: FileSystem) -> Result<()> {
     // Forced cleaning deletes unexpired messages on a full disk. It would not help here, as an unrelated file takes up the space.
     let flags = vec!["--no-forced-cleaning".to_owned()];
     let disk = Some(SmallDisk { file_system: on, mib: DISK_MIB });
-    let options = GroupOptions { segment_size: "16MiB".to_owned(), flags, disk, ..GroupOptions::default() };
+    let options = GroupOptions {
+        segment_size: "16MiB".to_owned(),
+        flags,
+        disk,
+        leases: Leases::Default,
+        ..GroupOptions::default()
+    };
     let mut group = Group::start(&options)?;
     let ids: Vec<_> = group.nodes().map(|node| node.id()).collect();
     group.wait_all_caught_up(TIMEOUT)?;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, Leases, NODE_IDS};
 
 /// How long to wait for an expected event before failing.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -43,7 +43,12 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<()> {
     let more_groups: Vec<_> = (1..args.groups).map(|number| format!("more-{number:03}")).collect();
-    let options = GroupOptions { more_groups, flags: args.broker_flags.clone(), ..GroupOptions::default() };
+    let options = GroupOptions {
+        more_groups,
+        flags: args.broker_flags.clone(),
+        leases: Leases::Default,
+        ..GroupOptions::default()
+    };
     let began = Instant::now();
     let mut nodes = Group::start(&options)?;
     // Wait until every group has a leader and each of the three nodes leads at least a third of the groups, rounded down.

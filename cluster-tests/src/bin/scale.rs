@@ -20,7 +20,7 @@ use bytes::Bytes;
 use clap::Parser;
 use raftmq_checks::sequential_producer::send_header;
 use raftmq_client::{Connection, World};
-use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, NodeState, PortKind};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, Leases, NODE_IDS, NodeState, PortKind};
 use raftmq_remoting::body::TopicFilterType;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{CreateTopicHeader, pull_flag};
@@ -77,6 +77,7 @@ fn run(args: &Args) -> Result<()> {
     let options = GroupOptions {
         flags: args.broker_flags.clone(),
         segment_size: "1GiB".into(),
+        leases: Leases::Default,
         ..GroupOptions::default()
     };
     let mut group = Group::start(&options)?;

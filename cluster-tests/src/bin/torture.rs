@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use raftmq_cluster_tests::commit_logs;
-use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, NodeState};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, Leases, NODE_IDS, NodeState};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::side_workload::{SideWorkload, SideWorkloadOptions};
 use raftmq_cluster_tests::torture::{self, Fault, FaultReport, FaultSchedule, median_and_max};
@@ -130,6 +130,7 @@ fn run(args: &Args) -> Result<()> {
         segment_size: args.segment_size.clone(),
         dir: args.dir.clone(),
         flags: args.broker_flags.clone(),
+        leases: Leases::Default,
         ..GroupOptions::default()
     };
     let mut group = Group::start(&options)?;

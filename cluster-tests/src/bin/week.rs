@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use raftmq_cluster_tests::commit_logs;
-use raftmq_cluster_tests::harness::{Group, GroupOptions};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, Leases};
 use raftmq_cluster_tests::readback::{disable_expiry, read_back};
 use raftmq_cluster_tests::torture::{self, Fault, FaultSchedule};
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
@@ -71,6 +71,7 @@ fn run(args: &Args) -> Result<()> {
         segment_size: format!("{}MiB", args.segment_mib),
         dir: args.dir.clone(),
         flags: ["--retention-ms".to_owned(), (args.retention * 1000).to_string()].to_vec(),
+        leases: Leases::Default,
         ..GroupOptions::default()
     };
     let mut group = Group::start(&options)?;

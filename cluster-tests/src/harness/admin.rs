@@ -11,8 +11,9 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-/// The timeout for connecting, and for each read and write. It can be short, as the admin API answers from memory.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout for connecting, and for each read and write. The admin API answers from memory, but a busy machine may
+/// keep a node waiting for a processor.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The metrics of thousands of topics take longer on a busy machine.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit on the length of a reply.

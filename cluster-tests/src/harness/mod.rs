@@ -57,6 +57,30 @@ pub struct GroupOptions {
     pub binary: Option<PathBuf>,
     /// The small disk that each node's directory gets. By default the directories are on the machine's disk.
     pub disk: Option<SmallDisk>,
+    pub leases: Leases,
+}
+
+/// The length of a leader's leases, which is also the time that a failover takes.
+#[derive(Debug, Clone, Copy)]
+pub enum Leases {
+    /// The default of the product, for measurements on a machine that does nothing else.
+    Default,
+    /// About a second. Many groups share the machine in tests, and a leader that waits for a processor for longer than its
+    /// leases last serves nobody.
+    Long,
+    /// Two seconds, for tests that count the changes of the leader.
+    VeryLong,
+}
+
+impl Leases {
+    fn flags(self) -> Vec<(&'static str, String)> {
+        let election_ms = match self {
+            Self::Default => return Vec::new(),
+            Self::Long => "1000-1200",
+            Self::VeryLong => "1800-2000",
+        };
+        vec![("--heartbeat-ms", "150".to_owned()), ("--election-ms", election_ms.to_owned())]
+    }
 }
 
 impl Default for GroupOptions {
@@ -70,6 +94,7 @@ impl Default for GroupOptions {
             archive: None,
             binary: None,
             disk: None,
+            leases: Leases::Long,
         }
     }
 }
@@ -82,6 +107,7 @@ pub struct Group {
     process_group_guard: ProcessGroupGuard,
     mounts: disks::Mounts,
     disk: Option<SmallDisk>,
+    leases: Leases,
     ports: Vec<PortBlock>,
     dir: TempDir,
     keeps_dirs: Cell<bool>,
@@ -119,6 +145,7 @@ impl Group {
             // On SIGTERM, wait at most one second for clients to leave. That is enough, as they find another member at once.
             ("--drain", "1".to_owned()),
         ];
+        let shared_flags = [&shared_flags[..], &options.leases.flags()].concat();
         let (mut nodes, mut more_ports) = (BTreeMap::new(), Vec::new());
         for (id, ports) in NODE_IDS.iter().zip(&ports) {
             let mut flags = options.flags.clone();
@@ -141,6 +168,7 @@ impl Group {
             process_group_guard: ProcessGroupGuard::new()?,
             mounts,
             disk: options.disk,
+            leases: options.leases,
             ports: ports.into_iter().chain(more_ports).collect(),
             dir,
             keeps_dirs: Cell::new(false),
@@ -217,6 +245,7 @@ impl Group {
             ("--join", self.node(via).addr(PortKind::Admin).to_string()),
             ("--drain", "1".to_owned()),
         ];
+        let flags = [&flags[..], &self.leases.flags()].concat();
         let node = Node::new(id, self.dir(), &raftmq_binary()?, &ports, &flags, more_flags);
         if let Some(disk) = self.disk {
             self.mounts.mount(disk, node.dir())?;
@@ -385,6 +414,27 @@ impl Group {
         self.wait_for(timeout, "all members to have caught up", |group| {
             group.leader_if_caught_up(CAUGHT_UP_LAG_MAX)
         })
+    }
+
+    /// Makes node 1 lead the first of these broker groups, node 2 the second, and so on. Nodes with several broker groups
+    /// would do that by themselves ten seconds after their start, at an arbitrary step of a test.
+    pub fn move_leaders_to_preferred_nodes(
+        &mut self,
+        broker_names: &[&str],
+        timeout: Duration,
+    ) -> Result<()> {
+        for (name, preferred) in broker_names.iter().zip(NODE_IDS) {
+            self.wait_for(timeout, "the preferred node to lead", |group| {
+                let leader = group.leader_of(name)?.node_id;
+                if leader != preferred {
+                    // The leader refuses until the preferred node has caught up.
+                    let _ =
+                        group.run_member_command(leader, &format!("transfer {preferred} --broker {name}"));
+                }
+                (leader == preferred).then_some(())
+            })?;
+        }
+        Ok(())
     }
 
     /// Waits until a node's log has no corrupt frames (entries on disk) and the node has repaired `repaired_frames` of them since

@@ -85,7 +85,7 @@ fn choose_last_frames(_: &CommitLogFiles, frames: &[FrameInfo]) -> [FrameInfo; 3
 fn check_recovery(member_end: MemberEnd, view: CorruptView, choose: FrameChoice) {
     let options = GroupOptions { segment_size: "256KiB".to_owned(), ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
-    let options = WorkloadOptions { body_bytes: 1000, ..WorkloadOptions::new(group.name_servers(), 1) };
+    let options = WorkloadOptions { body_bytes: 1000, ..crate::light_workload(group.name_servers(), 1) };
     let workload = Workload::start(options.clone()).unwrap();
     workload.wait_for_acks(SEVERAL_SEGMENTS_ACKS, TIMEOUT).unwrap();
     let history = workload.stop().unwrap();
@@ -135,7 +135,7 @@ fn corrupt_view(node_dir: &Path, view: CorruptView, topic: &str) {
 /// Checks that the group stores messages and that every member stores the same ones.
 fn check_group_serves(group: &mut Group) {
     let topic = "Afterwards".to_owned();
-    let options = WorkloadOptions { topic, ..WorkloadOptions::new(group.name_servers(), 2) };
+    let options = WorkloadOptions { topic, ..crate::light_workload(group.name_servers(), 2) };
     let workload = Workload::start(options).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     assert_eq!(workload.stop().unwrap().unacknowledged_count(), 0);

@@ -16,7 +16,7 @@ fn messages_expire_on_every_member_and_absent_ones_catch_up() {
     let options = GroupOptions { segment_size: "1MiB".to_owned(), flags, ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
-    let options = WorkloadOptions { body_bytes: 8000, ..WorkloadOptions::new(group.name_servers(), 1) };
+    let options = WorkloadOptions { body_bytes: 8000, ..crate::light_workload(group.name_servers(), 1) };
     let workload = Workload::start(options).unwrap();
     let log_start = |group: &Group, id: u64| group.status(id).map(|status| status.min_physical_offset);
     let all_start_after = |group: &Group, offset: u64| {

@@ -41,7 +41,7 @@ fn start_group_with_segments(segment_size: &str) -> Group {
 
 /// Starts a workload and waits until its sends are being acknowledged. `run` is the test run's id, which every body contains.
 fn start_load(group: &Group, run: u64) -> Workload {
-    let options = WorkloadOptions { body_bytes: 1000, ..WorkloadOptions::new(group.name_servers(), run) };
+    let options = WorkloadOptions { body_bytes: 1000, ..crate::light_workload(group.name_servers(), run) };
     let workload = Workload::start(options).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     workload

@@ -49,7 +49,7 @@ fn start_group(disk_mib: u64, flags: &[&str]) -> Group {
 }
 
 fn workload_options(group: &Group) -> WorkloadOptions {
-    WorkloadOptions { body_bytes: 8000, ..WorkloadOptions::new(group.name_servers(), 1) }
+    WorkloadOptions { body_bytes: 8000, ..crate::light_workload(group.name_servers(), 1) }
 }
 
 /// Lets a test wait until the leader has scanned for messages to delete. It sends a message that expires at once, and takes the

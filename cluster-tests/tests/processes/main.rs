@@ -83,12 +83,22 @@ use std::time::Duration;
 use raftmq_cluster_tests::commit_logs;
 use raftmq_cluster_tests::harness::Group;
 use raftmq_cluster_tests::readback::read_back;
-use raftmq_cluster_tests::workload::Workload;
+use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
 
 /// How long to wait for an expected event before failing.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The group counts as serving once it has acknowledged this many more messages.
 const SERVING_ACKS_MIN: u64 = 300;
+
+/// Returns the options of a workload that leaves processor time to the other tests. Producers that never pause take all that
+/// they can get. If they also give up their sends early, their retries keep a broker on a busy machine from ever catching up.
+fn light_workload(name_servers: String, run: u64) -> WorkloadOptions {
+    WorkloadOptions {
+        pause: Duration::from_millis(10),
+        try_timeout: Duration::from_millis(1500),
+        ..WorkloadOptions::new(name_servers, run)
+    }
+}
 
 /// Stops the workload, reads all messages back and compares the members' logs.
 fn check_no_messages_lost(mut group: Group, workload: Workload) {

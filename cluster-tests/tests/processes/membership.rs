@@ -22,7 +22,7 @@ fn nodes_join_and_leave_under_load() {
     let options = GroupOptions { segment_size: "1MiB".to_owned(), ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
-    let options = WorkloadOptions { body_bytes: 1000, ..WorkloadOptions::new(group.name_servers(), 1) };
+    let options = WorkloadOptions { body_bytes: 1000, ..crate::light_workload(group.name_servers(), 1) };
     let workload = Workload::start(options).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
 
@@ -96,7 +96,7 @@ fn replaced_node_stays_out_when_its_successor_is_replaced_too() {
     [1, 4, 3].into_iter().for_each(|node| group.kill_node(node).unwrap());
     group.wait_ready(TIMEOUT).unwrap();
     let name_server = group.node(2).addr(PortKind::NameServer).to_string();
-    let workload = Workload::start(WorkloadOptions::new(name_server, 1)).unwrap();
+    let workload = Workload::start(crate::light_workload(name_server, 1)).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     workload.stop().unwrap();
 }

@@ -35,6 +35,7 @@ impl Site {
         let mut group =
             Group::start(&GroupOptions { more_groups: vec![NEW.to_owned()], ..GroupOptions::default() })
                 .unwrap();
+        group.move_leaders_to_preferred_nodes(&[OLD, NEW], TIMEOUT).unwrap();
         group.wait_feature_level(TIMEOUT).unwrap();
         let site = Self { group, folder: Folder::new(), runtime: Runtime::new().unwrap() };
         wait_until("both groups", || site.folder.run(&site.command("migrate plan --to broker-b")).0 == 0);

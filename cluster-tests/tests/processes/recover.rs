@@ -3,7 +3,7 @@
 use raftmq_cluster_tests::harness::{Group, GroupOptions, PortKind, raftmq_binary};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::released::released_binary;
-use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
+use raftmq_cluster_tests::workload::Workload;
 
 use crate::folder::{Folder, wait_until};
 use crate::{SERVING_ACKS_MIN, TIMEOUT};
@@ -12,7 +12,7 @@ use crate::{SERVING_ACKS_MIN, TIMEOUT};
 fn last_member_forces_new_group_and_others_rejoin() {
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
-    let workload = Workload::start(WorkloadOptions::new(group.name_servers(), 1)).unwrap();
+    let workload = Workload::start(crate::light_workload(group.name_servers(), 1)).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     let (options, history) = (workload.options().clone(), workload.stop().unwrap());
     group.wait_converged(TIMEOUT).unwrap();

@@ -21,7 +21,7 @@ fn drill(unreplicated: u64) -> u64 {
     group.start_node(LEARNER).unwrap();
     let options = WorkloadOptions {
         message_timeout: Duration::from_secs(2),
-        ..WorkloadOptions::new(group.name_servers(), 1)
+        ..crate::light_workload(group.name_servers(), 1)
     };
     let workload = Workload::start(options.clone()).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();

@@ -6,7 +6,7 @@ use std::thread::spawn;
 
 use raftmq_cluster_tests::attack::{call, encode_request};
 use raftmq_cluster_tests::harness::{Group, GroupOptions, PortBlock, PortKind};
-use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
+use raftmq_cluster_tests::workload::Workload;
 use raftmq_remoting::body::TopicRouteData;
 use raftmq_remoting::fastjson;
 use serde_json::json;
@@ -55,7 +55,7 @@ fn members_behind_one_address_serve_after_leader_is_killed() {
     let mut group = Group::start(&GroupOptions { flags, ..GroupOptions::default() }).unwrap();
     start_load_balancer(listener, group.nodes().map(|node| node.addr(PortKind::Client)).collect());
     group.wait_ready(TIMEOUT).unwrap();
-    let workload = Workload::start(WorkloadOptions::new(group.name_servers(), 1)).unwrap();
+    let workload = Workload::start(crate::light_workload(group.name_servers(), 1)).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap();
     // Only a member's own report has its version.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use raftmq_client::{Client, ClientConfig, Message, Producer, TopicConfig};
 use raftmq_cluster_tests::harness::{Group, GroupOptions};

@@ -67,7 +67,7 @@ fn group_serves_old_messages_to_lagging_follower() {
     let options = GroupOptions { segment_size: "1MiB".to_owned(), binary, ..GroupOptions::default() };
     let mut group = run_with_unit_limits(|| Group::start(&options)).unwrap();
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap();
-    let options = WorkloadOptions { body_bytes: 8000, ..WorkloadOptions::new(group.name_servers(), 1) };
+    let options = WorkloadOptions { body_bytes: 8000, ..crate::light_workload(group.name_servers(), 1) };
     let workload = Workload::start(options).unwrap();
     let follower = group.nodes().map(|node| node.id()).find(|id| *id != leader.node_id).unwrap();
     group.kill_node(follower).unwrap();

@@ -2,11 +2,10 @@
 //! release and of this build also elect each other, transfer the leadership and send snapshots to each other.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use raftmq_cluster_tests::commit_logs::{self, CommitLogFiles};
 use raftmq_cluster_tests::corruption::FlippedByte;
-use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, raftmq_binary};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, Leases, NODE_IDS, raftmq_binary};
 use raftmq_cluster_tests::readback::{disable_expiry, read_back};
 use raftmq_cluster_tests::released::released_binary;
 use raftmq_cluster_tests::workload::{Workload, WorkloadOptions};
@@ -229,9 +228,9 @@ fn check_snapshot(absent: u64, leader_binary: &Path) {
 /// Starts a broker group of the release, and then upgrades [`NEW_NODE`] and gives [`THIRD_NODE`] the program `third_binary`.
 fn start_mixed_group(third_binary: &Path, flags: &[&str]) -> Group {
     let released = released_binary().unwrap();
+    let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     // A busy machine must cause no election, because the tests choose each leader.
-    let flags = flags.iter().chain(&["--election-ms=1200-1500"]).map(|flag| (*flag).to_owned()).collect();
-    let options = GroupOptions { flags, ..released_options(released.clone()) };
+    let options = GroupOptions { flags, leases: Leases::VeryLong, ..released_options(released.clone()) };
     let mut group = Group::start(&options).unwrap();
     group.wait_feature_level(TIMEOUT).unwrap();
     group.restart_with(NEW_NODE, &raftmq_binary().unwrap(), TIMEOUT).unwrap();
@@ -262,9 +261,7 @@ pub(crate) fn start_released_group(binary: PathBuf) -> Group {
 }
 
 fn workload_options(group: &Group) -> WorkloadOptions {
-    // The pause between sends leaves CPU time for members that are starting.
-    let pause = Duration::from_millis(10);
-    WorkloadOptions { body_bytes: 1000, pause, ..WorkloadOptions::new(group.name_servers(), 1) }
+    WorkloadOptions { body_bytes: 1000, ..crate::light_workload(group.name_servers(), 1) }
 }
 
 fn flip_bit(node_dir: &Path, corrupt_file: CorruptFile, options: &WorkloadOptions) {

@@ -133,7 +133,7 @@ fn backup_under_load_restores_messages_offsets_timers_and_transactions() {
     // The pause keeps the log small on a slow machine.
     let options = WorkloadOptions {
         pause: Duration::from_millis(50),
-        ..WorkloadOptions::new(site.group.name_servers(), 1)
+        ..crate::light_workload(site.group.name_servers(), 1)
     };
     let workload = Workload::start(options).unwrap();
     workload.wait_for_acks(2 * SERVING_ACKS_MIN, TIMEOUT).unwrap();
@@ -184,7 +184,7 @@ fn backup_follows_retention_and_reports_a_flipped_byte_in_any_file() {
     disable_expiry(&WorkloadOptions {
         topic: "Old".to_owned(),
         queues: 1,
-        ..WorkloadOptions::new(site.group.name_servers(), 1)
+        ..crate::light_workload(site.group.name_servers(), 1)
     })
     .unwrap();
     site.fill("New");

@@ -30,7 +30,7 @@ use raftmq_client::{
     Client, ClientConfig, Message, MessageExt, MessageQueue, Producer, PullConsumer, PullOptions,
 };
 use raftmq_cluster_tests::attack;
-use raftmq_cluster_tests::harness::{BROKER_NAME, Group, GroupOptions, PortKind};
+use raftmq_cluster_tests::harness::{BROKER_NAME, Group, GroupOptions, Leases, PortKind};
 use raftmq_cluster_tests::test_consumer::{TestConsumer, TestConsumerOptions};
 use raftmq_cluster_tests::workload::{self, Workload, WorkloadOptions};
 use raftmq_remoting::Command;
@@ -48,14 +48,12 @@ const SERVING_ACKS_MIN: u64 = 500;
 /// The number of queues of a topic.
 const QUEUES: u32 = 8;
 
-/// These tests allow duplicates only for the leader changes that they cause. With leases of this length, a busy machine
-/// causes no other election.
-const LONG_LEASES: [&str; 2] = ["--election-ms", "1900-2000"];
-
 /// Starts a group with these extra flags for its brokers, and waits until all members have caught up.
 fn start_group(flags: &[&str]) -> Group {
-    let flags = flags.iter().chain(&LONG_LEASES).map(|flag| (*flag).to_owned()).collect();
-    let mut group = Group::start(&GroupOptions { flags, ..GroupOptions::default() }).unwrap();
+    let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    // These tests allow duplicates only for the leader changes that they cause.
+    let mut group =
+        Group::start(&GroupOptions { flags, leases: Leases::VeryLong, ..GroupOptions::default() }).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     group
 }
@@ -68,7 +66,7 @@ fn load_options(group: &Group, run: u64) -> WorkloadOptions {
         queues: QUEUES,
         connections: 4,
         pause,
-        ..WorkloadOptions::new(group.name_servers(), run)
+        ..crate::light_workload(group.name_servers(), run)
     }
 }
 

@@ -13,7 +13,7 @@ use std::process::Command;
 
 use flate2::read::GzDecoder;
 use raftmq_cluster_tests::harness::{
-    Group, GroupOptions, NODE_IDS, PortBlock, PortKind, ProcessGroupGuard, pack,
+    Group, GroupOptions, Leases, NODE_IDS, PortBlock, PortKind, ProcessGroupGuard, pack,
 };
 use raftmq_cluster_tests::released::released_binary;
 
@@ -50,9 +50,9 @@ fn group_options(folder: &Folder) -> GroupOptions {
         format!("--acl-key-file={}", folder.path("acl.key").display()),
         // The half messages have no producer, and must not be discarded for that.
         "--transaction-check-interval-ms=3600000".to_owned(),
-        // A busy machine must cause no election, as the tests do not repeat their requests.
-        "--election-ms=1200-1500".to_owned(),
     ]);
+    // A busy machine must cause no election, as the tests do not repeat their requests.
+    options.leases = Leases::VeryLong;
     options
 }
 

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use raftmq_cluster_tests::attack::{encode_request, receive_reply};
-use raftmq_cluster_tests::harness::{Group, GroupOptions, NODE_IDS, PortKind};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, Leases, NODE_IDS, PortKind};
 use raftmq_message::id::OffsetMessageId;
 use raftmq_remoting::Ext;
 use raftmq_remoting::codes::request;
@@ -68,9 +68,6 @@ impl Shop {
             folder.path("key").to_str().unwrap(),
             "--transaction-timeout-ms",
             "3600000",
-            // A busy machine must cause no election: a send could then be stored by both brokers.
-            "--election-ms",
-            "1200-1500",
             "--histogram-topics",
             "Notes",
         ]
@@ -80,9 +77,12 @@ impl Shop {
             segment_size: "1MiB".into(),
             more_groups: vec!["broker-b".into()],
             flags,
+            // A busy machine must cause no election: a send could then be stored by both brokers.
+            leases: Leases::VeryLong,
             ..GroupOptions::default()
         };
         let mut group = Group::start(&options).unwrap();
+        group.move_leaders_to_preferred_nodes(&["broker-a", "broker-b"], TIMEOUT).unwrap();
         let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
         let is_current = |name, id| {
             group.status_of(name, id).is_some_and(|status| status.ready && status.feature_level >= 8)

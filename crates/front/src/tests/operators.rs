@@ -139,11 +139,19 @@ async fn calls_to_silent_consumer_are_limited() {
     operator.write((0..=max).map(|_| running_info_request("true"))).await;
     let refused = operator.read().await.unwrap();
     assert_eq!((refused.code, refused.remark.unwrap().contains("[BUSY]")), (1, true));
-    for _ in 0..max {
-        let request = consumer.next_request().await;
-        consumer.reply(&Command::response_to(&request, 0)).await;
-        assert_eq!(operator.read().await.unwrap().code, 0);
-    }
+    // The consumer answers without waiting for the operator, as thousands of round trips could outlast the calls.
+    let answering = async {
+        for _ in 0..max {
+            let request = consumer.next_request().await;
+            consumer.reply(&Command::response_to(&request, 0)).await;
+        }
+    };
+    let reading = async {
+        for _ in 0..max {
+            assert_eq!(operator.read().await.unwrap().code, 0);
+        }
+    };
+    tokio::join!(answering, reading);
     operator.write([running_info_request("true")]).await;
     let request = consumer.next_request().await;
     consumer.reply(&Command::response_to(&request, 0)).await;
