@@ -1,5 +1,7 @@
 //! [`Broker`]: creates all parts of one Raft group's broker and runs their tasks.
 
+mod metadata;
+
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,8 +24,8 @@ use crate::consume::resets::OffsetResetter;
 use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
 use crate::limits::{COPY_ROOM_BYTES, Limits, SUBMIT_BATCH_BYTES};
-use crate::metadata::config_manager::ConfigManager;
 use crate::metadata::dynamic_config::{DynamicConfig, DynamicConfigStore, RetentionSettings};
+use crate::metadata::{ConsumerGroupRegistry, Deletions, SystemTopics, TopicRegistry};
 use crate::observe::consume_progress::ConsumeProgress;
 use crate::observe::table_usage::TableUsageMonitor;
 use crate::observe::tasks::Task;
@@ -66,7 +68,10 @@ pub struct BrokerSettings {
 /// The broker of one Raft group. A process can run several.
 pub struct Broker<C: Connection> {
     pub replica: Arc<Replica>,
-    pub config_manager: Arc<ConfigManager>,
+    pub topics: Arc<TopicRegistry>,
+    pub consumer_groups: Arc<ConsumerGroupRegistry>,
+    pub(crate) deletions: Deletions,
+    system_topics: SystemTopics,
     pub retries: Arc<Retries>,
     pub dynamic_config: Arc<DynamicConfigStore>,
     pub send_encoder: Arc<SendEncoder>,
@@ -158,16 +163,13 @@ impl<C: Connection> Broker<C> {
         let send_settings = SendSettings::new(&cluster, store_host, bytes, levels, counts, &group_env);
         let consume_progress =
             ConsumeProgress::new(replica.clone(), queues.clone(), offsets.clone(), clients.clone());
-        let config_manager = Arc::new(ConfigManager::new(
-            replica.clone(),
-            levels,
-            (dynamic_config.clone(), initial_settings),
-            &limits,
-        ));
+        let topics = Arc::new(TopicRegistry::new(replica.clone(), dynamic_config.clone(), &limits));
+        let consumer_groups =
+            Arc::new(ConsumerGroupRegistry::new(replica.clone(), dynamic_config.clone(), topics.clone()));
         let send_encoder = Arc::new(SendEncoder::new(replica.clone(), locks.clone(), send_settings, &views));
         let retries = Arc::new(Retries::new(
             replica.clone(),
-            config_manager.clone(),
+            topics.clone(),
             offsets.clone(),
             send_encoder.clone(),
             env.threads.clone(),
@@ -187,7 +189,24 @@ impl<C: Connection> Broker<C> {
             pop_service.clone(),
         ));
         Self {
-            config_manager,
+            system_topics: SystemTopics {
+                replica: replica.clone(),
+                dynamic_config: dynamic_config.clone(),
+                topics: topics.clone(),
+                consumer_groups: consumer_groups.clone(),
+                delay_levels: levels,
+                initial_settings,
+            },
+            deletions: Deletions {
+                replica: replica.clone(),
+                views: views.clone(),
+                topics: topics.clone(),
+                offsets: offsets.clone(),
+                retries: retries.clone(),
+                lite: lite.clone(),
+            },
+            topics,
+            consumer_groups,
             send_encoder,
             submit_bytes: SUBMIT_BATCH_BYTES.min(entry_bytes),
             resets: OffsetResetter::new(
@@ -290,7 +309,7 @@ impl<C: Connection> Broker<C> {
         topic: Option<Topic>,
     ) -> Result<ExpiryPreview, Error> {
         let topics = self.replica.store().topics().into_iter().map(|name| name.to_string());
-        let topics: Vec<_> = topics.filter(|name| !self.config_manager.is_system_topic(name)).collect();
+        let topics: Vec<_> = topics.filter(|name| !self.topics.is_system_topic(name)).collect();
         self.retention.preview(&self.transactions.open_transactions(), &topics, settings, topic)
     }
 
@@ -437,7 +456,7 @@ impl<C: Connection> Broker<C> {
                         role.mark_changed();
                         true
                     }
-                    completed = self.config_manager.create_system_topics_and_groups(self.clients.consumer_groups()) => match completed {
+                    completed = self.system_topics.create_system_topics_and_groups(self.clients.consumer_groups()) => match completed {
                         Ok(()) => true,
                         Err(error) => {
                             step.fail(&error);

@@ -7,6 +7,7 @@ use raftmq_raft::{ChangeError, ProposeError};
 use raftmq_store::UnreadableReason;
 
 use crate::consume::filter::FilterError;
+use crate::metadata::{AttributeError, MetadataError};
 
 /// The reasons for which this member refuses a request that only a leader can handle.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -192,6 +193,8 @@ pub enum Error {
     LimitReached(#[from] LimitReached),
     #[error(transparent)]
     Child(#[from] ChildError),
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
     #[error("topic[{0}] not exist, apply first please!")]
     NoTopic(String),
     /// The topic was deleted after the send was accepted. The message was not stored.
@@ -339,6 +342,12 @@ impl Error {
     /// that cannot be read, it would then spin and never learn the cause.
     pub fn is_interruption(&self) -> bool {
         matches!(self, Self::NotServing(reason) if !matches!(reason, NotServing::Corrupt(_)))
+    }
+}
+
+impl From<AttributeError> for Error {
+    fn from(error: AttributeError) -> Self {
+        MetadataError::from(error).into()
     }
 }
 

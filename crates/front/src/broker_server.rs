@@ -1,6 +1,5 @@
 //! Serves one Raft group to RocketMQ clients, from start to stop.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,16 +8,16 @@ use anyhow::Context;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_access::{Edit, EditError, Editor};
-use raftmq_broker::Broker;
 use raftmq_broker::clients::Connection;
 use raftmq_broker::metadata::dynamic_config::DynamicConfig;
+use raftmq_broker::metadata::{GroupDeletion, RequestModeChange, TopicChange, TopicDeletion};
 use raftmq_broker::observe::report::{GroupReport, report_group};
 use raftmq_broker::retain::retention::Retention;
 use raftmq_broker::state::{State, Views};
+use raftmq_broker::{Broker, Error};
 use raftmq_message::kv::KvChange;
 use raftmq_raft::Group;
 use raftmq_remoting::Command;
-use raftmq_remoting::body::{MessageRequestMode, TopicConfig};
 use raftmq_store::{Arrival, ArrivalListener};
 use raftmq_world::{Acceptor, Stream};
 use tokio::task::JoinHandle;
@@ -38,10 +37,6 @@ use crate::network::client_connection::ClientConnection;
 use crate::network::grpc_connection::ConnectionState;
 use crate::network::in_flight::wait_until;
 use crate::remoting::handlers::admin;
-use crate::remoting::handlers::assignment::{mode_name, put_request_mode};
-use crate::remoting::handlers::attributes::{GROUP_ATTRIBUTES, apply_changes};
-use crate::remoting::handlers::convert::topic_config;
-use crate::remoting::handlers::topic_and_group_config::{delete_named_group, delete_named_topic, put_topics};
 use crate::remoting::handlers::transactions::TransactionReport;
 use crate::reply::Refusal;
 use crate::{
@@ -287,56 +282,36 @@ impl BrokerServer {
         (self.context.stats.rates(|totals| totals.put_failed), self.context.stats.refusals(true))
     }
 
-    /// Returns the settings of a topic, as [`put_topic`](Self::put_topic) takes them to change nothing.
-    pub fn topic_config(&self, name: &str) -> Option<TopicConfig> {
-        let topic = self.context.state.topics.get(name)?;
-        Some(TopicConfig { attributes: Default::default(), ..topic_config(&topic) })
-    }
-
-    /// Creates or changes a topic, and registers it at the name servers. The name of an attribute starts with `+` to set it and
-    /// with `-` to remove it.
+    /// Creates or changes a topic, and registers it at the name servers.
     ///
     /// # Errors
-    /// The settings are invalid, or this member is not the leader.
-    pub async fn put_topic(&self, config: TopicConfig) -> Result<(), Refusal> {
-        put_topics(&self.context, &[config]).await.map(drop)
+    /// The change breaks a rule or a limit, or this member is not the leader.
+    pub async fn change_topic(&self, change: &TopicChange) -> Result<(), Error> {
+        self.context.change_topics(self.context.broker.topics.change_topic(change)).await
     }
 
-    /// Returns a group's attributes after changes, whose names begin with `+` or `-`.
+    /// Deletes a topic, and removes it from the name servers.
     ///
     /// # Errors
-    /// An attribute is unknown, or its value is invalid.
-    pub fn changed_group_attributes(
-        before: &BTreeMap<String, String>,
-        changes: &BTreeMap<String, String>,
-    ) -> Result<BTreeMap<String, String>, Refusal> {
-        apply_changes(GROUP_ATTRIBUTES, Some(before), changes)
+    /// The topic holds retries that a consumer group is owed, or this member is not the leader.
+    pub async fn delete_topic(&self, deletion: TopicDeletion<'_>) -> Result<(), Error> {
+        self.context.delete_topic(deletion).await
     }
 
-    /// Deletes a topic with its messages and offsets.
-    ///
-    /// # Errors
-    /// It is a system topic, or this member is not the leader.
-    pub async fn delete_topic(&self, name: &str) -> Result<(), Refusal> {
-        delete_named_topic(&self.context, name).await.map(drop)
-    }
-
-    /// Deletes a consumer group with its offsets.
+    /// Deletes a consumer group.
     ///
     /// # Errors
     /// This member is not the leader.
-    pub async fn delete_group(&self, name: &str) -> Result<(), Refusal> {
-        delete_named_group(&self.context, name, true).await.map(drop)
+    pub async fn delete_group(&self, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+        self.context.delete_group(deletion).await
     }
 
     /// Sets whether a consumer group pops or pulls a topic, and tells its consumers.
     ///
     /// # Errors
     /// A name is invalid, or this member does not lead.
-    pub async fn set_request_mode(&self, group: &str, topic: &str, is_pop: bool) -> Result<(), Refusal> {
-        let (consumer_group, topic, mode) = (group.to_owned(), topic.to_owned(), mode_name(is_pop));
-        let mode = MessageRequestMode { consumer_group, mode, pop_share_queue_num: -1, topic };
-        put_request_mode(&self.context, mode).await.map(drop)
+    pub async fn set_request_mode(&self, change: RequestModeChange<'_>) -> Result<(), Error> {
+        self.context.set_request_mode(change).await
     }
 
     /// Returns the retention service, which decides when messages expire.
@@ -362,8 +337,8 @@ impl BrokerServer {
     ///
     /// # Errors
     /// A name or value is invalid, or this member is not the leader. No setting is changed then.
-    pub async fn change_settings(&self, changes: &[(&str, &str)]) -> Result<(), raftmq_broker::Error> {
-        self.context.change_settings(changes).await
+    pub async fn change_settings(&self, changes: &[(&str, &str)]) -> Result<(), Error> {
+        self.context.broker.change_settings(changes).await
     }
 
     /// Replicates the edits that `edit` makes for the group's present users.
@@ -392,7 +367,7 @@ impl BrokerServer {
 
     /// Returns true for the broker's internal topics, such as the half-message topic.
     pub fn is_system_topic(&self, name: &str) -> bool {
-        self.context.broker.config_manager.is_system_topic(name)
+        self.context.broker.topics.is_system_topic(name)
     }
 
     /// Reports a consumer group's state as this member sees it. Returns `None` if the group does not exist.
@@ -410,11 +385,7 @@ impl BrokerServer {
     ///
     /// # Errors
     /// No half message is pending at this offset, or this member is not the leader.
-    pub async fn end_transaction(
-        &self,
-        queue_offset: u64,
-        is_commit: bool,
-    ) -> Result<(), raftmq_broker::Error> {
+    pub async fn end_transaction(&self, queue_offset: u64, is_commit: bool) -> Result<(), Error> {
         tracing::info!(queue_offset, is_commit, "an operator ends a transaction");
         self.context.broker.transactions.resolve(queue_offset, is_commit).await
     }

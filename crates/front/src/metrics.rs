@@ -178,7 +178,7 @@ fn topic_metrics(context: &GroupContext) -> Vec<TopicMetrics> {
     const MESSAGE_TYPES: [&str; 5] = ["fifo", "delay", "transaction", "priority", "lite"];
     let with_labels = |traffic: TopicTraffic| {
         let topic = context.state.topics.get(&traffic.topic);
-        let is_system = context.broker.config_manager.is_system_topic(&traffic.topic);
+        let is_system = context.broker.topics.is_system_topic(&traffic.topic);
         let attribute = topic.as_ref().and_then(|topic| topic.attributes.get("message.type"));
         let message_type =
             attribute.and_then(|own| MESSAGE_TYPES.into_iter().find(|known| known.eq_ignore_ascii_case(own)));

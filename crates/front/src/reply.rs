@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
+use raftmq_broker::metadata::{AttributeError, MetadataError};
 use raftmq_broker::{ChildError, Error, LimitReached, NotServing};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::encode::{encode_command, write_response};
@@ -238,6 +239,7 @@ impl From<Error> for Refusal {
             Error::Child(ChildError::ClientQuota(_) | ChildError::TooManySubscriptions(_)) => {
                 Self::new(response::LITE_SUBSCRIPTION_QUOTA_EXCEEDED, remark).because(RefusalReason::Busy)
             }
+            Error::Metadata(error) => Self::new(code_of_broken_rule(&error), remark),
             Error::Setting { .. }
             | Error::Child(_)
             | Error::NoQueue { .. }
@@ -257,6 +259,24 @@ impl From<Error> for Refusal {
             | Error::Store(_)
             | Error::MessageNotFound(_) => Self::error(remark),
         }
+    }
+}
+
+/// Returns the code with which RocketMQ refuses such a change.
+fn code_of_broken_rule(error: &MetadataError) -> i32 {
+    match error {
+        MetadataError::RequestModeOfRetries(_) => response::NO_PERMISSION,
+        MetadataError::RequestModeWithoutTopic(_) => response::TOPIC_NOT_EXIST,
+        MetadataError::BlankTopic
+        | MetadataError::SystemTopic(_)
+        | MetadataError::LiteTopicDeletion
+        | MetadataError::NoQueues { .. }
+        | MetadataError::Permission(_)
+        | MetadataError::Negative { .. }
+        | MetadataError::TooManyRetryQueues { .. }
+        | MetadataError::PriorityFactor(_)
+        | MetadataError::Attribute(AttributeError::Unsupported { .. }) => response::INVALID_PARAMETER,
+        MetadataError::Attribute(_) => response::SYSTEM_ERROR,
     }
 }
 

@@ -1,6 +1,6 @@
 //! The reasons for RocketMQ's settings that have no counterpart here.
 
-use raftmq_broker::metadata::config_manager::AUTO_CREATED_TOPIC_QUEUES_MAX;
+use raftmq_broker::metadata::AUTO_CREATED_TOPIC_QUEUES_MAX;
 
 use super::outcome::Outcome;
 

@@ -41,8 +41,9 @@ fn table_rows(page: &str) -> impl Iterator<Item = Vec<&str>> {
 
 /// A name in this table is a text, a constant for lite topics, or a constant that spells it.
 fn attributes() -> Vec<String> {
-    let table = include_str!("../../../../crates/front/src/remoting/handlers/attributes.rs");
+    let table = include_str!("../../../../crates/broker/src/metadata/attributes.rs");
     let constants = include_str!("../../../../crates/broker/src/state/lite_attributes.rs");
+    let (table, _) = table.split_once("pub struct AttributeChanges").unwrap();
     let rows = table.lines().map(str::trim_start).filter_map(|line| {
         line.strip_prefix("name: ").or_else(|| Some(line.strip_prefix("Attribute::")?.split_once('(')?.1))
     });

@@ -395,7 +395,11 @@ impl DynamicConfigStore {
     ///
     /// # Errors
     /// A setting does not exist, a value is invalid, or this member is not the leader. No setting is changed then.
-    pub async fn change_settings(&self, replica: &Replica, requested: &[(&str, &str)]) -> Result<(), Error> {
+    pub(crate) async fn change_settings(
+        &self,
+        replica: &Replica,
+        requested: &[(&str, &str)],
+    ) -> Result<(), Error> {
         let mut trial = self.startup_config.clone();
         let mut commands = Vec::new();
         for &(name, value) in requested {

@@ -9,7 +9,7 @@ use raftmq_broker::archive::on_thread_with_loads;
 use raftmq_broker::clients::accepting_broker;
 use raftmq_broker::env::BrokerEnv;
 use raftmq_broker::limits::ARCHIVE_WAIT_MAX;
-use raftmq_broker::state::{State, SubscriptionGroup, Views};
+use raftmq_broker::state::{State, Views};
 use raftmq_broker::{Broker, BrokerSettings, Error, NotServing, Replica};
 use raftmq_raft::Group;
 use raftmq_remoting::body::{DataVersion, MessageQueue};
@@ -147,12 +147,12 @@ impl GroupContext {
         }
     }
 
-    /// Returns the term in which this member serves requests as the leader. If this member does not lead, returns the
-    /// refusal for the client.
-    pub(crate) fn leader_term(&self) -> Result<u64, Refusal> {
+    /// Returns the term in which this member serves requests as the leader. It serves none
+    /// while it transfers leadership.
+    pub(crate) fn leader_term(&self) -> Result<u64, NotServing> {
         let term = self.replica.leader_term()?;
         if self.is_transferring.load(Ordering::Relaxed) {
-            return Err(NotServing::TransferringLeadership.into());
+            return Err(NotServing::TransferringLeadership);
         }
         Ok(term)
     }
@@ -180,34 +180,6 @@ impl GroupContext {
     /// message timestamp must come from this clock.
     pub(crate) fn message_time_ms(&self) -> i64 {
         self.replica.group().clock().now_ms()
-    }
-
-    /// Returns the settings of a consumer group. If the group or its retry topic is missing, creates it first, provided that the
-    /// broker's configuration allows automatic creation.
-    pub(crate) async fn create_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Refusal> {
-        self.change_topics(self.broker.config_manager.create_group(name)).await
-    }
-
-    /// Runs an operation that may change topics, then waits until the change is registered at the name servers. A client that
-    /// queries a route after getting its answer therefore sees the change.
-    pub(crate) async fn change_topics<T>(
-        &self,
-        change: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Refusal> {
-        let before = self.state.topics.version();
-        let outcome = change.await?;
-        let version = self.state.topics.version();
-        if version != before {
-            self.registration_status.wait_for_topics_version(version).await;
-        }
-        Ok(outcome)
-    }
-
-    /// Changes settings of the whole group, which go by RocketMQ's names. Either all of the changes take effect or none does.
-    pub(crate) async fn change_settings(&self, changes: &[(&str, &str)]) -> Result<(), Error> {
-        self.broker.dynamic_config.change_settings(&self.replica, changes).await?;
-        tracing::info!(settings = ?changes, "the group's settings have changed");
-        Ok(())
     }
 
     /// Returns a refusal if the oldest unanswered send has waited longer than the `busy_after` setting. A new send would most

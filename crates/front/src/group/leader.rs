@@ -31,7 +31,7 @@ impl CurrentLeader {
     pub(crate) fn find(context: &GroupContext) -> Self {
         let not_leading = match context.leader_term() {
             Ok(_) => return Self::Local,
-            Err(not_leading) => not_leading,
+            Err(not_leading) => not_leading.into(),
         };
         let leader = context.replica.other_leader();
         match leader.and_then(|member| Some((member, context.mux_sessions.get(member)?))) {

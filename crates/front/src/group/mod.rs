@@ -11,6 +11,7 @@
 //! | `leader` | the leader, and the way of calls to it |
 //! | `lite_subscriptions` | changes subscriptions to lite topics, and tells evicted clients |
 //! | `logins`, `stand_in_users` | the users with which a member checks logins |
+//! | `metadata` | changes topics and consumer groups, and tells name servers and consumers |
 //! | `other_groups` | queues and addresses of other broker groups |
 //! | `process_context` | resources that all groups of a process share |
 //! | `rebalance_notifier` | tells consumers to rebalance when their consumer group changes |
@@ -33,6 +34,7 @@ pub(crate) mod group_context;
 pub(crate) mod leader;
 mod lite_subscriptions;
 pub(crate) mod logins;
+mod metadata;
 pub(crate) mod other_groups;
 pub(crate) mod process_context;
 pub(crate) mod producer_groups;

@@ -30,7 +30,7 @@ use crate::network::grpc_client::{ClientState, GrpcClient};
 use crate::network::grpc_connection::ConnectionState;
 use crate::network::mux_sessions::{ANSWER_ARRIVED, ANSWER_DROPPED};
 use crate::remoting::handlers::convert::consumer_data;
-use crate::remoting::handlers::heartbeat::{apply_heartbeat, check_consumer_group, create_missing_groups};
+use crate::remoting::handlers::heartbeat::{apply_heartbeat, create_missing_groups};
 
 const ANSWER_FIELDS: [&str; 3] = ["group", "clientId", "answer"];
 
@@ -150,7 +150,7 @@ pub(super) fn subscribe(
 
 /// Fails unless a consumer group exists or can be created automatically.
 pub(super) fn check_group(context: &GroupContext, group: &str) -> Result<(), Failure> {
-    check_consumer_group(context, group).map_err(|error| match error {
+    context.broker.consumer_groups.check_joinable(group).map_err(|error| match error {
         Error::NoGroup(_) => Failure::new(
             Code::ConsumerGroupNotFound,
             format!("the group {group} does not exist: create it with `raftmq group create`"),

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use raftmq_broker::{ChildError, Error};
+use raftmq_broker::{ChildError, Error, NotServing};
 use raftmq_grpc::pb::{Code, Status};
 use raftmq_remoting::codes::response;
 
@@ -75,6 +75,12 @@ impl From<Refusal> for Failure {
             reason,
             needs_leader: needs_leader || reason == RefusalReason::OutcomeUnknown,
         }
+    }
+}
+
+impl From<NotServing> for Failure {
+    fn from(reason: NotServing) -> Self {
+        Refusal::from(reason).into()
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use raftmq_broker::metadata::config_manager::TopicToCreate;
+use raftmq_broker::metadata::TopicToCreate;
 use raftmq_broker::state::{MessageType, Topic};
 use raftmq_grpc::pb::{self, Code, Endpoints, Permission};
 use raftmq_grpc::{ProtoMessage, name_of};
@@ -80,7 +80,7 @@ async fn create_missing_topic(call: &Call, name: &str) {
             producer_group: "",
         };
         // After a failure, the answer says that the topic is missing.
-        let _ = context.change_topics(context.broker.config_manager.create_topic_for_send(topic)).await;
+        let _ = context.change_topics(context.broker.topics.create_topic_for_send(topic)).await;
     }
 }
 

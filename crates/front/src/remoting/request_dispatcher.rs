@@ -149,7 +149,7 @@ impl RequestDispatcher {
     /// (pulls), the handler itself checks whether this member is allowed to serve them.
     fn check_role(&self, spec: &RequestSpec) -> Result<(), Refusal> {
         match spec.served_by {
-            ServedBy::Leader => self.context.leader_term().map(drop),
+            ServedBy::Leader => self.context.leader_term().map(drop).map_err(Refusal::from),
             ServedBy::Reader | ServedBy::Any => Ok(()),
         }
     }

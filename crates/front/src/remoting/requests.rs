@@ -12,17 +12,12 @@ use raftmq_remoting::codes::request::{self as codes, *};
 use crate::group::group_context::GroupContext;
 use crate::limits::{ADMIN_REQUEST_BYTES_MAX, HEARTBEAT_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::network::channel::Channel;
-use crate::reply::{HandlerResult, Refusal};
-use crate::{
-    remoting::handlers::admin, remoting::handlers::assignment, remoting::handlers::broker_config,
-    remoting::handlers::broker_stats, remoting::handlers::call_consumer, remoting::handlers::cleaning,
-    remoting::handlers::group_info, remoting::handlers::heartbeat, remoting::handlers::kv_config,
-    remoting::handlers::lite, remoting::handlers::lite_admin, remoting::handlers::locks,
-    remoting::handlers::offset_admin, remoting::handlers::offsets, remoting::handlers::plain_acl,
-    remoting::handlers::pop, remoting::handlers::queries, remoting::handlers::recall,
-    remoting::handlers::replies, remoting::handlers::runtime_info,
-    remoting::handlers::topic_and_group_config, remoting::handlers::transactions, remoting::handlers::users,
+use crate::remoting::handlers::{
+    admin, assignment, broker_config, broker_stats, call_consumer, cleaning, group_config, group_info,
+    heartbeat, kv_config, lite, lite_admin, locks, offset_admin, offsets, plain_acl, pop, queries, recall,
+    replies, runtime_info, topic_config, transactions, users,
 };
+use crate::reply::{HandlerResult, Refusal};
 
 /// The members that may serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -365,63 +360,53 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::new(QUERY_MESSAGE, Any, (Topic, &[Sub, Get]), background!(queries::query_message, channel)),
     RequestSpec::new(QUERY_CONSUME_QUEUE, Any, (Topic, &[Get]), ordered!(queries::query_consume_queue)),
     // Settings of topics and consumer groups.
-    RequestSpec::new(
-        UPDATE_AND_CREATE_TOPIC,
-        Leader,
-        (Topic, &[Create]),
-        ordered!(topic_and_group_config::put_topic),
-    ),
+    RequestSpec::new(UPDATE_AND_CREATE_TOPIC, Leader, (Topic, &[Create]), ordered!(topic_config::put_topic)),
     RequestSpec::new(
         UPDATE_AND_CREATE_TOPIC_LIST,
         Leader,
         (NamedInBody, &[Create]),
-        ordered!(topic_and_group_config::put_topic_list),
+        ordered!(topic_config::put_topic_list),
     )
     .with_body_max(SETTINGS_BYTES_MAX),
     RequestSpec::new(
         DELETE_TOPIC_IN_BROKER,
         Leader,
         (Topic, &[Delete]),
-        ordered!(topic_and_group_config::delete_topic),
+        ordered!(topic_config::delete_topic),
     ),
     RequestSpec::new(
         GET_ALL_TOPIC_CONFIG,
         Any,
         (AllTopics, &[List]),
-        immediate!(topic_and_group_config::get_all_topics, context),
+        immediate!(topic_config::get_all_topics, context),
     ),
-    RequestSpec::new(GET_TOPIC_CONFIG, Any, (Topic, &[Get]), immediate!(topic_and_group_config::get_topic)),
+    RequestSpec::new(GET_TOPIC_CONFIG, Any, (Topic, &[Get]), immediate!(topic_config::get_topic)),
     RequestSpec::new(
         UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
         Leader,
         (NamedInBody, &[Create]),
-        ordered!(topic_and_group_config::put_group),
+        ordered!(group_config::put_group),
     )
     .with_body_max(SETTINGS_BYTES_MAX),
     RequestSpec::new(
         UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST,
         Leader,
         (NamedInBody, &[Create]),
-        ordered!(topic_and_group_config::put_group_list),
+        ordered!(group_config::put_group_list),
     )
     .with_body_max(SETTINGS_BYTES_MAX),
     RequestSpec::new(
         GET_ALL_SUBSCRIPTIONGROUP_CONFIG,
         Any,
         (AllGroups, &[List]),
-        immediate!(topic_and_group_config::get_all_groups, context),
+        immediate!(group_config::get_all_groups, context),
     ),
-    RequestSpec::new(
-        GET_SUBSCRIPTIONGROUP_CONFIG,
-        Any,
-        (Group, &[Get]),
-        immediate!(topic_and_group_config::get_group),
-    ),
+    RequestSpec::new(GET_SUBSCRIPTIONGROUP_CONFIG, Any, (Group, &[Get]), immediate!(group_config::get_group)),
     RequestSpec::new(
         DELETE_SUBSCRIPTIONGROUP,
         Leader,
         (Group, &[Delete]),
-        ordered!(topic_and_group_config::delete_group),
+        ordered!(group_config::delete_group),
     ),
     // Administration of consumer groups.
     RequestSpec::new(

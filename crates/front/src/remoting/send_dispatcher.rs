@@ -88,7 +88,7 @@ impl SendDispatcher {
     ) -> Result<(), SendRejection> {
         // The sends of a batch are proposed together, so one check covers all of them.
         if sends.is_empty() {
-            self.context.leader_term()?;
+            self.context.leader_term().map_err(Refusal::from)?;
         }
         sends.admit_send(&self.context, command.body.len())?;
         match spec.handler {

@@ -191,7 +191,7 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
         let has_expired = || broker.queues.offset_bounds("Short", 0) == (1, 1);
         wait_until(|| broker.retention.request_scan().is_ok() && has_expired()).await;
     }
-    broker.retries.delete_topic(group.role().term, "T").await.unwrap();
+    broker.delete_topic(group.role().term, TopicDeletion::new("T").unwrap()).await.unwrap();
     store(client, "T", "new").await;
     archive_all(leader, client).await;
     assert_eq!(read(client, pull("T", 0, 0, "*")).await, "new");
@@ -309,7 +309,7 @@ async fn check_that_retry_stays(unlimited: &str) {
     wait_until(|| broker.queues.offset_bounds("%RETRY%G", 0).1 == 1).await;
     archive_all(&f.broker, client).await;
     archive_all(&f.broker, client).await;
-    broker.dynamic_config.change_settings(&broker.replica, &[("commitLogMaxBytes", "1")]).await.unwrap();
+    broker.change_settings(&[("commitLogMaxBytes", "1")]).await.unwrap();
     wait_until(|| broker.retention.request_scan().is_ok() && broker.queues.offset_bounds("Large", 0).0 >= 4)
         .await;
     assert_eq!(read(client, pull("%RETRY%G", 0, 0, "*")).await, "a");

@@ -319,7 +319,7 @@ async fn pending_offsets_are_deleted_with_their_group() {
     let fields = [("groupName", "G"), ("cleanOffset", "true")];
     let delete = Command::request(request::DELETE_SUBSCRIPTIONGROUP, fields.into_iter().collect());
     let mut deleting =
-        std::pin::pin!(crate::remoting::handlers::topic_and_group_config::delete_group(&context, &delete));
+        std::pin::pin!(crate::remoting::handlers::group_config::delete_group(&context, &delete));
     let first_step = |context: &mut Context<'_>| Poll::Ready(deleting.as_mut().poll(context).is_pending());
     assert!(std::future::poll_fn(first_step).await);
     let offset = OffsetCommit { group: "G".into(), topic: "T".into(), queue_id: 0, offset: 1 };

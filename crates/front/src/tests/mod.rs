@@ -25,12 +25,14 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use raftmq_broker::metadata::dynamic_config::DynamicConfig;
+use raftmq_broker::metadata::{GroupDeletion, TopicDeletion};
 use raftmq_broker::produce::delay::DelayLevels;
 use raftmq_broker::state::{DedupWindow, FEATURE_LEVEL, State, Views};
 use raftmq_store::OpenFiles;
 use raftmq_testkit::{FakeServer, Reply, endpoint, free_address, group_config};
 use raftmq_world::World;
 
+use self::changes::{store_group, store_topic};
 use super::*;
 use crate::broker_server::vip_address;
 use crate::network::shares::Budget;
@@ -38,6 +40,7 @@ use crate::network::shares::Budget;
 mod actions;
 mod added_queue;
 mod archive;
+mod changes;
 mod clocks;
 mod cpp;
 mod dedup;

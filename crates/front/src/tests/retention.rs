@@ -142,10 +142,10 @@ async fn full_disk_allows_shorter_retention_and_topic_deletion() {
     member.disk.set_free_bytes(0);
     wait_until(|| member.group.check_disk_space().is_err()).await;
     let broker = &member.broker.context.broker;
-    broker.dynamic_config.change_settings(&broker.replica, &[("fileReservedTime", "1s")]).await.unwrap();
+    broker.change_settings(&[("fileReservedTime", "1s")]).await.unwrap();
     wait_until(|| member.group.store().min_physical_offset() > 0).await;
     let term = member.group.role().term;
-    broker.retries.delete_topic(term, "T").await.unwrap();
+    broker.delete_topic(term, TopicDeletion::new("T").unwrap()).await.unwrap();
     assert!(member.group.check_disk_space().is_err());
     stop_members(members).await;
 }
@@ -210,7 +210,7 @@ async fn more_topics_expire_at_once_than_one_change_holds() {
     let broker = &member.broker.context.broker;
     // Outside the hours of deletion, only the requested scan lets messages expire.
     let hour = ((member.group.clock().now_ms() / 3_600_000 + 12) % 24).to_string();
-    broker.dynamic_config.change_settings(&broker.replica, &[("deleteWhen", &hour)]).await.unwrap();
+    broker.change_settings(&[("deleteWhen", &hour)]).await.unwrap();
     let names: Vec<_> = (0..=raftmq_raft::CHANGE_BYTES_MAX / 127).map(|n| format!("{n:0127}")).collect();
     let mut client = Client::connect(member.broker.address).await;
     for names in names.chunks(100) {

@@ -1,7 +1,7 @@
 //! Tests of the validation of settings, and of requests for missing topics, queues and groups. The expected response codes are
 //! those of RocketMQ 5.4.0.
 
-use raftmq_broker::state::SubscriptionGroup;
+use raftmq_broker::state::{GroupCommand, Groups, SubscriptionGroup};
 use raftmq_remoting::body::{TopicConfig, TopicConfigList, TopicList};
 
 use super::groups::{count_locked_queues, lock_queues};
@@ -115,7 +115,9 @@ async fn group_of_more_than_120_characters_is_served_only_if_it_exists() {
     let mut client = f.client().await;
     client.call_ok(send("T", "x")).await;
     let (old, new) = ("o".repeat(130), "n".repeat(121));
-    f.broker.context.broker.config_manager.put_group(SubscriptionGroup::new(old.as_str())).await.unwrap();
+    // Only an earlier release would create this consumer group.
+    let creation = GroupCommand::Put(SubscriptionGroup::new(old.as_str()));
+    f.broker.context.replica.change_table::<Groups>(&creation).await.unwrap();
     let refused = (response::SUBSCRIPTION_GROUP_NOT_EXIST, response::INVALID_PARAMETER);
     for (group, codes) in [(&old, (0, 0)), (&new, refused), (&new[1..].to_owned(), (0, 0))] {
         // `sysFlag` 7 includes the commit bit, so this pull also commits an offset.

@@ -42,11 +42,11 @@ impl SharedGroup {
         let at = cluster.leader().await;
         let leader = cluster.members[at].0.clone();
         let follower = cluster.members[(at + 1) % 3].0.clone();
-        let manager = &leader.context.broker.config_manager;
+        let broker = &leader.context.broker;
         for topic in ["T", "B"] {
-            manager.put_topic(Topic::new(topic, 1, 6)).await.unwrap();
+            store_topic(broker, Topic::new(topic, 1, 6)).await.unwrap();
         }
-        manager.put_group(SubscriptionGroup::new("G")).await.unwrap();
+        store_group(broker, SubscriptionGroup::new("G")).await.unwrap();
         let state = follower.state();
         wait_until(|| state.groups.has("G") && state.users.directory().user("bob").is_some()).await;
         Self { cluster, leader, follower }

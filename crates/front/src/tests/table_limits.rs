@@ -8,23 +8,15 @@ use super::*;
 async fn limit_of_groups_can_be_raised_while_the_group_runs() {
     let f = Fixture::start().await;
     let broker = &f.broker.context.broker;
-    broker
-        .dynamic_config
-        .change_settings(&broker.replica, &[("maxSubscriptionGroupCount", "1")])
-        .await
-        .unwrap();
-    broker.config_manager.create_group("A").await.unwrap();
-    let error = broker.config_manager.create_group("B").await.unwrap_err().to_string();
+    broker.change_settings(&[("maxSubscriptionGroupCount", "1")]).await.unwrap();
+    broker.consumer_groups.create_group("A").await.unwrap();
+    let error = broker.consumer_groups.create_group("B").await.unwrap_err().to_string();
     assert!(
         error.contains("maxSubscriptionGroupCount") && error.contains("unusedGroupReservedTime"),
         "{error}"
     );
-    broker
-        .dynamic_config
-        .change_settings(&broker.replica, &[("maxSubscriptionGroupCount", "2")])
-        .await
-        .unwrap();
-    broker.config_manager.create_group("B").await.unwrap();
+    broker.change_settings(&[("maxSubscriptionGroupCount", "2")]).await.unwrap();
+    broker.consumer_groups.create_group("B").await.unwrap();
     f.stop().await;
 }
 

@@ -6,7 +6,6 @@ use raftmq_access::{AccessControl, Action, Actions, Denial, Need, Principal, Rol
 use raftmq_api::text::name_of;
 use raftmq_api::{ChangeGroup, CreateGroup, Message, Permission, Request, UserRole};
 use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue, require_topic};
-use raftmq_broker::state::lite_attributes::binding_need;
 use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;
 use raftmq_message::topic::dlq_topic;
@@ -47,7 +46,7 @@ fn require_children(
         }
         Request::CreateGroup(CreateGroup { attributes, .. })
         | Request::ChangeGroup(ChangeGroup { attributes, .. }) => {
-            binding_need(&attribute_changes(attributes).unwrap_or_default()).map_or(Ok(()), require)
+            attribute_changes(attributes).unwrap_or_default().binding_need().map_or(Ok(()), require)
         }
         _ => Ok(()),
     }

@@ -8,7 +8,7 @@ use crate::state::Removal;
 
 impl LiteService {
     /// Removes a light queue with its offsets and leases. Its messages stay in their topics.
-    pub async fn delete_light_queue(self: &Arc<Self>, term: u64, name: &str) -> Result<(), Error> {
+    pub(crate) async fn delete_light_queue(self: &Arc<Self>, term: u64, name: &str) -> Result<(), Error> {
         let own = self.clone();
         let removal = Removal::LightQueue(name.to_owned());
         // Pops have to wait for the removal even if the caller has stopped waiting.

@@ -1,4 +1,4 @@
-//! Ends retries and leases together with a skipped backlog, their group or their topic.
+//! Ends retries and leases when a reset skips them, or when `metadata` deletes their group or their topic.
 
 use std::sync::Arc;
 
@@ -7,11 +7,9 @@ use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
 use raftmq_raft::Change;
 
-use super::backlog::{Backlog, topics_of};
+use super::backlog::Backlog;
 use super::retries::{Destination, Retries, consumed_topic};
-use crate::consume::retry_queues::{
-    Pair, is_retry_queue_of, is_shared, popped_topic, popping_owners, retry_queue_count,
-};
+use crate::consume::retry_queues::{Pair, is_shared, popped_topic, popping_owners, retry_queue_count};
 use crate::error::Error;
 use crate::queue::whole_queue::WholeQueue;
 use crate::state::{
@@ -29,31 +27,9 @@ fn commit_of(PopQueue { group, topic, queue_id }: PopQueue, offset: u64) -> Offs
 }
 
 impl Retries {
-    /// Deletes a topic with its messages, its offsets and its pop retries.
-    ///
-    /// # Errors
-    /// It holds pop retries that a group is owed, or this member does not lead in `term`.
-    pub async fn delete_topic(self: &Arc<Self>, term: u64, topic: &str) -> Result<(), Error> {
-        let _copying = self.copying.lock().await;
-        let state = self.replica.state();
-        self.replica.wait_until_visible().await;
-        let name = topic.to_owned();
-        self.on_thread(move |own| own.check_nothing_owed(&name)).await?;
-        // One change could not hold the queues of thousands of groups. The topic goes last, so that another
-        // call finishes the work.
-        let mut groups = state.offsets.groups();
-        groups.sort_unstable();
-        for group in &groups {
-            for name in (Pair { group, topic }).queues(state) {
-                self.discard(term, group, &name).await?;
-            }
-            tokio::task::consume_budget().await;
-        }
-        self.config_manager.delete_topic(term, topic).await
-    }
-
-    /// Tools delete `%RETRY%GROUP` together with a group, although that may be a pair's queue as well.
-    fn check_nothing_owed(&self, name: &str) -> Result<(), Error> {
+    /// Fails if a topic holds pop retries that a consumer group is owed. Tools delete `%RETRY%GROUP` together
+    /// with a group, although that may be a pair's queue as well.
+    pub(crate) fn check_nothing_owed(&self, name: &str) -> Result<(), Error> {
         let state = self.replica.state();
         for group in popping_owners(state, name).iter().filter(|group| state.groups.has(group)) {
             let lag_of = |queue_id| Backlog::replicated(&self.replica, (group, name, queue_id)).lag();
@@ -69,35 +45,23 @@ impl Retries {
         Ok(())
     }
 
-    /// Deletes a group, and its offsets, leases and retries if `with_offsets` is set.
-    ///
-    /// # Errors
-    /// This member does not lead in `term`, or the log takes no change.
-    pub async fn delete_group(&self, term: u64, group: &str, with_offsets: bool) -> Result<(), Error> {
-        if !with_offsets {
-            let queue = PopQueue { group: group.to_owned(), topic: retry_topic(group), queue_id: 0 };
-            if is_shared(self.replica.state(), group, &queue.topic) {
-                // Only an offset keeps the retries that it leaves from counting as those of the other owner.
-                self.start(term, queue.key(), self.unread(&queue).start).await?;
-            }
-            return self.config_manager.delete_group(term, group, None).await;
+    /// Keeps the retries that a deleted consumer group leaves from counting as those of their queue's other
+    /// owner. Only an offset can do that.
+    pub(crate) async fn keep_apart(&self, term: u64, group: &str) -> Result<(), Error> {
+        let queue = PopQueue { group: group.to_owned(), topic: retry_topic(group), queue_id: 0 };
+        if is_shared(self.replica.state(), group, &queue.topic) {
+            self.start(term, queue.key(), self.unread(&queue).start).await?;
         }
-        let _copying = self.copying.lock().await;
-        self.cancel_waiting(term, group, None).await?;
-        let mut kept = Vec::new();
-        for name in topics_of(&self.replica, group).iter().filter(|name| is_retry_queue_of(group, name)) {
-            kept.extend(self.discard(term, group, name).await?);
-        }
-        self.config_manager.delete_group(term, group, Some(kept)).await?;
-        self.forget_void_leases(term, group).await
+        Ok(())
     }
 
-    /// Removes a retry queue. If it has other owners, the group only moves to its end. It has to keep the
-    /// returned offsets, as they protect its old messages from the others.
-    async fn discard(&self, term: u64, group: &str, name: &str) -> Result<Vec<OffsetCommit>, Error> {
-        if !is_shared(self.replica.state(), group, name) {
-            return self.config_manager.delete_topic(term, name).await.map(|()| Vec::new());
-        }
+    /// Moves a consumer group to the end of a retry topic, and returns its new offsets.
+    pub(crate) async fn move_to_end(
+        &self,
+        term: u64,
+        group: &str,
+        name: &str,
+    ) -> Result<Vec<OffsetCommit>, Error> {
         let ends = self.ends_of(group, name);
         let reset = Change::new::<Offsets>(&OffsetCommand::Reset(ends.clone()))?;
         self.replica.propose_freeing_space(term, reset).await?;
@@ -142,9 +106,12 @@ impl Retries {
         let mut resets: Vec<_> = popped.flat_map(|name| self.ends_of(group, &name)).collect();
         for queue in self.queues_of(group, &retry_topic(group)) {
             let mut unread = self.unread(&queue);
-            let search = (queue.clone(), topic.to_owned());
+            let searched_queue = queue.clone();
+            let searched_topic = topic.to_owned();
             let last = self
-                .read(move |own| own.due_retries_of(&search.0, &search.1).next_back().transpose())
+                .read(move |retries| {
+                    retries.due_retries_of(&searched_queue, &searched_topic).next_back().transpose()
+                })
                 .await?;
             let Some(last) = last else { continue };
             unread.end = last + 1;
@@ -207,7 +174,12 @@ impl Retries {
 
     /// Cancels the messages that a group has sent back and that are not due. All its other retries are
     /// visible afterwards.
-    async fn cancel_waiting(&self, term: u64, group: &str, topic: Option<&str>) -> Result<(), Error> {
+    pub(crate) async fn cancel_waiting(
+        &self,
+        term: u64,
+        group: &str,
+        topic: Option<&str>,
+    ) -> Result<(), Error> {
         self.replica.wait_until_visible().await;
         let Some(first) = self.first_waiting().filter(|_| self.is_upgraded()) else { return Ok(()) };
         let cutoff = RetryCutoff::new(group, topic, self.replica.store().max_physical_offset());

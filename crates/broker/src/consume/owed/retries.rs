@@ -15,7 +15,7 @@ use crate::consume::offsets::PendingOffsets;
 use crate::consume::retry_queues::{Pair, addressee, is_retry_queue, retry_queue_count};
 use crate::error::Error;
 use crate::limits::LEASE_END_BYTES_MAX;
-use crate::metadata::config_manager::ConfigManager;
+use crate::metadata::TopicRegistry;
 use crate::produce::send::{FailedDelivery, SendEncoder};
 use crate::queue::queues::read_all;
 use crate::queue::whole_queue::WholeQueue;
@@ -30,7 +30,7 @@ const ARCHIVED_PER_ENTRY_MAX: usize = 32;
 /// The retries of all groups.
 pub struct Retries {
     pub(super) replica: Arc<Replica>,
-    pub(super) config_manager: Arc<ConfigManager>,
+    topics: Arc<TopicRegistry>,
     pub(super) offsets: Arc<PendingOffsets>,
     pub(crate) encoder: Arc<SendEncoder>,
     threads: Arc<dyn Threads>,
@@ -64,7 +64,7 @@ pub(super) struct Copies {
 impl Retries {
     pub(crate) fn new(
         replica: Arc<Replica>,
-        config_manager: Arc<ConfigManager>,
+        topics: Arc<TopicRegistry>,
         offsets: Arc<PendingOffsets>,
         encoder: Arc<SendEncoder>,
         threads: Arc<dyn Threads>,
@@ -72,7 +72,7 @@ impl Retries {
     ) -> Self {
         Self {
             replica,
-            config_manager,
+            topics,
             offsets,
             encoder,
             threads,
@@ -106,7 +106,7 @@ impl Retries {
         let is_new = Pair::of_queue(group, name).is_some()
             && retry_queue_count(self.replica.state(), group, name) <= queue_id;
         let start = is_new.then(|| start_command(group, name, (0..=queue_id).map(|id| (id, 0)).collect()));
-        self.config_manager.create_topic_for_copies(name, queue_id + 1, start).await
+        self.topics.create_topic_for_copies(name, queue_id + 1, start).await
     }
 
     /// Gives a group an offset in a queue, unless it has one.

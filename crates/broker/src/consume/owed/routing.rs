@@ -16,7 +16,7 @@ use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::observe::tasks::Task;
 use crate::replica::TermEntry;
-use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops, RequestMode};
+use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops};
 
 const ROUTING_INTERVAL: Duration = Duration::from_secs(1);
 /// A new leader waits this long for the consumers that pull, before it takes their retries away.
@@ -25,20 +25,11 @@ const FIRST_PULL_WAIT: Duration = Duration::from_secs(3);
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(20);
 
 impl Retries {
-    /// Stores a group's request mode. After a change to pull, its retries move ahead of its consumers.
-    ///
-    /// # Errors
-    /// The mode is not stored.
-    pub async fn set_request_mode(&self, mode: RequestMode) -> Result<(), Error> {
-        let (group, topic) = mode.group_and_topic();
-        let was_pop = self.config_manager.request_mode(group, topic).is_pop;
-        self.config_manager.set_request_mode(mode.clone()).await?;
-        if was_pop && !mode.is_pop {
-            self.offsets.readers.forget(group, topic);
-            self.offsets.record_pull(group, topic, REBALANCE_INTERVAL);
-            self.offsets.record_pull(group, &retry_topic(group), REBALANCE_INTERVAL);
-        }
-        Ok(())
+    /// Lets the retries of a group that has changed from pop to pull move ahead of its consumers.
+    pub(crate) fn expect_pulls(&self, group: &str, topic: &str) {
+        self.offsets.readers.forget(group, topic);
+        self.offsets.record_pull(group, topic, REBALANCE_INTERVAL);
+        self.offsets.record_pull(group, &retry_topic(group), REBALANCE_INTERVAL);
     }
 
     /// Works whenever this member leads, until the task is dropped.

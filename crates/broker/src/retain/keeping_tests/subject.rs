@@ -157,12 +157,12 @@ impl Subject {
     }
 
     pub(super) async fn recreate(&self, name: &str) {
-        self.broker.config_manager.delete_topic(self.term(), name).await.unwrap();
+        self.broker.deletions.store_topic_removal(self.term(), name).await.unwrap();
         self.create(name).await;
     }
 
     pub(super) async fn empty(&self, name: &str) {
-        self.broker.config_manager.empty_topic(name).await.unwrap();
+        self.broker.empty_topic(name).await.unwrap();
     }
 
     pub(super) fn has_archive(&self) -> bool {

@@ -4,20 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftmq_broker::consume::pop::assignment::Strategy;
-use raftmq_broker::metadata::names::check_group_name;
+use raftmq_broker::metadata::RequestModeChange;
 use raftmq_broker::state::RequestMode;
-use raftmq_message::topic::{RETRY_PREFIX, validate_topic};
+use raftmq_message::topic::validate_topic;
 use raftmq_remoting::body::{
     Assignment, AssignmentQuery, Assignments, MessageModel, MessageQueue, MessageRequestMode,
     MessageRequestModes, perm,
 };
-use raftmq_remoting::codes::response;
 use raftmq_remoting::{Command, fastjson};
 
 use crate::group::group_context::GroupContext;
 use crate::reply::{HandlerResult, Refusal, Reply, json};
 
-pub(crate) fn mode_name(is_pop: bool) -> String {
+fn mode_name(is_pop: bool) -> String {
     if is_pop { "POP" } else { "PULL" }.to_owned()
 }
 
@@ -26,7 +25,7 @@ pub(crate) async fn query_assignment(context: Arc<GroupContext>, command: Comman
     let query: AssignmentQuery = fastjson::parse(&command.body)
         .map_err(|error| Refusal::error(format!("assignment query: {error}")))?;
     validate_topic(&query.topic).map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
-    let mode = context.broker.config_manager.request_mode(&query.consumer_group, &query.topic);
+    let mode = context.broker.consumer_groups.request_mode(&query.consumer_group, &query.topic);
     let assigned = match readable_queues(&context, &query.topic).await {
         Some(queues) if query.message_model == MessageModel::Broadcasting => Some(queues),
         Some(queues) => share_of(&context, &query, &mode, queues)?,
@@ -107,37 +106,21 @@ fn share_of(
 
 /// Handles request 401.
 pub(crate) async fn set_request_mode(context: &GroupContext, command: &Command) -> HandlerResult {
-    let mode =
+    let request: MessageRequestMode =
         fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("request mode: {error}")))?;
-    put_request_mode(context, mode).await
-}
-
-/// Stores a group's mode for a topic, and tells its consumers.
-pub(crate) async fn put_request_mode(context: &GroupContext, mode: MessageRequestMode) -> HandlerResult {
-    let MessageRequestMode { mode, topic, consumer_group, pop_share_queue_num } = mode;
-    if topic.starts_with(RETRY_PREFIX) {
-        return Err(Refusal::new(
-            response::NO_PERMISSION,
-            format!("a retry topic has no request mode of its own: {topic}"),
-        ));
-    }
-    if !context.state.topics.has(&topic) && !context.replica.is_light_queue(&topic) {
-        return Err(Refusal::no_topic(&topic));
-    }
-    // The group need not exist, because its first request creates it. Only its name has to be valid.
-    if context.replica.popping_group(&consumer_group, &topic).is_err() {
-        check_group_name(&consumer_group)
-            .map_err(|error| Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, error.to_string()))?;
-    }
-    if !matches!(&*mode, "PULL" | "POP" | "") {
-        return Err(Refusal::invalid_parameter("the mode has to be PULL or POP"));
-    }
-    context
-        .broker
-        .retries
-        .set_request_mode(RequestMode::new(&consumer_group, &topic, mode == "POP", pop_share_queue_num))
-        .await?;
-    context.rebalance_notifier.add_groups([consumer_group]);
+    let group = &request.consumer_group;
+    let topic = &request.topic;
+    let is_pop = match &*request.mode {
+        "POP" => true,
+        "PULL" | "" => false,
+        _ => {
+            // A wrong name decides the response code, even if the mode is wrong too.
+            context.broker.consumer_groups.check_request_mode(group, topic)?;
+            return Err(Refusal::invalid_parameter("the mode has to be PULL or POP"));
+        }
+    };
+    let change = RequestModeChange { group, topic, is_pop, shared_with: request.pop_share_queue_num };
+    context.set_request_mode(change).await?;
     Reply::empty()
 }
 

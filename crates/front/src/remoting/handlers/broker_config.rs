@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_broker::metadata::config_manager::AUTO_CREATED_TOPIC_QUEUES_MAX;
+use raftmq_broker::metadata::AUTO_CREATED_TOPIC_QUEUES_MAX;
 use raftmq_broker::metadata::dynamic_config::GroupSetting;
 use raftmq_message::java_properties;
 use raftmq_message::topic::TRACE_TOPIC;
@@ -138,7 +138,7 @@ pub(crate) async fn update_broker_config(context: &GroupContext, command: &Comma
     let changes = parse_changes(text, &in_force)?;
     let changes: Vec<_> = changes.iter().map(|(name, value)| (&**name, &**value)).collect();
     if !changes.is_empty() {
-        context.change_settings(&changes).await?;
+        context.broker.change_settings(&changes).await?;
     }
     Reply::empty()
 }

@@ -97,9 +97,7 @@ fn find_counts(context: &GroupContext, name: &str, key: &str) -> Option<(RecentC
 /// Handles request 305: returns the topics that the broker itself uses.
 pub(crate) fn system_topics(context: &GroupContext) -> HandlerResult {
     let topics = context.state.topics.all();
-    let of_system = topics
-        .iter()
-        .map(|topic| &topic.name)
-        .filter(|name| context.broker.config_manager.is_system_topic(name));
+    let of_system =
+        topics.iter().map(|topic| &topic.name).filter(|name| context.broker.topics.is_system_topic(name));
     json(&TopicList { topic_list: of_system.cloned().collect(), ..TopicList::default() })
 }

@@ -1,7 +1,6 @@
 //! Requests that remove expired data immediately. The broker also does this regularly by itself.
 
 use crate::group::group_context::GroupContext;
-use crate::remoting::handlers::topic_and_group_config;
 use crate::reply::{HandlerResult, Reply};
 
 /// Handles request 329: starts deleting expired messages from the log now, regardless of the time of day.
@@ -19,10 +18,6 @@ pub(crate) async fn clean_expired_queues(context: &GroupContext) -> HandlerResul
 /// Handles request 316: removes the remaining messages of topics that do not exist any more.
 pub(crate) async fn clean_unused_topics(context: &GroupContext) -> HandlerResult {
     let term = context.leader_term()?;
-    for topic in context.broker.views.derived.queues().topics() {
-        if !context.state.topics.has(&topic) && !context.broker.config_manager.is_system_topic(&topic) {
-            topic_and_group_config::remove_topic(context, term, &topic).await?;
-        }
-    }
+    context.change_topics(context.broker.delete_remains_of_topics(term)).await?;
     Reply::empty()
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use raftmq_broker::Error;
 use raftmq_broker::clients::{Client, Connection, ConsumerData};
 use raftmq_broker::consume::filter::is_tag_type;
-use raftmq_broker::metadata::names::{check_group_name, check_producer_group};
+use raftmq_broker::metadata::names::check_producer_group;
 use raftmq_message::topic::{GROUP_NAME_LEN_MAX, is_system_group};
 use raftmq_remoting::body::{
     CheckClientRequest, ConsumerIdList, HeartbeatData, ProducerData, SubscriptionData,
@@ -77,7 +77,7 @@ pub(crate) fn apply_heartbeat(
         outcome.first_refusal = outcome.first_refusal.and(joined.map_err(Refusal::from));
     }
     for consumer in heartbeat.consumer_data_set.iter().map(consumer_from) {
-        if let Err(error) = check_consumer_group(context, &consumer.group) {
+        if let Err(error) = context.broker.consumer_groups.check_joinable(&consumer.group) {
             log_rejected_group(context, &client, &consumer.group, &error);
             continue;
         }
@@ -127,16 +127,6 @@ pub(crate) fn join_consumer_group(
         context.broker.pull_service.filter_changed(&consumer.group);
     }
     Ok(())
-}
-
-/// Returns an error unless the consumer group exists or can be created automatically.
-pub(crate) fn check_consumer_group(context: &GroupContext, group: &str) -> Result<(), Error> {
-    if context.state.groups.has(group) || context.replica.is_device_group(group) {
-        return Ok(());
-    }
-    check_group_name(group)?;
-    let may_be_created = context.broker.dynamic_config.current().auto_create_group || is_system_group(group);
-    if may_be_created { Ok(()) } else { Err(Error::NoGroup(group.to_owned())) }
 }
 
 /// Logs, with a rate limit, that a group in a heartbeat was skipped because its name is invalid or it cannot be created. The

@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `admin` | queries and actions that other nodes ask for |
 //! | `assignment` | queues that the broker assigns, and request modes |
-//! | `attributes`, `topic_and_group_config` | settings of topics and consumer groups, and their attributes |
 //! | `broker_config`, `kv_config` | settings of the broker and of the embedded name servers |
 //! | `broker_stats`, `runtime_info` | statistics and runtime values for tools |
 //! | `call_consumer` | operators' requests that only a consumer can answer |
@@ -22,18 +21,20 @@
 //! | `recall` | recalls of delayed messages |
 //! | `replies` | replies in RocketMQ's request-reply messaging |
 //! | `sending`, `send_batch` | sends and messages that consumers send back |
+//! | `topic_config`, `group_config`, `config_lists` | settings of topics and of consumer groups; answers to lists of them |
 //! | `transactions` | commits and rollbacks, and transaction checks sent to producers |
 //! | `users`, `plain_acl` | users and their permissions, in ACL 2.0 and in ACL 1.0 |
 
 pub(crate) mod admin;
 pub(crate) mod assignment;
-pub(crate) mod attributes;
 pub(crate) mod broker_config;
 pub(crate) mod broker_stats;
 pub(crate) mod call_consumer;
 mod child_records;
 pub(crate) mod cleaning;
+mod config_lists;
 pub(crate) mod convert;
+pub(crate) mod group_config;
 pub(crate) mod group_info;
 pub(crate) mod heartbeat;
 pub(crate) mod kv_config;
@@ -52,6 +53,6 @@ pub(crate) mod runtime_info;
 pub(crate) mod send_batch;
 pub(crate) mod sending;
 pub(crate) mod subscription_refresh;
-pub(crate) mod topic_and_group_config;
+pub(crate) mod topic_config;
 pub(crate) mod transactions;
 pub(crate) mod users;

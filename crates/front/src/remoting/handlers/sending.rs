@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use raftmq_broker::metadata::config_manager::TopicToCreate;
+use raftmq_broker::metadata::TopicToCreate;
 use raftmq_broker::produce::send::{
     EncodedSend, MissingTarget, RecordBuffer, SendBack, SendError, SendRequest,
 };
@@ -79,7 +79,7 @@ pub(crate) async fn create_missing_target(
     command: &Command,
     missing: &MissingTarget,
 ) -> Result<(), Refusal> {
-    match missing {
+    let created = match missing {
         MissingTarget::Topic => {
             let header = SendHeader::decode(command)?;
             let named = TopicToCreate {
@@ -88,13 +88,14 @@ pub(crate) async fn create_missing_target(
                 queues: header.default_topic_queue_nums,
                 producer_group: &header.producer_group,
             };
-            context.change_topics(context.broker.config_manager.create_topic_for_send(named)).await
+            context.change_topics(context.broker.topics.create_topic_for_send(named)).await
         }
         MissingTarget::Retry(group) => {
-            context.change_topics(context.broker.config_manager.create_retry_topic(group)).await
+            context.change_topics(context.broker.consumer_groups.create_retry_topic(group)).await
         }
         MissingTarget::DeadLetters(group) => {
-            context.change_topics(context.broker.config_manager.create_dead_letter_topic(group)).await
+            context.change_topics(context.broker.topics.create_dead_letter_topic(group)).await
         }
-    }
+    };
+    Ok(created?)
 }

@@ -76,7 +76,7 @@ async fn objects_that_are_lost_after_their_confirmation_are_uploaded_again() {
     let keys: Vec<_> = list.all().map(|object| list.key(object.id)).collect();
     bucket.files.lock().remove(&keys[0]).unwrap();
     bucket.files.lock().get_mut(&keys[1]).unwrap().pop();
-    broker.dynamic_config.change_settings(&broker.replica, &[("localLogMaxBytes", "1")]).await.unwrap();
+    broker.change_settings(&[("localLogMaxBytes", "1")]).await.unwrap();
 
     wait_until_expired(leader, end).await;
     assert_eq!(read(client, pull("T", 0, 0, "*")).await, "old");

@@ -119,7 +119,7 @@ async fn message_that_a_stopping_member_has_not_passed_on_comes_again_at_once() 
     let (cluster, [leader, follower, _]) = start_cluster().await;
     let leader = &cluster.members[leader].0;
     let follower = &cluster.members[follower].0;
-    leader.context.broker.config_manager.put_topic(Topic::new("Empty", 1, 6)).await.unwrap();
+    store_topic(&leader.context.broker, Topic::new("Empty", 1, 6)).await.unwrap();
     // This lease has the id of the forwarded receive, so it stands for an answer on its way to the follower.
     let wait = pb::ReceiveMessageRequest { attempt_id: Some("1".into()), ..push_receive_for(HOUR) };
     let direct = GrpcClient::connect(leader, "c").await;

@@ -18,8 +18,8 @@ async fn create_parent_and_group(leader: &BrokerServer, attributes: &[(&str, &st
     for (name, value) in attributes.iter().chain(&[(BIND_TOPIC, "T")]) {
         group.attributes.insert(name.to_string(), value.to_string());
     }
-    leader.context.broker.config_manager.put_topic(parent).await.unwrap();
-    leader.context.broker.config_manager.put_group(group).await.unwrap();
+    store_topic(&leader.context.broker, parent).await.unwrap();
+    store_group(&leader.context.broker, group).await.unwrap();
 }
 
 async fn start_with_parent(attributes: &[(&str, &str)]) -> (Fixture, GrpcClient) {
@@ -126,7 +126,7 @@ async fn wildcard_gets_old_and_new_children_and_a_new_parent_begins_anew() {
         assert_eq!(client.acknowledge(handle(&received)).await, Code::Ok);
     }
     let term = broker.context.replica.role().term;
-    broker.context.broker.retries.delete_topic(term, "T").await.unwrap();
+    broker.context.broker.delete_topic(term, TopicDeletion::new("T").unwrap()).await.unwrap();
     create_parent_and_group(broker, &[(WILDCARD, "true")]).await;
     client.send_lite(broker, "z0").await;
     assert_eq!(client.consume(1).await, "z0");
@@ -260,7 +260,7 @@ async fn child_is_delivered_after_changes_of_its_subscribers_and_of_the_binding(
     assert_eq!(client.sync(PartialAdd, "a").await, Code::Ok);
     assert_eq!(system(&client.receive_one().await).message_id, "a0");
 
-    broker.context.broker.config_manager.put_group(SubscriptionGroup::new("G")).await.unwrap();
+    store_group(&broker.context.broker, SubscriptionGroup::new("G")).await.unwrap();
     assert_eq!(broker.state().pops.count(), 0);
     create_parent_and_group(broker, &[]).await;
     assert_eq!(client.consume(1).await, "a0");

@@ -30,10 +30,11 @@ async fn create_topic_and_group(
     queues: u32,
     change_group: impl FnOnce(&mut SubscriptionGroup),
 ) {
-    let (manager, mut group) = (&leader.context.broker.config_manager, SubscriptionGroup::new("G"));
+    let broker = &leader.context.broker;
+    let mut group = SubscriptionGroup::new("G");
     change_group(&mut group);
-    manager.put_topic(Topic::new("T", queues, 6)).await.unwrap();
-    manager.put_group(group).await.unwrap();
+    store_topic(broker, Topic::new("T", queues, 6)).await.unwrap();
+    store_group(broker, group).await.unwrap();
 }
 
 /// Starts one member with topic T and group G, and connects to it.

@@ -18,7 +18,7 @@ async fn messages_and_their_retries_arrive_by_priority() {
     assert!(!accepted_types(&client).await.contains(&kind));
     let mut topic = Topic::new("T", 3, 6);
     topic.attributes.insert("message.type".into(), "PRIORITY".into());
-    fixture.broker.context.broker.config_manager.put_topic(topic).await.unwrap();
+    store_topic(&fixture.broker.context.broker, topic).await.unwrap();
     assert_eq!(accepted_types(&client).await, [kind]);
 
     let at = |id: &str, priority: i32| message(id, |system| system.priority = Some(priority));

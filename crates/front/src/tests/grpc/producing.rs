@@ -79,7 +79,7 @@ async fn invalid_message_gets_its_code_and_nothing_of_its_request_is_stored() {
     }
     let mut fifo = Topic::new("Fifo", 1, 6);
     fifo.attributes.insert("message.type".into(), "FIFO".into());
-    fixture.broker.context.broker.config_manager.put_topic(fifo).await.unwrap();
+    store_topic(&fixture.broker.context.broker, fifo).await.unwrap();
     for (topic, code) in [
         ("Fifo", Code::MessagePropertyConflictWithType),
         ("Missing", Code::TopicNotFound),

@@ -3,7 +3,7 @@
 use super::*;
 
 async fn set_limits(f: &Fixture, is_on: bool) {
-    f.broker.context.change_settings(&[("rocketmqLimits", is_on.to_string().as_str())]).await.unwrap();
+    f.broker.context.broker.change_settings(&[("rocketmqLimits", is_on.to_string().as_str())]).await.unwrap();
     f.wait_until(|f| f.broker.context.broker.dynamic_config.current().has_rocketmq_limits == is_on).await;
 }
 

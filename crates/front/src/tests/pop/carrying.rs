@@ -26,7 +26,7 @@ fn view(physical_offset: u64) -> Command {
 
 pub(super) async fn set(server: &BrokerServer, name: &str, value: &str) {
     let broker = &server.context.broker;
-    broker.dynamic_config.change_settings(&broker.replica, &[(name, value)]).await.unwrap();
+    broker.change_settings(&[(name, value)]).await.unwrap();
 }
 
 /// Sends other messages until everything that is in the log now has expired.

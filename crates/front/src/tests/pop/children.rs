@@ -73,8 +73,8 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
     }
     assert_eq!(message_bodies(&client.call_ok(pull_as_device(1, 0)).await.body), [b"b"]);
     assert!(!f.state.topics.has(QUEUE) && !f.state.groups.has(DEVICE));
-    let manager = &f.broker.context.broker.config_manager;
-    assert!(manager.put_topic(Topic::new("%LMQ%other", 1, 6)).await.is_err());
+    let broker = &f.broker.context.broker;
+    assert!(store_topic(broker, Topic::new("%LMQ%other", 1, 6)).await.is_err());
     assert!(client.call(pull("%LMQ%$T$a", 0, 0, "*")).await.remark.unwrap().contains("lite topic"));
     let reset = format!("group={DEVICE} timestamp=1");
     client.call_ok(about(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
@@ -144,9 +144,9 @@ async fn lite_topics_are_subscribed_popped_and_reported() {
     parent.attributes.insert("message.type".into(), "LITE".into());
     let mut group = SubscriptionGroup::new("G");
     group.attributes.insert("lite.bind.topic".into(), "T".into());
-    let manager = &f.broker.context.broker.config_manager;
-    manager.put_topic(parent).await.unwrap();
-    manager.put_group(group).await.unwrap();
+    let broker = &f.broker.context.broker;
+    store_topic(broker, parent).await.unwrap();
+    store_group(broker, group).await.unwrap();
     for (name, body) in [("a", "skipped"), ("b", "other"), ("a", "wanted")] {
         client.call_ok(send_with(&format!("__LITE_TOPIC={name};"), body)).await;
     }

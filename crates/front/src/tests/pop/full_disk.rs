@@ -96,7 +96,10 @@ async fn operators_and_expiry_have_space_that_consumers_cannot_take() {
     assert!(broker.pop_service.release_as_operator(queue, receipt(1)).await.unwrap());
     let reset = [("timestamp", "0"), ("offset", "2"), ("isForce", "true")];
     client.call_ok(offset_request(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
-    broker.retries.delete_group(member.group.role().term, "I", true).await.unwrap();
+    broker
+        .delete_group(member.group.role().term, GroupDeletion { name: "I", with_offsets: true })
+        .await
+        .unwrap();
     assert_eq!(member.broker.state().offsets.get("H", "T", 0), Some(2));
     expire_segments(&member).await;
     wait_until(|| member.group.store().queue("%RETRY%G_T", 0).is_some()).await;
@@ -152,7 +155,7 @@ async fn timers_for_a_retry_topic_count_towards_the_share_of_delayed_messages() 
     client.store(&["a"]).await;
     client.pop(pop_of(1)).await;
     let broker = &member.broker.context.broker;
-    broker.config_manager.create_retry_topic("G").await.unwrap();
+    broker.consumer_groups.create_retry_topic("G").await.unwrap();
     member.disk.set_free_bytes(12 << 20);
     let retry = |delay| {
         let mut send = send_with(delay, "").with_body(vec![0; 100 << 10]);

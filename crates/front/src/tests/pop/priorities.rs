@@ -23,7 +23,7 @@ fn batch_at(priorities: [u32; 2]) -> Command {
 async fn put_three_priorities(f: &Fixture) {
     let mut topic = Topic::new("T", 3, 6);
     topic.attributes.insert("message.type".into(), "PRIORITY".into());
-    f.broker.context.broker.config_manager.put_topic(topic).await.unwrap();
+    store_topic(&f.broker.context.broker, topic).await.unwrap();
 }
 
 fn lag_by_priority(f: &Fixture, topic: &str) -> Vec<u64> {
@@ -78,7 +78,7 @@ async fn retry_waits_only_behind_higher_priorities() {
     let deletion =
         Command::request(request::DELETE_TOPIC_IN_BROKER, [("topic", RETRIES)].into_iter().collect());
     assert!(client.call(deletion).await.remark.unwrap().contains("holds 2 retries"));
-    let shrunk = f.broker.context.broker.config_manager.put_topic(Topic::new(RETRIES, 1, 6)).await;
+    let shrunk = store_topic(&f.broker.context.broker, Topic::new(RETRIES, 1, 6)).await;
     assert!(shrunk.unwrap_err().to_string().contains("at least 3"));
     let peeked = client.call_ok(Command::request(request::PEEK_MESSAGE, pop_of(1).to_ext())).await;
     assert_eq!(message_bodies(&peeked.body), [b"urgent"]);

@@ -197,8 +197,8 @@ async fn pair_and_group_with_one_name_inherit_nothing_from_each_other() {
     let queue = client.pop(pop_of(1)).await.remove(0).ack.topic;
     assert_eq!(broker.queues.offset_bounds(&queue, 0), (0, 1));
 
-    broker.config_manager.put_topic(raftmq_broker::state::Topic::new(&queue, 1, 0)).await.unwrap();
-    broker.config_manager.create_group(queue.strip_prefix("%RETRY%").unwrap()).await.unwrap();
+    store_topic(broker, raftmq_broker::state::Topic::new(&queue, 1, 0)).await.unwrap();
+    broker.consumer_groups.create_group(queue.strip_prefix("%RETRY%").unwrap()).await.unwrap();
     assert_eq!(f.state.topics.get(&queue).unwrap().perm, 6);
     f.stop().await;
 }

@@ -171,7 +171,7 @@ impl LocalMember {
                  --lite-topic`, or go back to it with `offset reset --lite-topic`",
             ));
         }
-        broker.config_manager.create_retry_topic(&group.name).await.map_err(problem_of)?;
+        broker.consumer_groups.create_retry_topic(&group.name).await.map_err(problem_of)?;
         // An action has to find the copies of all earlier ones in the index.
         let _turn = self.resend_lock.lock().await;
         if !broker.replica.wait_until_visible().await {
@@ -233,7 +233,7 @@ impl LocalMember {
     fn was_popped_from_light_queue(&self, group: &str, dead: &RecordView<'_>) -> bool {
         let topic = dead.property(names::RETRY_TOPIC).unwrap_or_default();
         let reads = |name: &str| self.state().offsets.get(group, name, 0).is_some();
-        let pops = |name: &str| self.broker().config_manager.request_mode(group, name).is_pop;
+        let pops = |name: &str| self.broker().consumer_groups.request_mode(group, name).is_pop;
         let queues = light_queues_in(dead.property(names::MULTI_DISPATCH).unwrap_or_default());
         !reads(topic) && queues.into_iter().any(|name| reads(name) && (pops(name) || pops(topic)))
     }

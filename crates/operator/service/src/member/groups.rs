@@ -5,19 +5,18 @@ use std::collections::BTreeMap;
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
+use raftmq_broker::Error;
 use raftmq_broker::archive::without_waiting;
 use raftmq_broker::consume::owed::{LiteLag, is_bound};
-use raftmq_broker::metadata::names::check_group_name;
-use raftmq_broker::metadata::perm;
+use raftmq_broker::metadata::{AttributeError, GroupChange, GroupDeletion, MetadataError, perm};
 use raftmq_broker::observe::traffic::TrafficKind;
-use raftmq_broker::state::{PRIORITY_FACTOR, SubscriptionGroup, short_id};
-use raftmq_front::BrokerServer;
+use raftmq_broker::state::{SubscriptionGroup, short_id};
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
 
 use super::backlog::Backlog;
 use super::lite_topics::LISTED_CHILDREN_MAX;
-use super::local::{LocalMember, matcher, problem_of, problem_of_refusal};
+use super::local::{LocalMember, matcher, problem_by_reason, problem_of};
 use super::messages::unreadable;
 use crate::attributes::attribute_changes;
 use crate::findings::{OVERVIEW_GROUPS_MAX, needs_attention};
@@ -41,7 +40,8 @@ impl LocalMember {
         let groups = names.iter().filter_map(|name| self.existing_group(name).ok());
         let listed = groups.map(|group| self.group_summary(&group));
         let size = page_size(list.limit)?;
-        let listed = listed.filter(|group| !(list.lagging && group.as_ref().is_ok_and(|own| own.lag == 0)));
+        let listed =
+            listed.filter(|group| !(list.lagging && group.as_ref().is_ok_and(|summary| summary.lag == 0)));
         let listed: Result<Vec<_>, _> = listed.take(size + 1).collect();
         Ok(Page::first_of(listed?, size, Listed::key))
     }
@@ -52,7 +52,8 @@ impl LocalMember {
     }
 
     fn summary_with(&self, group: &SubscriptionGroup, children: LiteLag) -> GroupSummary {
-        let (name, broker) = (&group.name, self.broker());
+        let name = &group.name;
+        let broker = self.broker();
         let topics = broker.consume_progress.consumed_topics(name);
         let backlogs: Vec<_> = topics.iter().flat_map(|topic| self.backlogs(name, topic)).collect();
         GroupSummary {
@@ -116,7 +117,7 @@ impl LocalMember {
                 .groups
                 .all()
                 .iter()
-                .map(|own| without_waiting(|| self.group_summary(own)))
+                .map(|group| without_waiting(|| self.group_summary(group)))
                 .collect();
             return Ok(self.most_troubled(&groups?));
         }
@@ -128,7 +129,8 @@ impl LocalMember {
     }
 
     pub(super) fn group(&self, name: &str) -> Result<Group, Problem> {
-        let (group, broker) = (self.existing_group(name)?, self.broker());
+        let group = self.existing_group(name)?;
+        let broker = self.broker();
         let topics = broker.consume_progress.consumed_topics(name);
         let of_topic =
             |at: usize| self.backlogs(name, &topics[at]).into_iter().map(move |backlog| (at, backlog));
@@ -170,7 +172,7 @@ impl LocalMember {
         let history = self.history.lock().lag_of(name);
         let leases = self.state().pops.of_group(name);
         let is_popped = |topic: &&String| {
-            broker.config_manager.request_mode(name, topic).is_pop
+            broker.consumer_groups.request_mode(name, topic).is_pop
                 || is_bound(&broker.replica, name, topic)
                 || leases.binary_search_by_key(topic, |(topic, ..)| topic).is_ok()
         };
@@ -207,10 +209,10 @@ impl LocalMember {
                 .sum(),
             clients: self.consumers_of(name),
             subscriptions: subscriptions
-                .map(|own| Subscription {
-                    topic: own.topic,
-                    kind: own.expression_type,
-                    expression: own.expression,
+                .map(|subscription| Subscription {
+                    topic: subscription.topic,
+                    kind: subscription.expression_type,
+                    expression: subscription.expression,
                 })
                 .collect(),
             conflicts: broker.clients.subscription_conflicts(name),
@@ -237,42 +239,35 @@ impl LocalMember {
             attributes: new.attributes.clone(),
             ..ChangeGroup::default()
         };
-        self.put_group(SubscriptionGroup::new(&new.group), &change).await
+        self.put_group(&new.group, &change).await
     }
 
     pub(super) async fn change_group(&self, change: &ChangeGroup) -> Result<(), Problem> {
-        self.put_group((*self.existing_group(&change.group)?).clone(), change).await
+        self.existing_group(&change.group)?;
+        self.put_group(&change.group, change).await
     }
 
-    async fn put_group(&self, before: SubscriptionGroup, change: &ChangeGroup) -> Result<(), Problem> {
-        if !self.state().groups.has(&before.name) {
-            check_group_name(&before.name).map_err(|error| ProblemKind::Invalid.with(error))?;
-        }
-        let mut group = SubscriptionGroup {
-            consume_enable: change.enabled.unwrap_or(before.consume_enable),
-            consume_broadcast_enable: change.may_broadcast.unwrap_or(before.consume_broadcast_enable),
-            consume_message_orderly: change.orderly.unwrap_or(before.consume_message_orderly),
-            retry_max_times: change
-                .max_retries
-                .map_or(before.retry_max_times, |times| times.try_into().unwrap_or(i32::MAX)),
-            ..before
+    async fn put_group(&self, name: &str, request: &ChangeGroup) -> Result<(), Problem> {
+        let change = GroupChange {
+            consume_enable: request.enabled,
+            consume_broadcast_enable: request.may_broadcast,
+            consume_message_orderly: request.orderly,
+            retry_max_times: request.max_retries.map(|times| times.try_into().unwrap_or(i32::MAX)),
+            attributes: attribute_changes(&request.attributes)?,
+            priority_factor: request.priority_factor,
+            ..GroupChange::new(name)
         };
-        let changes = attribute_changes(&change.attributes)?;
-        group.attributes = BrokerServer::changed_group_attributes(&group.attributes, &changes)
-            .map_err(problem_of_refusal)?;
-        if let Some(percent) = change.priority_factor {
-            if percent > 100 {
-                let detail = format!("the priority factor is {percent}: use a percentage from 0 to 100");
-                return Err(ProblemKind::Invalid.with(detail));
+        self.broker().consumer_groups.change_group(&change).await.map_err(|error| match error {
+            // RocketMQ's text for this error speaks of a topic.
+            Error::Metadata(MetadataError::Attribute(AttributeError::RemovedAtCreation(attribute))) => {
+                problem_of(AttributeError::NotSet(attribute).into())
             }
-            group.attributes.insert(PRIORITY_FACTOR.to_owned(), percent.to_string());
-        }
-        tracing::info!(group = group.name, "creating or changing a subscription group");
-        self.broker().config_manager.put_group(group).await.map_err(problem_of)
+            other => problem_of(other),
+        })
     }
 
     pub(super) async fn delete_group(&self, name: &str) -> Result<(), Problem> {
         self.existing_group(name)?;
-        self.server.delete_group(name).await.map_err(problem_of_refusal)
+        self.server.delete_group(GroupDeletion { name, with_offsets: true }).await.map_err(problem_by_reason)
     }
 }

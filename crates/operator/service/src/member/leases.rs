@@ -6,6 +6,7 @@ use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::consume::owed::lease_of;
 use raftmq_broker::consume::pop::attempts_of;
+use raftmq_broker::metadata::RequestModeChange;
 use raftmq_broker::queue::whole_queue::{WholeQueue, record_at};
 use raftmq_broker::state::{LeaseTerms, PopQueue, Receipt, short_id};
 use raftmq_message::RecordView;
@@ -13,7 +14,7 @@ use raftmq_message::properties::names;
 use raftmq_message::topic::RETRY_PREFIX;
 use raftmq_store::ChildUnit;
 
-use super::local::{LocalMember, problem_of, problem_of_refusal};
+use super::local::{LocalMember, problem_by_reason, problem_of};
 use super::messages::unreadable;
 use crate::cursor::{Cursor, Direction};
 use crate::merge::Listed;
@@ -153,7 +154,8 @@ impl LocalMember {
 
     pub(super) async fn set_request_mode(&self, set: &SetRequestMode) -> Result<(), Problem> {
         self.existing_topic(&set.topic)?;
-        let stored = self.server.set_request_mode(&set.group, &set.topic, set.mode == RequestMode::Pop).await;
-        stored.map_err(problem_of_refusal)
+        let is_pop = set.mode == RequestMode::Pop;
+        let change = RequestModeChange { group: &set.group, topic: &set.topic, is_pop, shared_with: -1 };
+        self.server.set_request_mode(change).await.map_err(problem_by_reason)
     }
 }

@@ -168,17 +168,20 @@ pub(super) fn problem_of(error: Error) -> Problem {
         }
         Error::ChangeRejected(_) => ProblemKind::Refused.with(error),
         Error::LimitReached(LimitReached::Log(_)) => ProblemKind::Unavailable.with(error),
-        other => problem_of_refusal(other.into()),
+        other => problem_by_reason(other),
     }
 }
 
-pub(super) fn problem_of_refusal(refusal: Refusal) -> Problem {
-    let kind = match refusal.reason {
+/// Classifies an error only by the reason under which the metrics count it. A change that the broker rejects is
+/// then invalid, which is what scripts expect of changes to topics, of deletions and of request modes.
+pub(super) fn problem_by_reason(error: Error) -> Problem {
+    let detail = error.to_string();
+    let kind = match Refusal::from(error).reason {
         RefusalReason::Unavailable | RefusalReason::Corrupt => ProblemKind::Unavailable,
         RefusalReason::OutcomeUnknown => ProblemKind::OutcomeUnknown,
         RefusalReason::DiskFull | RefusalReason::Busy | RefusalReason::NoPermission => ProblemKind::Refused,
         RefusalReason::NoTopic => ProblemKind::NotFound,
         RefusalReason::Invalid | RefusalReason::Unsupported | RefusalReason::Other => ProblemKind::Invalid,
     };
-    kind.with(refusal.remark.trim_start_matches("[BUSY]"))
+    kind.with(detail)
 }

@@ -6,8 +6,8 @@ use raftmq_broker::consume::lite::ChildPosition;
 use raftmq_broker::consume::owed::{ChildBacklog, child_backlogs, is_bound};
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::consume::retry_queues::Pair;
+use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::queue::queues::read_all;
-use raftmq_broker::state::SubscriptionGroup;
 
 use super::lite_topics::LISTED_CHILDREN_MAX;
 use super::local::{LocalMember, not_found, problem_of};
@@ -149,19 +149,15 @@ impl LocalMember {
     }
 
     pub(super) async fn copy_offsets(&self, copy: &CopyOffsets) -> Result<(), Problem> {
-        let (term, source) = (self.leader_term()?, self.existing_group(&copy.source)?);
+        let term = self.leader_term()?;
+        let source = self.existing_group(&copy.source)?;
         copy.topic.as_deref().map(|topic| self.existing_topic(topic)).transpose()?;
         if let Some(reason) = self.broker().resets.copy_refusal(&copy.source, &copy.group) {
             return Err(ProblemKind::Refused.with(reason));
         }
         if !self.state().groups.has(&copy.group) {
-            raftmq_broker::metadata::names::check_group_name(&copy.group)
-                .map_err(|error| ProblemKind::Invalid.with(error))?;
-            self.broker()
-                .config_manager
-                .put_group(SubscriptionGroup::new(&copy.group))
-                .await
-                .map_err(problem_of)?;
+            let creation = GroupChange::new(&copy.group);
+            self.broker().consumer_groups.change_group(&creation).await.map_err(problem_of)?;
         }
         let is_selected = |topic: &str| copy.topic.as_deref().is_none_or(|only| only == topic);
         self.broker()

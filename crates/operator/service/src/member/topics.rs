@@ -3,14 +3,13 @@
 use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::consume::owed;
-use raftmq_broker::metadata::perm;
+use raftmq_broker::metadata::{PermissionChange, TopicChange, TopicDeletion, perm};
 use raftmq_broker::observe::traffic::TrafficKind;
 use raftmq_broker::state;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX};
-use raftmq_remoting::body::TopicConfig as WireConfig;
 
 use super::backlog::Backlog;
-use super::local::{LocalMember, matcher, not_found, problem_of, problem_of_refusal};
+use super::local::{LocalMember, matcher, problem_by_reason, problem_of};
 use super::messages::unreadable;
 use crate::attributes::attribute_changes;
 use crate::merge::Listed;
@@ -26,7 +25,8 @@ const PERMISSIONS: [(TopicPermission, u32); 4] = [
 
 impl LocalMember {
     pub(super) fn list_topics(&self, list: &ListTopics) -> Result<Page<TopicSummary>, Problem> {
-        let (topics, matches) = (self.state().topics.all(), matcher(list.search.as_deref()));
+        let topics = self.state().topics.all();
+        let matches = matcher(list.search.as_deref());
         let is_internal = |name: &str| {
             name.starts_with(RETRY_PREFIX)
                 || name.starts_with(DLQ_PREFIX)
@@ -67,7 +67,8 @@ impl LocalMember {
     }
 
     pub(super) fn topic(&self, name: &str) -> Result<Topic, Problem> {
-        let (topic, lookup) = (self.existing_topic(name)?, &self.broker().queues);
+        let topic = self.existing_topic(name)?;
+        let lookup = &self.broker().queues;
         let queue = |queue| {
             let (min_offset, max_offset) = lookup.offset_bounds(name, queue);
             let last_stored_ms =
@@ -89,7 +90,7 @@ impl LocalMember {
             write_queues: topic.write_queues,
             permission: PERMISSIONS
                 .iter()
-                .find(|(_, own)| *own == bits)
+                .find(|(_, listed)| *listed == bits)
                 .map(|(name, _)| *name)
                 .unwrap_or_default(),
             ordered: topic.order,
@@ -111,51 +112,43 @@ impl LocalMember {
             return Err(ProblemKind::Exists
                 .with(format!("the topic {} exists already: change it instead", quoted(&topic))));
         }
-        let (queues, permission) = (queues.or(Some(DEFAULT_QUEUES)), Some(permission.unwrap_or_default()));
-        let empty = WireConfig { topic_name: topic.clone(), ..WireConfig::default() };
-        let ordered = Some(ordered);
-        self.put_topic(
-            empty,
-            ChangeTopic {
-                topic,
-                read_queues: queues,
-                write_queues: queues,
-                permission,
-                ordered,
-                attributes,
-                broker,
-            },
-        )
+        let queues = queues.or(Some(DEFAULT_QUEUES));
+        self.put_topic(ChangeTopic {
+            topic,
+            read_queues: queues,
+            write_queues: queues,
+            permission: Some(permission.unwrap_or_default()),
+            ordered: Some(ordered),
+            attributes,
+            broker,
+        })
         .await
     }
 
     pub(super) async fn change_topic(&self, change: ChangeTopic) -> Result<Vec<String>, Problem> {
-        let before =
-            self.server.topic_config(&change.topic).ok_or_else(|| not_found("topic", &change.topic))?;
-        self.put_topic(before, change).await
+        self.existing_topic(&change.topic)?;
+        self.put_topic(change).await
     }
 
-    async fn put_topic(&self, before: WireConfig, change: ChangeTopic) -> Result<Vec<String>, Problem> {
-        let count = |given: Option<u32>, before| {
-            given.map_or(before, |count| i32::try_from(count).unwrap_or(i32::MAX))
+    /// Creates or changes a topic, and returns notes about the consequences.
+    async fn put_topic(&self, request: ChangeTopic) -> Result<Vec<String>, Problem> {
+        let signed = |count: u32| i32::try_from(count).unwrap_or(i32::MAX);
+        let permission = PERMISSIONS.iter().find(|(name, _)| Some(*name) == request.permission);
+        let change = TopicChange {
+            name: request.topic,
+            read_queues: request.read_queues.map(signed),
+            write_queues: request.write_queues.map(signed),
+            permission: permission.map(|(_, bits)| PermissionChange::ReadWrite(*bits)),
+            is_ordered: request.ordered,
+            attributes: attribute_changes(&request.attributes)?,
+            ..TopicChange::default()
         };
-        let given_bits = PERMISSIONS
-            .iter()
-            .find(|(name, _)| Some(*name) == change.permission)
-            .map(|(_, bits)| bits.cast_signed());
-        let config = WireConfig {
-            read_queue_nums: count(change.read_queues, before.read_queue_nums),
-            write_queue_nums: count(change.write_queues, before.write_queue_nums),
-            perm: given_bits
-                .map_or(before.perm, |bits| before.perm & !(perm::READ | perm::WRITE).cast_signed() | bits),
-            order: change.ordered.unwrap_or(before.order),
-            attributes: attribute_changes(&change.attributes)?,
-            ..before
-        };
-        let unread = (config.write_queue_nums > config.read_queue_nums)
+        self.server.change_topic(&change).await.map_err(problem_by_reason)?;
+        let has_unread_queues =
+            self.state().topics.get(&change.name).is_some_and(|topic| topic.write_queues > topic.read_queues);
+        let unread = has_unread_queues
             .then(|| "Nobody reads the write queues beyond its read queues: raise these too.".to_owned());
-        self.server.put_topic(config).await.map_err(problem_of_refusal)?;
-        Ok(unread.into_iter().chain(self.retention_notes(&change.topic)).collect())
+        Ok(unread.into_iter().chain(self.retention_notes(&change.name)).collect())
     }
 
     pub(super) async fn delete_topic(&self, old: &DeleteTopic) -> Result<(), Problem> {
@@ -166,7 +159,7 @@ impl LocalMember {
             return Err(ProblemKind::Invalid.with(problem));
         } else if old.keep_settings {
             self.existing_topic(name)?;
-            return self.broker().config_manager.empty_topic(name).await.map_err(problem_of);
+            return self.broker().empty_topic(name).await.map_err(problem_of);
         }
         if self.broker().replica.store().children().get(name, 0).is_none() {
             self.existing_topic(name)?;
@@ -174,6 +167,7 @@ impl LocalMember {
         if self.server.is_system_topic(name) {
             return Err(ProblemKind::Refused.with(format!("{name} is a system topic, which brokers need")));
         }
-        self.server.delete_topic(name).await.map_err(problem_of_refusal)
+        let deletion = TopicDeletion::new(name).map_err(problem_of)?;
+        self.server.delete_topic(deletion).await.map_err(problem_by_reason)
     }
 }

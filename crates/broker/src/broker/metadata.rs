@@ -1,0 +1,63 @@
+//! The operations on topics, consumer groups and settings that concern several parts of the broker.
+
+use super::Broker;
+use crate::clients::Connection;
+use crate::error::Error;
+use crate::metadata::{GroupDeletion, RequestModeChange, TopicDeletion};
+
+impl<C: Connection> Broker<C> {
+    /// Deletes a topic or a light queue. Succeeds if there is none of this name.
+    ///
+    /// # Errors
+    /// The topic holds pop retries that a consumer group is owed, or this member does not lead in `term`.
+    pub async fn delete_topic(&self, term: u64, deletion: TopicDeletion<'_>) -> Result<(), Error> {
+        self.deletions.delete_topic(term, deletion).await
+    }
+
+    /// Removes the remaining messages of topics that do not exist any more.
+    ///
+    /// # Errors
+    /// This member does not lead in `term`, or the log takes no change.
+    pub async fn delete_remains_of_topics(&self, term: u64) -> Result<(), Error> {
+        self.deletions.delete_remains_of_topics(term).await
+    }
+
+    /// Lets all present messages of a topic expire, and keeps the topic.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the log takes no change.
+    pub async fn empty_topic(&self, name: &str) -> Result<(), Error> {
+        self.deletions.empty_topic(name).await
+    }
+
+    /// Deletes a consumer group. Succeeds if there is none of this name.
+    ///
+    /// # Errors
+    /// This member does not lead in `term`, or the log takes no change.
+    pub async fn delete_group(&self, term: u64, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+        self.deletions.delete_group(term, deletion).await
+    }
+
+    /// Stores a consumer group's request mode. After a change to pull, its retries move ahead of its consumers.
+    ///
+    /// # Errors
+    /// The change breaks a rule or a limit, or this member is not the leader.
+    pub async fn set_request_mode(&self, change: RequestModeChange<'_>) -> Result<(), Error> {
+        let was_pop = self.consumer_groups.request_mode(change.group, change.topic).is_pop;
+        self.consumer_groups.set_request_mode(change).await?;
+        if was_pop && !change.is_pop {
+            self.retries.expect_pulls(change.group, change.topic);
+        }
+        Ok(())
+    }
+
+    /// Changes settings of the whole broker group, which go by RocketMQ's names.
+    ///
+    /// # Errors
+    /// A name or value is invalid, or this member is not the leader. No setting is changed then.
+    pub async fn change_settings(&self, changes: &[(&str, &str)]) -> Result<(), Error> {
+        self.dynamic_config.change_settings(&self.replica, changes).await?;
+        tracing::info!(settings = ?changes, "the group's settings have changed");
+        Ok(())
+    }
+}

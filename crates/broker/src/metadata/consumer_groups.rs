@@ -1,0 +1,157 @@
+//! [`ConsumerGroupRegistry`]: creates and changes consumer groups, for operators and for consumers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raftmq_message::topic::{is_system_group, retry_topic};
+use raftmq_raft::Purpose;
+
+use super::dynamic_config::DynamicConfigStore;
+use super::entries::{add_entry, put_entry};
+use super::group_change::GroupChange;
+use super::names::check_group_name;
+use super::perm::READ_WRITE;
+use super::topics::TopicRegistry;
+use crate::consume::retry_queues::{is_for_pops_only, queues_for_priorities};
+use crate::error::{Error, LimitReached};
+use crate::replica::Replica;
+use crate::state::{
+    CHILDREN_FEATURE_LEVEL, Removal, Removals, SubscriptionGroup, Topic, UnusedGroupCommand, UnusedGroups,
+    is_child,
+};
+
+/// Creates and changes consumer groups and their retry topics, within the limit on their number.
+pub struct ConsumerGroupRegistry {
+    pub(super) replica: Arc<Replica>,
+    pub(super) dynamic_config: Arc<DynamicConfigStore>,
+    topics: Arc<TopicRegistry>,
+}
+
+impl ConsumerGroupRegistry {
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        dynamic_config: Arc<DynamicConfigStore>,
+        topics: Arc<TopicRegistry>,
+    ) -> Self {
+        Self { replica, dynamic_config, topics }
+    }
+
+    pub(super) fn groups_max(&self) -> usize {
+        self.dynamic_config.current().tables.groups
+    }
+
+    /// Creates a consumer group or changes it, as an operator or a tool asks.
+    ///
+    /// # Errors
+    /// The change breaks a rule or a limit, or this member is not the leader.
+    pub async fn change_group(&self, change: &GroupChange) -> Result<(), Error> {
+        let before = self.replica.state().groups.get(&change.name);
+        let group = change.apply(before.as_deref(), self.topics.queues_per_topic_max)?;
+        tracing::info!(group = group.name, "creating or changing a subscription group");
+        self.put_group(group).await
+    }
+
+    /// Checks that consumers may join a consumer group.
+    ///
+    /// # Errors
+    /// The consumer group does not exist, and cannot be created automatically.
+    pub fn check_joinable(&self, name: &str) -> Result<(), Error> {
+        if self.replica.state().groups.has(name) || self.replica.is_device_group(name) {
+            return Ok(());
+        }
+        check_group_name(name)?;
+        let may_be_created = self.dynamic_config.current().auto_create_group || is_system_group(name);
+        if may_be_created { Ok(()) } else { Err(Error::NoGroup(name.to_owned())) }
+    }
+
+    /// Creates the retry topic of a consumer group, and the group itself if it does not exist.
+    pub async fn create_retry_topic(&self, group: &str) -> Result<(), Error> {
+        let group = self.create_group(group).await?;
+        // A message that a consumer sends back needs a queue, even if the group is configured to have no retry queues.
+        let queues = group.retry_queues.max(1);
+        let topic = Topic::new(retry_topic(&group.name), queues, READ_WRITE);
+        self.topics.add_topic_if_missing(Purpose::Ordinary, topic).await
+    }
+
+    /// Returns a consumer group's settings, and creates the group and its retry topic if they are missing. As in RocketMQ,
+    /// this happens when a client consumes, sends a message back or locks queues, but not when it queries the group,
+    /// commits an offset or leaves.
+    pub async fn create_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Error> {
+        let state = self.replica.state();
+        // The group is listed as unused, so its automatic deletion may already be in the log. The command that takes it off the
+        // list comes later in the log. Once that command is applied, the lookup below therefore sees whether the group was
+        // deleted.
+        if state.unused_groups.has(name) {
+            let used = UnusedGroupCommand::Forget(vec![name.to_owned()]);
+            let term = self.replica.leader_term()?;
+            self.replica.change_table_in_term::<UnusedGroups>(Purpose::Consumption, term, &used).await?;
+        }
+        let absent = || Error::NoGroup(name.to_owned());
+        let group = match state.groups.get(name) {
+            Some(group) => group,
+            None => {
+                if !self.dynamic_config.current().auto_create_group {
+                    return Err(absent());
+                }
+                // A group with an invalid name cannot exist, so the client gets RocketMQ's error for a missing group.
+                check_group_name(name).map_err(|error| Error::InvalidGroup(Box::new(error)))?;
+                self.reset_inherited_retry_topic(name).await?;
+                let group = SubscriptionGroup::new(name);
+                let groups = &self.replica.state().groups;
+                add_entry(
+                    &self.replica,
+                    groups,
+                    Purpose::Consumption,
+                    group,
+                    self.groups_max(),
+                    LimitReached::Groups,
+                )
+                .await?;
+                state.groups.get(name).ok_or_else(absent)?
+            }
+        };
+        if group.retry_queues > 0 {
+            let topic = Topic::new(retry_topic(name), group.retry_queues, READ_WRITE);
+            self.topics.add_topic_if_missing(Purpose::Consumption, topic).await?;
+        }
+        Ok(group)
+    }
+
+    /// Gives a new group's retry topic the default settings, if a pair has used that name and changed them.
+    async fn reset_inherited_retry_topic(&self, group: &str) -> Result<(), Error> {
+        let state = self.replica.state();
+        let name = retry_topic(group);
+        let queues = queues_for_priorities(state, &name).unwrap_or(1);
+        let plain = Topic::new(name, queues, READ_WRITE);
+        if is_for_pops_only(state, &plain.name) && state.topics.get(&plain.name).as_deref() != Some(&plain) {
+            Box::pin(self.topics.put_topic(plain)).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates a subscription group or replaces its configuration.
+    async fn put_group(&self, group: SubscriptionGroup) -> Result<(), Error> {
+        if group.lite().is_some() {
+            self.replica.require_feature_level(CHILDREN_FEATURE_LEVEL, "a group for lite topics").await?;
+        }
+        self.reset_inherited_retry_topic(&group.name).await?;
+        let groups = &self.replica.state().groups;
+        put_entry(&self.replica, groups, group.clone(), self.groups_max(), LimitReached::Groups).await?;
+        self.end_leases_in_former_parents(&group).await
+    }
+
+    /// Only a receive ends a lease in a lite topic by its time, and a group receives only from its parent.
+    async fn end_leases_in_former_parents(&self, group: &SubscriptionGroup) -> Result<(), Error> {
+        let mut former = BTreeSet::new();
+        for (topic, queue_id, _) in self.replica.state().pops.of_group(&group.name) {
+            if is_child(queue_id) && group.lite().is_none_or(|lite| lite.parent != topic) {
+                former.insert(topic);
+            }
+        }
+        for parent in former {
+            let removal = Removal::LiteLeases { group: group.name.clone(), parent };
+            self.replica.change_table::<Removals>(&removal).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,236 @@
+//! Deletes topics and consumer groups, together with their messages, offsets, leases and retries.
+
+use std::sync::Arc;
+
+use raftmq_archive::RescueCommand;
+use raftmq_message::child::reserved_part;
+use raftmq_message::topic::is_system_topic;
+use raftmq_raft::{Change, Table};
+
+use super::error::MetadataError;
+use super::topics::TopicRegistry;
+use crate::consume::lite::LiteService;
+use crate::consume::offsets::PendingOffsets;
+use crate::consume::owed::{Retries, topics_of};
+use crate::consume::retry_queues::{Pair, is_retry_queue_of, is_shared};
+use crate::error::{Error, NotServing};
+use crate::replica::Replica;
+use crate::state::{
+    CLAIMS_FEATURE_LEVEL, ExpiryCommand, ExpiryOffsets, GroupCommand, Groups, Named, NamedCommand,
+    OffsetCommand, OffsetCommit, Offsets, Removal, Removals, RequestModes, Rescues, UnusedGroupCommand,
+    UnusedGroups, Views,
+};
+
+/// Deletes a topic or a light queue with its messages and offsets. It names one that may be deleted.
+#[derive(Clone, Copy, Debug)]
+pub struct TopicDeletion<'a> {
+    name: &'a str,
+}
+
+impl<'a> TopicDeletion<'a> {
+    /// # Errors
+    /// The name is blank, or that of a system topic or a lite topic.
+    pub fn new(name: &'a str) -> Result<Self, Error> {
+        if name.trim().is_empty() {
+            return Err(MetadataError::BlankTopic.into());
+        }
+        if is_system_topic(name) {
+            return Err(MetadataError::SystemTopic(name.to_owned()).into());
+        }
+        if reserved_part(name).is_some() {
+            return Err(MetadataError::LiteTopicDeletion.into());
+        }
+        Ok(Self { name })
+    }
+}
+
+/// Deletes a consumer group.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupDeletion<'a> {
+    pub name: &'a str,
+    /// True to delete its offsets, leases and retries too, even those of a consumer group that was deleted before.
+    pub with_offsets: bool,
+}
+
+/// Carries out deletions, each in the term that its caller names.
+pub(crate) struct Deletions {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) views: Views,
+    pub(crate) topics: Arc<TopicRegistry>,
+    pub(crate) offsets: Arc<PendingOffsets>,
+    pub(crate) retries: Arc<Retries>,
+    pub(crate) lite: Arc<LiteService>,
+}
+
+impl Deletions {
+    /// Succeeds if the topic does not exist.
+    pub(crate) async fn delete_topic(&self, term: u64, deletion: TopicDeletion<'_>) -> Result<(), Error> {
+        let TopicDeletion { name } = deletion;
+        if self.replica.state().topics.has(name) || self.replica.is_light_queue(name) {
+            self.remove_topic(term, name).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the remaining messages of topics that do not exist any more.
+    pub(crate) async fn delete_remains_of_topics(&self, term: u64) -> Result<(), Error> {
+        for topic in self.views.derived.queues().topics() {
+            if !self.replica.state().topics.has(&topic) && !self.topics.is_system_topic(&topic) {
+                self.remove_topic(term, &topic).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a topic or a light queue while offset commits are paused.
+    async fn remove_topic(&self, term: u64, topic: &str) -> Result<(), Error> {
+        tracing::info!(topic, "deleting a topic");
+        // Consumer offsets committed before the deletion completes must not carry over to a new topic of the same name.
+        let _commit_pause = self.offsets.pause_proposals().await;
+        self.offsets.discard_topic(topic);
+        // The remains of a topic with such a name still have their queues.
+        let has_queues = || self.views.derived.queues().topics().into_iter().any(|name| *name == *topic);
+        let outcome = if self.replica.is_light_queue(topic) && !has_queues() {
+            self.lite.delete_light_queue(term, topic).await
+        } else {
+            Box::pin(self.remove_topic_and_retries(term, topic)).await
+        };
+        self.offsets.discard_topic(topic);
+        outcome
+    }
+
+    /// Removes a topic with its pop retries. Fails if the topic itself holds pop retries that a consumer group is owed.
+    async fn remove_topic_and_retries(&self, term: u64, topic: &str) -> Result<(), Error> {
+        let _copying = self.retries.copying.lock().await;
+        let state = self.replica.state();
+        self.replica.wait_until_visible().await;
+        let name = topic.to_owned();
+        self.retries.on_thread(move |retries| retries.check_nothing_owed(&name)).await?;
+        // One change could not hold the queues of thousands of groups. The topic goes last, so that another
+        // call finishes the work.
+        let mut groups = state.offsets.groups();
+        groups.sort_unstable();
+        for group in &groups {
+            for name in (Pair { group, topic }).queues(state) {
+                self.discard_retries(term, group, &name).await?;
+            }
+            tokio::task::consume_budget().await;
+        }
+        self.store_topic_removal(term, topic).await
+    }
+
+    /// Succeeds if the consumer group does not exist.
+    pub(crate) async fn delete_group(&self, term: u64, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+        let GroupDeletion { name, with_offsets } = deletion;
+        let state = self.replica.state();
+        // A device's group consists of its offsets, which may all be pending.
+        let is_device = self.replica.is_device_group(name);
+        let clean_offsets = with_offsets || is_device;
+        if is_device || state.groups.has(name) || clean_offsets && !state.offsets.of_group(name).is_empty() {
+            tracing::info!(group = name, clean_offsets, "deleting a subscription group");
+            // An offset commit that reached the log after the deletion would recreate the group. Acknowledged commits are in the log
+            // already. Wait for those being written, and discard the rest, including any that arrive during the deletion.
+            let _commit_pause = self.offsets.pause_proposals().await;
+            self.offsets.discard_group(name);
+            let outcome = Box::pin(self.remove_group(term, name, clean_offsets)).await;
+            self.offsets.discard_group(name);
+            outcome?;
+        }
+        Ok(())
+    }
+
+    /// Removes a consumer group, and its offsets, leases and retries if `with_offsets` is set.
+    async fn remove_group(&self, term: u64, group: &str, with_offsets: bool) -> Result<(), Error> {
+        if !with_offsets {
+            self.retries.keep_apart(term, group).await?;
+            return self.store_group_removal(term, group, None).await;
+        }
+        let _copying = self.retries.copying.lock().await;
+        self.retries.cancel_waiting(term, group, None).await?;
+        let mut kept = Vec::new();
+        for name in topics_of(&self.replica, group).iter().filter(|name| is_retry_queue_of(group, name)) {
+            kept.extend(self.discard_retries(term, group, name).await?);
+        }
+        self.store_group_removal(term, group, Some(kept)).await?;
+        self.retries.forget_void_leases(term, group).await
+    }
+
+    /// Removes a retry queue. If it has other owners, the group only moves to its end. It has to keep the
+    /// returned offsets, as they protect its old messages from the others.
+    async fn discard_retries(&self, term: u64, group: &str, name: &str) -> Result<Vec<OffsetCommit>, Error> {
+        if is_shared(self.replica.state(), group, name) {
+            return self.retries.move_to_end(term, group, name).await;
+        }
+        self.store_topic_removal(term, name).await.map(|()| Vec::new())
+    }
+
+    /// Stores the removal of a consumer group, and of all its offsets but `kept` if that is given. Does nothing unless this
+    /// member still leads in `term`.
+    async fn store_group_removal(
+        &self,
+        term: u64,
+        name: &str,
+        kept: Option<Vec<OffsetCommit>>,
+    ) -> Result<(), Error> {
+        let mut change = Change::new::<Groups>(&GroupCommand::Delete { name: name.to_owned() })?;
+        if let Some(kept) = kept {
+            change = change
+                .with_command::<Offsets>(&OffsetCommand::ForgetGroup(name.to_owned()))?
+                .with_command::<Offsets>(&OffsetCommand::Commit(kept))?;
+        }
+        if self.replica.state().unused_groups.has(name) {
+            change =
+                change.with_command::<UnusedGroups>(&UnusedGroupCommand::Forget(vec![name.to_owned()]))?;
+        }
+        for mode in
+            self.replica.state().request_modes.all().iter().filter(|mode| mode.group_and_topic().0 == name)
+        {
+            change = change
+                .with_command::<RequestModes>(&NamedCommand::Delete { name: mode.name().to_owned() })?;
+        }
+        self.replica.propose_freeing_space(term, change).await.map(drop)
+    }
+
+    /// Stores the removal of a topic with its messages and its consumer offsets.
+    pub(crate) async fn store_topic_removal(&self, term: u64, name: &str) -> Result<(), Error> {
+        let change = self.with_rescue::<Removals>(name, &Removal::Topic(name.to_owned()))?;
+        self.replica.propose_freeing_space(term, change).await.map(drop)
+    }
+
+    /// Lets all present messages of a topic expire. The topic keeps its settings and its offsets go on, so a
+    /// running consumer skips none of the later messages.
+    pub(crate) async fn empty_topic(&self, name: &str) -> Result<(), Error> {
+        let term = self.replica.leader_term()?;
+        if !self.replica.wait_until_visible().await {
+            return Err(NotServing::NotReady.into());
+        }
+        let below = self.replica.store().dispatched_physical_offset();
+        let change =
+            self.with_rescue::<ExpiryOffsets>(name, &ExpiryCommand::Topics(vec![(name.to_owned(), below)]))?;
+        self.replica.propose_freeing_space(term, change).await.map(drop)
+    }
+
+    /// Returns the change for a command that takes all messages from a topic. An archive keeps them for a rescue.
+    fn with_rescue<T: Table>(&self, topic: &str, command: &T::Command) -> Result<Change, Error> {
+        let group = self.replica.group();
+        if !self.replica.archive().is_expected() || group.feature_level() < CLAIMS_FEATURE_LEVEL {
+            return Ok(Change::new::<T>(command)?);
+        }
+        let rescue = RescueCommand::Begin { topic: topic.to_owned(), now_ms: group.clock().now_ms() };
+        Ok(Change::new::<Rescues>(&rescue)?.with_command::<T>(command)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blank_and_system_topics_cannot_be_deleted() {
+        let refusal = |name| TopicDeletion::new(name).err();
+        assert_eq!(refusal(" "), Some(MetadataError::BlankTopic.into()));
+        assert_eq!(refusal("TBW102"), Some(MetadataError::SystemTopic("TBW102".to_owned()).into()));
+        assert_eq!(refusal("%LMQ%$Orders$customer-1"), Some(MetadataError::LiteTopicDeletion.into()));
+        assert_eq!(refusal("%LMQ%device-1"), None);
+    }
+}

@@ -1,0 +1,49 @@
+//! Has the broker change topics and consumer groups for any front, and tells those who have to know: the name
+//! servers, and the consumers. The rules of these changes are in the broker.
+
+use std::sync::Arc;
+
+use raftmq_broker::Error;
+use raftmq_broker::metadata::{GroupDeletion, RequestModeChange, TopicDeletion};
+use raftmq_broker::state::SubscriptionGroup;
+
+use super::group_context::GroupContext;
+use crate::reply::Refusal;
+
+impl GroupContext {
+    /// Runs an operation that may change topics, then waits until the change is registered at the name servers. A client that
+    /// queries a route after getting its answer therefore sees the change.
+    pub(crate) async fn change_topics<T>(
+        &self,
+        change: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let before = self.state.topics.version();
+        let outcome = change.await?;
+        let version = self.state.topics.version();
+        if version != before {
+            self.registration_status.wait_for_topics_version(version).await;
+        }
+        Ok(outcome)
+    }
+
+    /// Returns the settings of a consumer group. If the group or its retry topic is missing, creates it first, provided that the
+    /// broker's configuration allows automatic creation.
+    pub(crate) async fn create_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Refusal> {
+        Ok(self.change_topics(self.broker.consumer_groups.create_group(name)).await?)
+    }
+
+    pub(crate) async fn delete_topic(&self, deletion: TopicDeletion<'_>) -> Result<(), Error> {
+        self.change_topics(self.broker.delete_topic(self.leader_term()?, deletion)).await
+    }
+
+    pub(crate) async fn delete_group(&self, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+        self.broker.delete_group(self.leader_term()?, deletion).await
+    }
+
+    /// Stores a consumer group's mode for a topic, and tells its consumers.
+    pub(crate) async fn set_request_mode(&self, change: RequestModeChange<'_>) -> Result<(), Error> {
+        self.broker.set_request_mode(change).await?;
+        self.rebalance_notifier.add_groups([change.group.to_owned()]);
+        Ok(())
+    }
+}
