@@ -26,22 +26,20 @@ use tokio::time::Instant;
 use crate::group::config::BrokerConfig;
 use crate::group::group_context::GroupContext;
 use crate::group::leader::{RemoteLeader, track_contact};
-use crate::group::logins;
 use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
+use crate::group::transaction_checks::{self, TransactionReport};
 use crate::group::user_lookup::UsersByGroup;
 use crate::group::users::{self, UserChangeError};
+use crate::group::{kv_changes, logins, operator_calls};
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
 use crate::network::client_connection::ClientConnection;
 use crate::network::grpc_connection::ConnectionState;
 use crate::network::in_flight::wait_until;
-use crate::remoting::handlers::admin;
-use crate::remoting::handlers::transactions::TransactionReport;
 use crate::reply::Refusal;
 use crate::{
     client_port, group::stats, grpc, leadership_transfer, limits, member_sync, name_servers::roster,
-    remoting::handlers::kv_config, remoting::handlers::transactions,
 };
 
 /// A running broker for one Raft group. Clones are handles to the same broker.
@@ -122,7 +120,7 @@ pub fn start(
         })
     }));
     tasks.background.push(spawn(&context, leadership_transfer::follow_preferred_leader));
-    tasks.background.push(spawn(&context, transactions::run_transaction_checks));
+    tasks.background.push(spawn(&context, transaction_checks::run_transaction_checks));
     if context.config.access.is_some() {
         context
             .process
@@ -236,7 +234,7 @@ impl BrokerServer {
         let attempt = |leader: Option<RemoteLeader>| async move {
             match leader {
                 Some(leader) => leader.call(&self.context, action.clone()).await,
-                None => admin::execute(self.context.clone(), action.clone()).await,
+                None => operator_calls::execute(self.context.clone(), action.clone()).await,
             }
         };
         Ok(self.context.at_leader(deadline, |refusal: &Refusal| refusal.needs_leader, attempt).await?.body)
@@ -378,7 +376,7 @@ impl BrokerServer {
     /// Reports the pending transactions of one producer group, or of all groups if `group` is `None`. Lists only half messages
     /// whose queue offset is greater than `after`. May block on disk reads.
     pub fn transactions(&self, group: Option<&str>, after: Option<u64>) -> TransactionReport {
-        transactions::report(&self.context, group, after)
+        transaction_checks::report(&self.context, group, after)
     }
 
     /// Commits or rolls back the half message at a queue offset of the half-message topic, without asking its producer.
@@ -396,7 +394,7 @@ impl BrokerServer {
     /// # Errors
     /// The change failed or its outcome is unknown; the error names the reason.
     pub async fn change_kv(&self, change: KvChange) -> Result<(), String> {
-        kv_config::change_through_leader(&self.context, change).await
+        kv_changes::change_through_leader(&self.context, change).await
     }
 
     /// If this member is the leader, transfers leadership to another member [without failing a

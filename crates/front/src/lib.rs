@@ -3,9 +3,10 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `bodies` | RocketMQ's bodies for the broker's clients and topics |
 //! | `broker_server` | starting and stopping the server of one Raft group |
 //! | `client_port` | tells the protocol of a new connection |
-//! | `group` | state of a served group, and resources that all groups share |
+//! | `group` | state of a served group, resources that all groups share, and the operations that all fronts share |
 //! | `grpc` | RocketMQ 5's gRPC protocol: connections, table of methods, handlers, forwarding |
 //! | `leadership_transfer` | planned leadership transfer, without failing requests |
 //! | `limits` | limits, intervals and timeouts |
@@ -15,6 +16,9 @@
 //! | `network` | channels to clients, and multiplexed connections between members |
 //! | `remoting` | the remoting protocol: connections, table of requests, handlers, forwarding |
 //! | `reply` | results of handlers |
+//!
+//! *Invariant*: no front imports another. What `remoting`, `grpc` and the operators' service have in common is in the
+//! broker, or in `group` if it concerns connections, other members or name servers.
 //!
 //! Sends are handled in batches: one read of the socket returns many requests, which are split into frames without copying. Each
 //! send is checked and encoded directly into one buffer, which is submitted to the log once all requests from that read are
@@ -30,6 +34,7 @@
     )
 )]
 
+mod bodies;
 mod broker_server;
 mod client_port;
 mod group;
@@ -51,11 +56,11 @@ pub use group::other_groups::query_route;
 pub use group::process_context::{AdminHandler, ProcessContext};
 pub use group::stand_in_users::StandInUsers;
 pub use group::stats::BrokerStats;
+pub use group::transaction_checks::TransactionReport;
 pub use group::user_lookup::{UserLookup, UsersByGroup};
 pub use group::users::UserChangeError;
 pub use limits::Limits;
 pub use metrics::{BrokerMetrics, ConnectionCount, TopicMetrics};
 pub use name_servers::name_lookup::BrokerLookup;
 pub use network::shares::BudgetUsage;
-pub use remoting::handlers::transactions::TransactionReport;
 pub use reply::{Refusal, RefusalReason};

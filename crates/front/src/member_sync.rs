@@ -17,7 +17,9 @@ use raftmq_world::Stream;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
+use crate::bodies::consumer_data;
 use crate::group::group_context::GroupContext;
+use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups, leave_groups};
 use crate::group::record_sources::send_record;
 use crate::grpc::forwarding::{ForwardedCalls, GRPC_CALL, GRPC_CALL_CANCELLED};
 use crate::limits::{
@@ -30,9 +32,8 @@ use crate::network::client_connection::{
 use crate::network::mux::{MuxEvent, MuxReader, MuxSession};
 use crate::network::mux_sessions::{ANSWER_ARRIVED, ANSWER_DROPPED, CLIENT_DISCONNECTED};
 use crate::network::pieces::{POSITIONS_ACCEPTED, READ_RECORD};
-use crate::remoting::handlers::convert::consumer_data;
 use crate::reply::Refusal;
-use crate::{name_servers::name_server, remoting::connection, remoting::handlers::heartbeat};
+use crate::{name_servers::name_server, remoting::connection};
 
 /// Request code between members: the body has the address of the sender's name server, or is empty.
 const NAME_SERVER_ANNOUNCED: i32 = 100_040;
@@ -281,13 +282,14 @@ fn apply_client_update(
     let connection = ClientConnection::Remote(connection);
     let (id, address) = (connection.id(), connection.address());
     let result = match command.code {
-        request::HEART_BEAT => heartbeat::apply_heartbeat(context, connection, command).and_then(|outcome| {
-            let (context, groups) = (context.clone(), outcome.groups);
-            raftmq_world::spawn(async move { heartbeat::create_missing_groups(&context, groups).await });
+        request::HEART_BEAT => Heartbeat::decode(command).and_then(|heartbeat| {
+            let outcome = apply_heartbeat(context, connection, heartbeat)?;
+            let context = context.clone();
+            raftmq_world::spawn(async move { create_missing_groups(&context, outcome.groups).await });
             outcome.first_refusal
         }),
         request::UNREGISTER_CLIENT => UnregisterClientHeader::decode(command)
-            .map(|header| heartbeat::leave_groups(context, id, &header))
+            .map(|header| leave_groups(context, id, &header))
             .map_err(Refusal::from),
         ANSWER_ARRIVED => return crate::grpc::clients::accept_arrival(context, command),
         ANSWER_DROPPED => return crate::grpc::clients::accept_drop(context, command),

@@ -1,4 +1,4 @@
-//! State that the request handlers share, either per Raft group or for the whole process.
+//! The state and the operations that all fronts share, either per Raft group or for the whole process.
 //!
 //! | module | contents |
 //! |---|---|
@@ -8,22 +8,29 @@
 //! | `earlier_attempts` | search for the messages that earlier attempts of a send have stored |
 //! | `first_users` | decides which users a new broker group gets |
 //! | `group_context` | all shared state of one Raft group |
+//! | `heartbeats` | registers clients in their groups |
+//! | `kv_changes` | changes the KV configuration of the embedded name servers |
 //! | `leader` | the leader, and the way of calls to it |
 //! | `lite_subscriptions` | changes subscriptions to lite topics, and tells evicted clients |
 //! | `logins`, `stand_in_users` | the users with which a member checks logins |
 //! | `metadata` | changes topics and consumer groups, and tells name servers and consumers |
+//! | `operator_calls` | passes queries and actions to the operators' service |
 //! | `other_groups` | queues and addresses of other broker groups |
 //! | `process_context` | resources that all groups of a process share |
 //! | `rebalance_notifier` | tells consumers to rebalance when their consumer group changes |
+//! | `recalls` | takes back delayed messages |
 //! | `record_sources` | records that a leader's answer names by their positions |
 //! | `refusal_log` | limit on log lines about refused requests |
 //! | `registration_status` | topics that each name server knows |
 //! | `restored_users` | recognizes users that come from a backup |
+//! | `runtime_keys` | the runtime values that describe a broker group to other nodes |
 //! | `stats` | counters and rates |
 //! | `submission` | the way of sends into the log |
 //! | `subscription_refreshes` | pulls that wait for a newer subscription of their client |
+//! | `transaction_checks` | asks producers about pending transactions, and lists these |
 //! | `user_lookup` | asks the broker groups of the cluster for their users |
 //! | `users` | changes of the users, and revocation on open connections |
+//! | `waiting_reads` | pulls and receives within their user's share |
 
 pub(crate) mod body_digests;
 pub(crate) mod config;
@@ -31,21 +38,28 @@ pub(crate) mod dedup;
 pub(crate) mod earlier_attempts;
 mod first_users;
 pub(crate) mod group_context;
+pub(crate) mod heartbeats;
+pub(crate) mod kv_changes;
 pub(crate) mod leader;
 mod lite_subscriptions;
 pub(crate) mod logins;
 mod metadata;
+pub(crate) mod operator_calls;
 pub(crate) mod other_groups;
 pub(crate) mod process_context;
 pub(crate) mod producer_groups;
 pub(crate) mod rebalance_notifier;
+pub(crate) mod recalls;
 pub(crate) mod record_sources;
 pub(crate) mod refusal_log;
 pub(crate) mod registration_status;
 mod restored_users;
+pub(crate) mod runtime_keys;
 pub(crate) mod stand_in_users;
 pub(crate) mod stats;
 pub(crate) mod submission;
 pub(crate) mod subscription_refreshes;
+pub(crate) mod transaction_checks;
 pub(crate) mod user_lookup;
 pub(crate) mod users;
+pub(crate) mod waiting_reads;

@@ -12,15 +12,14 @@ use raftmq_broker::{Error, LimitReached};
 use raftmq_grpc::Request;
 use raftmq_grpc::pb::{self, ClientType, Code, MessageType};
 use raftmq_message::topic::validate_topic;
-use raftmq_remoting::body::{HeartbeatData, ProducerData};
-use raftmq_remoting::codes::request;
-use raftmq_remoting::{Command, Ext, fastjson};
+use raftmq_remoting::Command;
 use raftmq_world::hash::hash_of;
 
 use super::call::Call;
 use super::failure::Failure;
 use super::lite::check_consumer;
 use crate::group::group_context::GroupContext;
+use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups};
 use crate::limits::{
     CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_REGISTRATION_INTERVAL, HEARTBEAT_BYTES_MAX,
     HEARTBEAT_GROUPS_MAX,
@@ -29,14 +28,13 @@ use crate::network::client_connection::ClientConnection;
 use crate::network::grpc_client::{ClientState, GrpcClient};
 use crate::network::grpc_connection::ConnectionState;
 use crate::network::mux_sessions::{ANSWER_ARRIVED, ANSWER_DROPPED};
-use crate::remoting::handlers::convert::consumer_data;
-use crate::remoting::handlers::heartbeat::{apply_heartbeat, create_missing_groups};
 
 const ANSWER_FIELDS: [&str; 3] = ["group", "clientId", "answer"];
 
 /// Returns the client that makes a call, which is added if it is new on its connection.
 pub(super) fn client_of(call: &Call) -> Result<Arc<GrpcClient>, Failure> {
-    let (context, limits) = (&call.context, &call.context.process.limits.group);
+    let context = &call.context;
+    let limits = &context.process.limits.group;
     if let Some(client) = context.grpc_clients.find(call.connection_id, &call.metadata) {
         return Ok(client);
     }
@@ -72,7 +70,7 @@ pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<O
         Request::Heartbeat(heartbeat) => match consume_type_of(heartbeat.client_type())? {
             Some(kind) => {
                 check_consumer(call, request.group(), heartbeat.client_type(), std::iter::empty())?;
-                record_consumer(call, (request.group(), kind), None)?;
+                record_consumer(call, request.group(), kind, None)?;
             }
             None => known().map_or(Ok(()), |client| register(context, &client))?,
         },
@@ -96,7 +94,8 @@ pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<O
             let kind = if receive.auto_renew { ConsumeType::Passively } else { ConsumeType::Actively };
             let client = record_consumer(
                 call,
-                (request.group(), kind),
+                request.group(),
+                kind,
                 Some((request.topic(), &receive.filter_expression)),
             )?;
             if receive.auto_renew {
@@ -162,15 +161,17 @@ pub(super) fn check_group(context: &GroupContext, group: &str) -> Result<(), Fai
 /// Registers a consumer, unless that was done a moment ago and nothing has changed.
 fn record_consumer(
     call: &Call,
-    (group, kind): (&str, ConsumeType),
+    group: &str,
+    kind: ConsumeType,
     subscription: Option<(&str, &Option<pb::FilterExpression>)>,
 ) -> Result<Arc<GrpcClient>, Failure> {
     let context = &call.context;
     check_group(context, group)?;
-    let (client, now_ms) = (client_of(call)?, context.process.uptime_ms());
+    let client = client_of(call)?;
+    let now_ms = context.process.uptime_ms();
     let is_due = {
         let mut state = client.state.lock();
-        let is_new = state.consumer.as_ref().is_none_or(|(own, _)| own != group);
+        let is_new = state.consumer.as_ref().is_none_or(|(joined, _)| joined != group);
         if is_new {
             (state.consumer, state.subscriptions) = (Some((group.to_owned(), kind)), Default::default());
         }
@@ -190,16 +191,12 @@ fn record_consumer(
 
 /// Registers a client on all members. They get it as a heartbeat, like that of a remoting client.
 pub(super) fn register(context: &Arc<GroupContext>, client: &Arc<GrpcClient>) -> Result<(), Failure> {
-    let body = fastjson::to_vec(&heartbeat_of(client))
-        .map_err(|error| Failure::new(Code::BadRequest, error.to_string()))?;
-    let heartbeat = Command {
-        language: client.language,
-        version: client.version,
-        ..Command::request(request::HEART_BEAT, Ext::new())
-    };
-    let (heartbeat, connection) = (heartbeat.with_body(body), || ClientConnection::Grpc(client.clone()));
-    let outcome = apply_heartbeat(context, connection(), &heartbeat)?;
-    context.mux_sessions.broadcast(&connection(), heartbeat);
+    let heartbeat = heartbeat_of(client);
+    let announcement =
+        heartbeat.encode().map_err(|error| Failure::new(Code::BadRequest, error.to_string()))?;
+    let connection = || ClientConnection::Grpc(client.clone());
+    let outcome = apply_heartbeat(context, connection(), heartbeat)?;
+    context.mux_sessions.broadcast(&connection(), announcement);
     if outcome.first_refusal.is_err() {
         // The registry limits the memory of all subscriptions, and this client's copy must not get around that.
         client.state.lock().subscriptions.clear();
@@ -217,24 +214,21 @@ pub(super) fn register(context: &Arc<GroupContext>, client: &Arc<GrpcClient>) ->
     Ok(())
 }
 
-fn heartbeat_of(client: &GrpcClient) -> HeartbeatData {
+fn heartbeat_of(client: &GrpcClient) -> Heartbeat {
     let state = client.state.lock();
     let consumer = state.consumer.iter().map(|(group, kind)| ConsumerData {
         group: group.clone(),
         consume_settings: ConsumeSettings { kind: *kind, ..ConsumeSettings::default() },
         subscriptions: state.subscriptions.values().cloned().collect(),
     });
-    HeartbeatData {
+    Heartbeat {
         client_id: client.client_id.clone(),
-        producer_data_set: state
-            .produced_topics
-            .iter()
-            .map(|topic| ProducerData { group_name: topic.clone() })
-            .collect(),
-        consumer_data_set: consumer.map(consumer_data).collect(),
+        language: client.language,
+        version: client.version,
+        producer_groups: state.produced_topics.iter().cloned().collect(),
+        consumers: consumer.collect(),
         // A client whose subscriptions are not known yet leaves those of its group as they are.
-        without_sub: state.subscriptions.is_empty(),
-        heartbeat_fingerprint: 1,
+        omits_subscriptions: state.subscriptions.is_empty(),
     }
 }
 

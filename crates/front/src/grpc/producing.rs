@@ -17,7 +17,7 @@ use super::call::{Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use super::proxy_limits;
 use crate::group::group_context::GroupContext;
-use crate::remoting::handlers::recall::recall_message;
+use crate::group::recalls::recall_message;
 
 /// Stores no message unless all are valid. Those of one request go into one queue, in their order,
 /// unless a message group, a priority or a lite topic chooses another.

@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 use super::call::{Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use super::output::message_response;
+use crate::group::waiting_reads::pull_within_share;
 use crate::network::pieces::Piece;
 use crate::network::shares::{Budget, Claim};
-use crate::remoting::handlers::pull::pull_within_share;
 
 /// Passes the result of a held pull to its call.
 struct HeldPull {

@@ -18,9 +18,9 @@ use super::call::{Answer, Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use super::output::message_response;
 use super::proxy_limits;
+use crate::group::waiting_reads::receive_within_share;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX};
 use crate::network::pieces::Piece;
-use crate::remoting::handlers::pop::receive_within_share;
 
 pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) -> CallResult {
     let (context, queue) = (&call.context, call.own_queue(&request.message_queue)?);

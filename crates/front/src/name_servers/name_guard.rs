@@ -10,10 +10,10 @@ use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext, fastjson};
 use tokio::time::Instant;
 
+use crate::group::runtime_keys::ROLE_KEY;
 use crate::limits::{NAME_SERVER_TIMEOUT, REGISTRATION_INTERVAL};
 use crate::name_servers::name_server::NameServer;
 use crate::name_servers::peer::{PeerError, call_server};
-use crate::remoting::handlers::runtime_info::ROLE_KEY;
 
 /// A listed address that is silent for this long counts as a former member's.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(3);

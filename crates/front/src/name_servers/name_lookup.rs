@@ -14,8 +14,8 @@ use serde::de::DeserializeOwned;
 
 use crate::group::config::BrokerConfig;
 use crate::group::process_context::ProcessContext;
+use crate::group::runtime_keys::{GROUP_KEY, MEMBERS_KEY, ROLE_KEY, parse_members};
 use crate::name_servers::peer::call_server;
-use crate::remoting::handlers::runtime_info::{GROUP_KEY, MEMBERS_KEY, ROLE_KEY, parse_members};
 
 /// Timeout for each request to a name server or broker.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(800);

@@ -24,13 +24,13 @@ use raftmq_remoting::header::{BrokerHeartbeatHeader, RegisterBrokerHeader, Unreg
 use raftmq_remoting::{CallError, Command, Connection, Ext, Serialization, deadline_in, fastjson};
 use tokio::time::Instant;
 
+use crate::bodies::topic_table;
 use crate::group::group_context::GroupContext;
 use crate::group::registration_status::broker_id;
 use crate::limits::{FULL_REGISTRATION_INTERVAL, NAME_SERVER_TIMEOUT, REGISTRATION_INTERVAL};
 use crate::name_servers::peer::{self, PeerError, call_over_connection};
 use crate::network::client_connection::{CLIENT_ADDRESS_FIELD, CLIENT_CONNECTION_FIELD};
 use crate::network::mux::MuxSession;
-use crate::remoting::handlers::convert::topic_table;
 
 /// Pause between attempts to reach a name server directly, while another member forwards this member's registrations to
 /// it.

@@ -6,9 +6,17 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_remoting::Command;
+use raftmq_remoting::command::language;
 use raftmq_remoting::encode::EncodeError;
+use raftmq_remoting::{Command, Ext};
 use tokio::sync::oneshot;
+
+/// Builds a request to a client. Its language field is JAVA, a value that every client can decode.
+pub(crate) fn request_to_client(code: i32, ext: Ext) -> Command {
+    let mut request = Command::request(code, ext);
+    request.language = language::JAVA;
+    request
+}
 
 /// Reason why a request to a client got no answer.
 #[derive(Debug, thiserror::Error)]

@@ -10,12 +10,13 @@ use raftmq_remoting::Command;
 use raftmq_remoting::codes::request::{self as codes, *};
 
 use crate::group::group_context::GroupContext;
+use crate::group::operator_calls;
 use crate::limits::{ADMIN_REQUEST_BYTES_MAX, HEARTBEAT_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::network::channel::Channel;
 use crate::remoting::handlers::{
-    admin, assignment, broker_config, broker_stats, call_consumer, cleaning, group_config, group_info,
-    heartbeat, kv_config, lite, lite_admin, locks, offset_admin, offsets, plain_acl, pop, queries, recall,
-    replies, runtime_info, topic_config, transactions, users,
+    assignment, broker_config, broker_stats, call_consumer, cleaning, group_config, group_info, heartbeat,
+    kv_config, lite, lite_admin, locks, offset_admin, offsets, plain_acl, pop, queries, recall, replies,
+    runtime_info, topic_config, transactions, users,
 };
 use crate::reply::{HandlerResult, Refusal};
 
@@ -569,14 +570,14 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::new(AUTH_LIST_ACL, Leader, (Users, &[Get]), immediate!(users::list_acls)),
     RequestSpec::new(GET_USER_DIRECTORY, Leader, (Users, &[Get]), immediate!(users::directory)),
     // Parts of operators' queries and actions, which another node has received.
-    RequestSpec::new(ADMIN_QUERY, Any, (Users, &[Get]), background!(admin::execute))
+    RequestSpec::new(ADMIN_QUERY, Any, (Users, &[Get]), background!(operator_calls::execute))
         .with_body_max(ADMIN_REQUEST_BYTES_MAX),
     RequestSpec::new(
         ADMIN_ACTION,
         Leader,
         (Users, &[Update]),
         Handler::Ordered(|context, _, command| {
-            Box::pin(admin::execute(context.clone(), command.with_own_memory()))
+            Box::pin(operator_calls::execute(context.clone(), command.with_own_memory()))
         }),
     )
     .with_body_max(ADMIN_REQUEST_BYTES_MAX),

@@ -8,16 +8,15 @@ use raftmq_broker::clients::Client;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_remoting::body::{ClientStatus, ConsumerStatus};
 use raftmq_remoting::codes::{request, response};
-use raftmq_remoting::command::language;
 use raftmq_remoting::header::{ConsumerClientHeader, ConsumerStatusHeader};
-use raftmq_remoting::{Command, Ext, fastjson};
+use raftmq_remoting::{Command, fastjson};
 
 use crate::group::group_context::GroupContext;
 use crate::limits::{
     CLIENT_CALL_TIMEOUT, CONSUMER_STATUS_BYTES_MAX, CONSUMER_STATUS_CALLS_MAX, CONSUMER_STATUS_REQUESTS_MAX,
     CONSUMER_STATUS_TIMEOUT,
 };
-use crate::network::calls::CallError;
+use crate::network::calls::{CallError, request_to_client};
 use crate::network::client_connection::ClientConnection;
 use crate::reply::{HandlerResult, Refusal, Reply};
 
@@ -25,13 +24,6 @@ use crate::reply::{HandlerResult, Refusal, Reply};
 pub(crate) const RUNNING_INFO_VERSION_MIN: i32 = 62;
 /// The oldest client version that answers request 221 (consumer offsets): V3_0_7_SNAPSHOT.
 const CONSUMER_STATUS_VERSION_MIN: i32 = 28;
-
-/// Builds a request to a client. Its language field is JAVA, a value that every client can decode.
-pub(crate) fn request_to_client(code: i32, ext: Ext) -> Command {
-    let mut request = Command::request(code, ext);
-    request.language = language::JAVA;
-    request
-}
 
 /// Handles request 307: returns the running state of a consumer.
 pub(crate) async fn running_info(context: Arc<GroupContext>, command: Command) -> HandlerResult {

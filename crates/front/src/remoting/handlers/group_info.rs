@@ -20,16 +20,16 @@ use raftmq_remoting::header::{
     ProducerGroupHeader, QuerySubscriptionHeader, TopicHeader,
 };
 
+use crate::bodies::{self, connection_body, subscription_data};
 use crate::group::group_context::GroupContext;
 use crate::limits::{REPORTED_PRODUCERS_MAX, REPORTED_QUEUES_MAX};
-use crate::remoting::handlers::convert::{self, connection_body, subscription_data};
 use crate::reply::{HandlerResult, Refusal, body, json};
 
 /// Handles request 203: returns the members and subscriptions of a consumer group.
 pub(crate) fn consumer_connection(context: &GroupContext, command: &Command) -> HandlerResult {
     let group = ConsumerGroupHeader::decode(command)?.consumer_group;
     match context.broker.clients.consumer_group(&group) {
-        Some(info) => json(&convert::consumer_connection(info)),
+        Some(info) => json(&bodies::consumer_connection(info)),
         None => {
             let remark = format!("the consumer group[{group}] not online");
             Err(Refusal::new(response::CONSUMER_NOT_ONLINE, remark))

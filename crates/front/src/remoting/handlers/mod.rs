@@ -2,14 +2,12 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `admin` | queries and actions that other nodes ask for |
 //! | `assignment` | queues that the broker assigns, and request modes |
 //! | `broker_config`, `kv_config` | settings of the broker and of the embedded name servers |
 //! | `broker_stats`, `runtime_info` | statistics and runtime values for tools |
 //! | `call_consumer` | operators' requests that only a consumer can answer |
 //! | `child_records` | records as the readers of light queues and lite topics need them |
 //! | `cleaning` | immediate removal of expired data |
-//! | `convert` | conversion between protocol bodies and broker types |
 //! | `group_info` | members, subscriptions and lag of consumer groups |
 //! | `heartbeat`, `subscription_refresh` | registrations and subscriptions of clients |
 //! | `lite`, `lite_admin` | pops of lite topics and subscriptions; mqadmin's commands about them |
@@ -22,10 +20,9 @@
 //! | `replies` | replies in RocketMQ's request-reply messaging |
 //! | `sending`, `send_batch` | sends and messages that consumers send back |
 //! | `topic_config`, `group_config`, `config_lists` | settings of topics and of consumer groups; answers to lists of them |
-//! | `transactions` | commits and rollbacks, and transaction checks sent to producers |
+//! | `transactions` | commits and rollbacks |
 //! | `users`, `plain_acl` | users and their permissions, in ACL 2.0 and in ACL 1.0 |
 
-pub(crate) mod admin;
 pub(crate) mod assignment;
 pub(crate) mod broker_config;
 pub(crate) mod broker_stats;
@@ -33,7 +30,6 @@ pub(crate) mod call_consumer;
 mod child_records;
 pub(crate) mod cleaning;
 mod config_lists;
-pub(crate) mod convert;
 pub(crate) mod group_config;
 pub(crate) mod group_info;
 pub(crate) mod heartbeat;

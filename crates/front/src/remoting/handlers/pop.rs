@@ -18,9 +18,9 @@ use raftmq_remoting::{Command, fastjson};
 use raftmq_store::LogSlice;
 
 use crate::group::group_context::GroupContext;
+use crate::group::waiting_reads::receive_within_share;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, BULK_BYTES_MIN};
 use crate::network::channel::Channel;
-use crate::network::shares::{Account, Budget};
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
 
@@ -67,18 +67,6 @@ async fn probe_of(
         ends_with_client: false,
         is_abandoned: Box::new(move || channel.is_closed()),
     })
-}
-
-/// Runs a receive of either protocol, unless its holder has too many waiting.
-pub(crate) async fn receive_within_share(
-    context: &GroupContext,
-    account: &Arc<Account>,
-    receive: Receive,
-) -> Result<Option<Popped>, Error> {
-    let claimed = account.try_claim(Budget::WaitingReceives, 1);
-    let _claim =
-        claimed.map_err(|_| LimitReached::WaitingReceives(context.process.limits.group.held_pulls))?;
-    context.broker.pop_service.receive(receive).await
 }
 
 /// Handles request 200050. If it succeeds, it has written the answer itself.

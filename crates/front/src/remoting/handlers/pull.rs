@@ -15,9 +15,10 @@ use raftmq_remoting::header::{PullHeader, PullResponse, pull_flag};
 use raftmq_remoting::{Command, Serialization};
 
 use crate::group::group_context::GroupContext;
+use crate::group::waiting_reads::pull_within_share;
 use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
-use crate::network::shares::{Account, Budget, Claim};
+use crate::network::shares::{Budget, Claim};
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::reply::{Refusal, RefusalReason};
 
@@ -102,29 +103,6 @@ pub(crate) async fn serve_pull(
         tokio::task::yield_now().await;
     }
     Ok(())
-}
-
-/// Answers or holds a pull of either protocol. If its holder has too many held, it has to try again later.
-pub(crate) async fn pull_within_share(
-    context: &GroupContext,
-    account: &Account,
-    mut pull: PullRequest<'_>,
-    before_waiting: impl FnMut(),
-    waiter: impl FnOnce() -> Box<dyn PullResponder>,
-) -> Result<(PullOutcome, usize), Error> {
-    let service = &context.broker.pull_service;
-    let is_turned_away = !pull.hold.is_zero() && account.admit(Budget::HeldPulls, 1).is_err();
-    if is_turned_away {
-        pull.hold = Duration::ZERO;
-    }
-    let (mut outcome, work) = service.handle_pull(&pull, before_waiting, waiter).await?;
-    if let PullOutcome::Answered(result) = &mut outcome
-        && is_turned_away
-        && result.action == PullAction::NotFound
-    {
-        result.action = PullAction::RetryLater;
-    }
-    Ok((outcome, work))
 }
 
 fn pull_request_from_header<'a>(

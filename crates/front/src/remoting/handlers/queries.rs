@@ -14,11 +14,11 @@ use raftmq_remoting::header::{
     QueryConsumeQueueHeader, QueryMessageHeader, QueryMessageResponse, ViewMessageHeader,
 };
 
+use crate::bodies::subscription_data;
 use crate::group::group_context::GroupContext;
 use crate::limits::{KEY_QUERY_MESSAGES_MAX, REPORTED_QUEUE_ENTRIES_MAX, UNIQUE_KEY_QUERY_MESSAGES_MAX};
 use crate::network::channel::Channel;
 use crate::network::shares::Budget;
-use crate::remoting::handlers::convert::subscription_data;
 use crate::reply::{HandlerResult, Refusal, Reply, json};
 
 /// Handles request 33: returns the message at a physical offset.

@@ -16,8 +16,8 @@ use raftmq_remoting::header::{PushReplyHeader, SendHeader, SendResponse};
 
 use crate::group::group_context::GroupContext;
 use crate::limits::{CLIENT_CALL_TIMEOUT, REPLY_OVERHEAD_BYTES};
+use crate::network::calls::request_to_client;
 use crate::network::channel::Channel;
-use crate::remoting::handlers::call_consumer::request_to_client;
 use crate::remoting::handlers::sending::{convert_send, create_missing_target};
 use crate::reply::{HandlerResult, Refusal, Reply};
 

@@ -5,23 +5,15 @@ use std::collections::BTreeMap;
 use raftmq_message::migration::{
     ARCHIVE_OBJECTS_KEY, DISK_FULL_KEY, LIGHT_QUEUES_KEY, OPEN_TRANSACTIONS_KEY,
 };
-use raftmq_raft::GroupStatus;
 use raftmq_remoting::body::KvTable;
 use raftmq_store::NO_PARENT;
 
 use crate::group::group_context::GroupContext;
+use crate::group::runtime_keys::{GROUP_KEY, MEMBERS_KEY, ROLE_KEY, format_members};
 use crate::reply::{HandlerResult, json};
 
 /// The version that tools print. It is the version of RocketMQ whose protocol this broker speaks.
 const VERSION_NAME: &str = "V5_4_0";
-
-/// Key of the broker's role in its Raft group.
-pub(crate) const ROLE_KEY: &str = "raftRole";
-/// Key of the Raft group's id. The key is omitted while the broker belongs to no group. A new node reads this id and the member
-/// addresses to find the group that already uses its broker name (see `name_lookup.rs`).
-pub(crate) const GROUP_KEY: &str = "raftGroup";
-/// Key of the Raft group's member list, whose value has the form `1=host:port,2=host:port`.
-pub(crate) const MEMBERS_KEY: &str = "raftMembers";
 
 /// Handles request 28: returns the table of runtime values.
 pub(crate) fn runtime_info(context: &GroupContext) -> HandlerResult {
@@ -91,20 +83,6 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
     table.extend(ZERO_VALUE_KEYS.map(|name| (name.to_owned(), "0".to_owned())));
     table.extend(context.broker.delay.runtime_info());
     table
-}
-
-fn format_members(status: &GroupStatus) -> String {
-    let members: Vec<_> =
-        status.members.iter().map(|member| format!("{}={}", member.id, member.raft)).collect();
-    members.join(",")
-}
-
-/// Parses a member list like `1=host:port,2=host:port` into node ids and Raft addresses.
-pub(crate) fn parse_members(text: &str) -> impl Iterator<Item = (u64, &str)> {
-    text.split(',').filter_map(|member| {
-        let (id, raft) = member.split_once('=')?;
-        Some((id.parse().ok()?, raft))
-    })
 }
 
 /// Returns counters and rates of the broker's traffic.

@@ -18,14 +18,15 @@ use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{ConsumerClientHeader, PullHeader};
 use raftmq_remoting::{Command, fastjson};
 
+use crate::bodies::subscription_from;
 use crate::group::group_context::GroupContext;
+use crate::group::heartbeats::join_consumer_group;
 use crate::group::subscription_refreshes::EnqueueOutcome;
 use crate::limits::{HEARTBEAT_BYTES_MAX, SUBSCRIPTION_REFRESH_TIMEOUT};
+use crate::network::calls::request_to_client;
 use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
-use crate::remoting::handlers::call_consumer::{RUNNING_INFO_VERSION_MIN, request_to_client};
-use crate::remoting::handlers::convert::subscription_from;
-use crate::remoting::handlers::heartbeat;
+use crate::remoting::handlers::call_consumer::RUNNING_INFO_VERSION_MIN;
 use crate::remoting::handlers::pull::{log_subscription_refusal, serve_pull};
 use crate::reply::Refusal;
 
@@ -132,6 +133,5 @@ async fn refresh_subscriptions(
         .ok_or("the client has left the group")?;
     let subscriptions = running.subscription_set.iter().map(subscription_from).collect();
     let consumer = ConsumerData { subscriptions, ..member.1 };
-    heartbeat::join_consumer_group(context, &consumer, false, &member.0)
-        .map_err(|refusal| refusal.remark.into_owned())
+    join_consumer_group(context, &consumer, false, &member.0).map_err(|refusal| refusal.remark.into_owned())
 }

@@ -9,9 +9,9 @@ use raftmq_remoting::codes::response;
 use raftmq_remoting::header::{CreateTopicHeader, TopicHeader};
 use raftmq_remoting::{Command, fastjson};
 
+use crate::bodies::{topic_config, topic_table};
 use crate::group::group_context::GroupContext;
 use crate::remoting::handlers::config_lists::reply_to_list;
-use crate::remoting::handlers::convert::{topic_config, topic_table};
 use crate::reply::{HandlerResult, Refusal, Reply, json};
 
 /// Handles request 17: creates a topic or changes its settings.

@@ -1,4 +1,5 @@
 //! Conversions between the bodies of the remoting protocol and the broker's types for clients and topics.
+//! Members and name servers exchange these bodies too, whichever protocol a client speaks.
 
 use std::sync::Arc;
 

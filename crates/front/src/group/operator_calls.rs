@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use raftmq_remoting::Command;
 
-use crate::group::group_context::GroupContext;
+use super::group_context::GroupContext;
 use crate::reply::{HandlerResult, Refusal, Reply};
 
-/// Handles requests 100005 and 100006.
+/// Executes request 100005 or 100006, from this node or from another one.
 pub(crate) async fn execute(context: Arc<GroupContext>, command: Command) -> HandlerResult {
     let handler = context.process.admin_handler.get();
     let answer = handler.and_then(|handle| handle(&context.config.broker_name, command));
