@@ -334,6 +334,28 @@ pub trait BatchCompletion: Send + Sync {
     }
 }
 
+/// A change needs a higher feature level than its group has.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this needs feature level {needed}, and the group is at {level} ({cause})")]
+pub struct MissingFeatureLevel {
+    pub needed: FeatureLevel,
+    pub level: FeatureLevel,
+    pub cause: LowLevelCause,
+}
+
+/// The reason why a group has not reached a feature level.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LowLevelCause {
+    /// A new group reaches its level by itself, a moment after its first election.
+    #[error("not every member has reported its level")]
+    NotReported,
+    #[error("the upgrade is not finished: run `raftmq cluster finish-upgrade`")]
+    UpgradeNotFinished,
+    /// Each text names a member of an earlier release, with its level.
+    #[error("{}", .0.join(", "))]
+    OlderMembers(Vec<String>),
+}
+
 /// The reason why a proposal was not committed, or why its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
@@ -345,7 +367,7 @@ pub enum ProposeError {
     },
     /// Some member cannot read this kind of change yet. Nothing was written.
     #[error("{0}")]
-    FeatureNotEnabled(String),
+    FeatureNotEnabled(MissingFeatureLevel),
     /// Too many submitted bytes are still waiting to be acknowledged. Nothing was written.
     #[error("{bytes} bytes are in flight, the limit is {limit}")]
     Busy {

@@ -47,12 +47,37 @@ impl NameServerArgs {
     }
 }
 
+/// The cause of a [`ClientError::NameServer`].
+#[derive(PartialEq, Eq)]
+enum NameServerFault {
+    NoPermission,
+    Certificate,
+    NoAnswer,
+}
+
+impl NameServerFault {
+    /// The client's released API has only a text for this error, so this function alone reads it.
+    fn of(reason: &str) -> Self {
+        if reason.contains("code 16") {
+            Self::NoPermission
+        } else if reason.contains("certificate") {
+            Self::Certificate
+        } else {
+            Self::NoAnswer
+        }
+    }
+}
+
 /// Returns the class of a client's error. docs/reference/errors.md explains the response codes.
 pub(crate) fn kind_of(error: &ClientError) -> ProblemKind {
     match error {
         ClientError::Invalid(_) | ClientError::Refused { code: 13 | 23 | 29, .. } => ProblemKind::Invalid,
         ClientError::NoRoute { .. } | ClientError::Refused { code: 17 | 26, .. } => ProblemKind::NotFound,
-        ClientError::NameServer { reason } if reason.contains("code 16") => ProblemKind::Forbidden,
+        ClientError::NameServer { reason }
+            if NameServerFault::of(reason) == NameServerFault::NoPermission =>
+        {
+            ProblemKind::Forbidden
+        }
         ClientError::Refused { code: 16, .. } => ProblemKind::Forbidden,
         ClientError::Refused { code: 2 | 14, .. } => ProblemKind::Unavailable,
         ClientError::Refused { .. } => ProblemKind::Refused,
@@ -68,16 +93,18 @@ pub(crate) fn explain(error: ClientError) -> Problem {
             "there is no topic {topic}, or none of its brokers has a leader: see `raftmq cluster overview`. \
              A topic's first message creates it, unless the brokers have autoCreateTopicEnable off"
         ),
-        ClientError::NameServer { reason } if kind_of(&error) == ProblemKind::Forbidden => {
-            let refusal = reason.rsplit_once("? ").map_or(&**reason, |(_, refusal)| refusal);
-            format!("{refusal}; check RAFTMQ_CLIENT_TOKEN and its user's rules")
-        }
-        // The server runs, and the reason has its own remedy.
-        ClientError::NameServer { reason } if reason.contains("certificate") => error.to_string(),
-        ClientError::NameServer { .. } => format!(
-            "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv \
-             HOST:PORT; a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
-        ),
+        ClientError::NameServer { reason } => match NameServerFault::of(reason) {
+            NameServerFault::NoPermission => {
+                let refusal = reason.rsplit_once("? ").map_or(&**reason, |(_, refusal)| refusal);
+                format!("{refusal}; check RAFTMQ_CLIENT_TOKEN and its user's rules")
+            }
+            // The server runs, and the reason has its own remedy.
+            NameServerFault::Certificate => error.to_string(),
+            NameServerFault::NoAnswer => format!(
+                "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv \
+                 HOST:PORT; a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
+            ),
+        },
         _ => crate::causes::with_causes(&error.into()),
     })
 }

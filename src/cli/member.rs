@@ -3,15 +3,15 @@
 use clap::Subcommand;
 use raftmq_api::text::name_of;
 use raftmq_api::{
-    Broker, GetBroker, Member, MemberRole, MemberState, ProblemKind, Request, SetMember, TransferLeadership,
-    split_answer,
+    Broker, GetBroker, Member, MemberRole, MemberState, Problem, ProblemKind, Request, SetMember,
+    TransferLeadership, split_answer,
 };
 use raftmq_world::World;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
-use crate::cli::operations::remote::EARLIER_RELEASE;
+use crate::cli::operations::remote_error::RemoteError;
 use crate::cli::operations::terminal::note;
 use crate::cli::target::TargetArgs;
 use crate::http::group_client::{AdminClient, ClusterResponse, ELECTION_TIMEOUT, MemberEntry, POLL_INTERVAL};
@@ -121,9 +121,9 @@ struct Group<'a> {
 impl Group<'_> {
     /// Returns `None` if the node is of a release that has only the paths of single members.
     async fn fetch(&self) -> anyhow::Result<Option<Broker>> {
-        match self.operator.fetch(GetBroker { broker: self.broker.clone() }).await {
-            Err(problem) if problem.detail.contains(EARLIER_RELEASE) => Ok(None),
-            answer => Ok(Some(split_answer(&answer?)?.0)),
+        match self.operator.send(GetBroker { broker: self.broker.clone() }).await {
+            Err(RemoteError::EarlierRelease { .. }) => Ok(None),
+            answer => Ok(Some(split_answer(&answer.map_err(Problem::from)?)?.0)),
         }
     }
 

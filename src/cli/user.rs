@@ -11,7 +11,7 @@ use raftmq_world::{Credentials, World};
 use serde_json::json;
 
 use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
-use crate::cli::operations::remote::EARLIER_RELEASE;
+use crate::cli::operations::remote_error::{EARLIER_RELEASE, RemoteError};
 use crate::cli::operations::terminal::{is_watched, note};
 use crate::cli::target::TargetArgs;
 use crate::output::print_line;
@@ -184,8 +184,8 @@ async fn list(only: Option<String>, operator: &Operator) -> anyhow::Result<()> {
     let all = split_answer::<Page<Broker>>(&operator.fetch(ListBrokers {}).await?)?.0.items;
     let names = only.map_or_else(|| all.into_iter().map(|broker| broker.name).collect(), |name| vec![name]);
     for name in &names {
-        let answer = match operator.fetch(GetBrokerUsers { broker: name.clone() }).await {
-            Err(problem) if problem.detail.contains(EARLIER_RELEASE) => {
+        let answer = match operator.send(GetBrokerUsers { broker: name.clone() }).await {
+            Err(RemoteError::EarlierRelease { problem, .. }) => {
                 note(&format!(
                     "warning: {name} runs RocketMQ or {EARLIER_RELEASE}, so details may be missing"
                 ));
@@ -198,11 +198,13 @@ async fn list(only: Option<String>, operator: &Operator) -> anyhow::Result<()> {
                 }
                 BrokerUsers { users, trusted_addresses: Vec::new() }
             }
-            Err(problem) if problem.kind == ProblemKind::Unavailable && names.len() > 1 => {
+            Err(RemoteError::NoConnection(problem) | RemoteError::Other(problem))
+                if problem.kind == ProblemKind::Unavailable && names.len() > 1 =>
+            {
                 note(&format!("warning: {problem}"));
                 continue;
             }
-            answer => split_answer(&answer?)?.0,
+            answer => split_answer(&answer.map_err(Problem::from)?)?.0,
         };
         let BrokerUsers { users, trusted_addresses } = answer;
         print_line(format_args!("{name} has {} users", users.len()))?;

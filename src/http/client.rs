@@ -31,6 +31,23 @@ fn is_snapshot(path: &str) -> bool {
     !path.starts_with(raftmq_api::API_PREFIX) && path.contains("/snapshots/")
 }
 
+/// The reason why a request has got no answer.
+#[derive(Debug)]
+pub(crate) enum ExchangeError {
+    /// Nothing has accepted the connection. The text names the address and the cause.
+    NoConnection(String),
+    Other(Problem),
+}
+
+impl From<ExchangeError> for Problem {
+    fn from(error: ExchangeError) -> Self {
+        match error {
+            ExchangeError::NoConnection(detail) => ProblemKind::Unavailable.with(detail),
+            ExchangeError::Other(problem) => problem,
+        }
+    }
+}
+
 /// Sends a request and returns status and body of the answer. `json` is the request's body, or empty.
 pub(crate) async fn send_request(
     network: &dyn Network,
@@ -39,16 +56,18 @@ pub(crate) async fn send_request(
     path: &str,
     json: &str,
 ) -> anyhow::Result<(u16, String)> {
-    let (status, body) = exchange(network, (method, addr, path), json).await?;
+    let (status, body) = exchange(network, method, addr, path, json).await.map_err(Problem::from)?;
     Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }
 
 /// Like [`send_request`], for an answer that need not be text.
 pub(crate) async fn exchange(
     network: &dyn Network,
-    (method, addr, path): (&str, &str, &str),
+    method: &str,
+    addr: &str,
+    path: &str,
     json: &str,
-) -> Result<(u16, Bytes), Problem> {
+) -> Result<(u16, Bytes), ExchangeError> {
     let mut request =
         Request::builder().method(method).uri(path).header(HOST, addr).header(CONNECTION, "close");
     if !json.is_empty() {
@@ -57,10 +76,12 @@ pub(crate) async fn exchange(
     if let Some(login) = network.credentials() {
         request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(login.to_token())));
     }
-    let request = request.body(json.to_owned().into()).map_err(|error| ProblemKind::Invalid.with(error))?;
+    let request = request
+        .body(json.to_owned().into())
+        .map_err(|error| ExchangeError::Other(ProblemKind::Invalid.with(error)))?;
     let connected = timeout(REQUEST_TIMEOUT, network.connect(addr)).await;
     let stream = connected.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
-        ProblemKind::Unavailable.with(format!("connect to {addr}: {}", with_causes(&error.into())))
+        ExchangeError::NoConnection(format!("connect to {addr}: {}", with_causes(&error.into())))
     })?;
     let advice = if stream.is_encrypted() {
         ""
@@ -77,7 +98,8 @@ pub(crate) async fn exchange(
     });
     answer.map_err(|error| {
         let kind = if is_query { ProblemKind::Unavailable } else { ProblemKind::OutcomeUnknown };
-        kind.with(format!("no answer from {addr}: {}; check the port{advice}", with_causes(&error)))
+        let detail = format!("no answer from {addr}: {}; check the port{advice}", with_causes(&error));
+        ExchangeError::Other(kind.with(detail))
     })
 }
 
@@ -131,7 +153,9 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
         };
         let network = World::system().network;
-        tokio::join!(exchange(&*network, (method, &addr, "/"), ""), serve).0.map_err(|problem| problem.kind)
+        tokio::join!(exchange(&*network, method, &addr, "/", ""), serve)
+            .0
+            .map_err(|error| Problem::from(error).kind)
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use raftmq_api::{ProblemKind, percent_encoded};
+use raftmq_api::{Problem, ProblemKind, percent_encoded};
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_raft::FeatureLevel;
 use raftmq_world::Network;
@@ -139,7 +139,7 @@ impl AdminClient<'_> {
 
     /// Returns the status and the body of an answer that need not be text.
     pub(crate) async fn get_bytes(&self, addr: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
-        Ok(exchange(self.network, ("GET", addr, &self.path_of_group(path)), "").await?)
+        Ok(exchange(self.network, "GET", addr, &self.path_of_group(path), "").await.map_err(Problem::from)?)
     }
 
     pub(crate) async fn fetch_cluster(&self, addr: &str) -> anyhow::Result<ClusterResponse> {

@@ -3,7 +3,7 @@
 use raftmq_archive::{BucketError, ReadError};
 use raftmq_message::child::LITE_NAME_RULE;
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, NameError};
-use raftmq_raft::{ChangeError, ProposeError};
+use raftmq_raft::{ChangeError, MissingFeatureLevel, ProposeError};
 use raftmq_store::UnreadableReason;
 
 use crate::consume::filter::FilterError;
@@ -329,7 +329,10 @@ pub enum Error {
         /// The largest number of queues in one request.
         max: usize,
     },
-    /// The log rejects the change, because it is too large or not all members support it yet.
+    /// The log rejects the change, because not all members can read it yet.
+    #[error(transparent)]
+    MissingFeatureLevel(#[from] MissingFeatureLevel),
+    /// The change is too large for the log, or the present state of the broker group does not allow it.
     #[error("{0}")]
     ChangeRejected(String),
     /// Reading from the store failed.
@@ -381,7 +384,7 @@ impl From<&ProposeError> for Error {
     fn from(error: &ProposeError) -> Self {
         match error {
             ProposeError::Refused(reason) => LimitReached::Log(reason.clone()).into(),
-            ProposeError::FeatureNotEnabled(reason) => Self::ChangeRejected(reason.clone()),
+            ProposeError::FeatureNotEnabled(missing) => missing.clone().into(),
             ProposeError::Busy { .. } => LimitReached::Log(error.to_string()).into(),
             ProposeError::DiskFull(what) => LimitReached::Disk(what.clone()).into(),
             ProposeError::OutcomeUnknown | ProposeError::Stopped(_) => {

@@ -130,8 +130,16 @@ impl Refusal {
     pub fn check(answer: Command) -> Result<Command, Self> {
         match answer.code {
             response::SUCCESS => Ok(answer),
-            code => Err(Self::new(code, answer.remark.unwrap_or_default())),
+            code => Err(Self::from_wire(code, answer.remark.unwrap_or_default())),
         }
+    }
+
+    /// Restores the reason of another server's refusal. RocketMQ has no response code for an unknown outcome, so
+    /// only the remark carries it.
+    fn from_wire(code: i32, remark: String) -> Self {
+        let is_outcome_unknown = remark.contains("outcome is unknown");
+        let refusal = Self::new(code, remark);
+        if is_outcome_unknown { refusal.because(RefusalReason::OutcomeUnknown) } else { refusal }
     }
 
     /// Returns a "busy" refusal for a limit that is temporarily reached. Clients treat it as retryable.
@@ -179,6 +187,12 @@ impl Refusal {
             );
         }
     }
+}
+
+/// Returns true if a remark is the text of one of RocketMQ's exceptions. The access control of RocketMQ 4 refuses
+/// requests in that way, without a response code of its own.
+pub(crate) fn is_rocketmq_exception(remark: &str) -> bool {
+    remark.contains("org.apache.rocketmq")
 }
 
 /// Returns false if this request must not be answered with a temporary error, because clients would misread it. When Java clients
@@ -255,6 +269,7 @@ impl From<Error> for Refusal {
             Error::NoSendQueue { .. } => Self::error(remark).because(RefusalReason::Invalid),
             Error::EndTransactionRejected(_)
             | Error::ChangeRejected(_)
+            | Error::MissingFeatureLevel(_)
             | Error::OffsetOutOfRange { .. }
             | Error::Store(_)
             | Error::MessageNotFound(_) => Self::error(remark),
@@ -342,6 +357,16 @@ mod tests {
         assert!(refusal.remark.contains("unknown"));
         let refusal = Refusal::from(Error::from(&ProposeError::Busy { bytes: 2, limit: 1 }));
         assert!(refusal.remark.starts_with("[BUSY]"));
+    }
+
+    #[test]
+    fn unknown_outcome_keeps_its_reason_between_nodes() {
+        let timeout = Error::OutcomeUnknown("not committed in 3s".to_owned());
+        for sent in [Refusal::leader_gone(), timeout.into(), Refusal::unavailable("this node is stopping")] {
+            let mut out = BytesMut::new();
+            sent.write(&mut out, Command::request(21, Ext::new()).serialization, 7);
+            assert_eq!(Refusal::check(read(out)).unwrap_err(), sent);
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use raftmq_store::FRAME_HEADER_BYTES;
 use tokio::sync::oneshot;
 
-use crate::api::{ProposeError, Purpose};
+use crate::api::{LowLevelCause, MissingFeatureLevel, ProposeError, Purpose};
 use crate::leadership::disk_space::GroupDiskSpace;
 use crate::log::proposer::propose_error;
 use crate::network::hello::PeerRegistry;
@@ -54,14 +54,12 @@ impl ChangeProposer {
         let behind = addresses.values().filter(|member| member.max_feature_level < needed);
         let behind: Vec<_> =
             behind.map(|member| format!("node {} reads {}", member.id, member.max_feature_level)).collect();
-        let lagging_members = match (behind.is_empty(), level) {
-            (true, FIRST_LEVEL) => "not every member has reported its level".to_owned(),
-            (true, _) => "the upgrade is not finished: run `raftmq cluster finish-upgrade`".to_owned(),
-            (false, _) => behind.join(", "),
+        let cause = match (behind.is_empty(), level) {
+            (true, FIRST_LEVEL) => LowLevelCause::NotReported,
+            (true, _) => LowLevelCause::UpgradeNotFinished,
+            (false, _) => LowLevelCause::OlderMembers(behind),
         };
-        let reason =
-            format!("this needs feature level {needed}, and the group is at {level} ({lagging_members})");
-        Err(ProposeError::FeatureNotEnabled(reason))
+        Err(ProposeError::FeatureNotEnabled(MissingFeatureLevel { needed, level, cause }))
     }
 
     /// Proposes a change, and returns when it is applied on this member. If `term` is given, the change is appended only in that

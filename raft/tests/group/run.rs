@@ -310,7 +310,7 @@ async fn feature_level_rises_once_every_member_supports_it() {
     let first = wait_until_formed(&groups).await;
     first.propose(PlainTable::change(&SumCommand::Add(3))).await.unwrap();
     let reason = match first.propose(PlainTable::change(&SumCommand::Double)).await {
-        Err(ProposeError::FeatureNotEnabled(reason)) => reason,
+        Err(ProposeError::FeatureNotEnabled(missing)) => missing.to_string(),
         other => panic!("{other:?}"),
     };
     assert!(reason.contains("needs feature level 2") && reason.contains("node 1 reads 1"), "{reason}");

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `nouns` | the subcommands, such as `topic create` |
 //! | `operator` | the flags that all share; executes an operation and prints its result |
-//! | `remote` | the HTTP client for operations |
+//! | `remote`, `remote_error` | the HTTP client for operations, and the causes of its failures |
 //! | `earlier_nodes` | makes changes on nodes that lack an operation |
 //! | `details` | prints the results that are no lists |
 //! | `terminal` | tables, colour, progress and questions |
@@ -17,4 +17,5 @@ pub(crate) mod examples;
 pub(crate) mod nouns;
 pub(crate) mod operator;
 pub(crate) mod remote;
+pub(crate) mod remote_error;
 pub(crate) mod terminal;

@@ -11,7 +11,8 @@ use raftmq_world::World;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::remote::{EARLIER_RELEASE, PARTLY_MADE, RemoteService};
+use super::remote::RemoteService;
+use super::remote_error::{EARLIER_RELEASE, RemoteError};
 use super::terminal::{confirm, is_watched, list_status, local_to_utc_ms, note, print_table, with_progress};
 use super::{details, earlier_nodes};
 use crate::cli::target::{Target, TargetArgs};
@@ -20,6 +21,8 @@ use crate::output::print_line;
 
 /// A list of messages has this many items unless `--limit` says otherwise. Other lists are complete.
 const MESSAGES_DEFAULT: usize = 20;
+/// The terminal shows this while an answer takes long.
+const WAITING: &str = "Waiting for the cluster";
 
 /// The exit status for each class of error, with its meaning. Any other failure has the status 1.
 pub(crate) const EXIT_STATUSES: [(u8, &[ProblemKind], &str); 6] = [
@@ -82,6 +85,11 @@ struct ExpiryRisk {
     needs_yes: bool,
 }
 
+fn report_warnings(answer: &Value) -> Result<(), Problem> {
+    split_answer::<Value>(answer)?.1.iter().for_each(|warning| note(&format!("warning: {warning}")));
+    Ok(())
+}
+
 impl Operator {
     pub(crate) fn new(args: &CommonArgs, world: &World) -> anyhow::Result<Self> {
         Ok(Self::of_target(args.target.resolve(world)?, args))
@@ -124,14 +132,14 @@ impl Operator {
     /// Executes an action, and waits for a leader if there is none. Returns the brokers that have made it.
     pub(crate) async fn change(&self, request: &Request) -> anyhow::Result<Vec<String>> {
         let deadline = Instant::now() + ELECTION_TIMEOUT;
-        let may_pass = |problem: &Problem| {
-            problem.kind == ProblemKind::Unavailable && !problem.detail.starts_with("connect to")
-        };
         let Done { message, brokers } = loop {
-            match self.fetch(request.clone()).await {
+            match self.send(request.clone()).await {
                 Ok(answer) => break split_answer(&answer)?.0,
-                Err(problem) if may_pass(&problem) && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                Err(problem) => return self.change_earlier_nodes(request, problem).await,
+                Err(error) if error.may_pass() && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Err(RemoteError::EarlierRelease { made_on, .. }) => {
+                    return self.change_earlier_nodes(request, made_on).await;
+                }
+                Err(error) => return Err(Problem::from(error).into()),
             }
         };
         let consequences = message.strip_prefix(&request.outcome(&brokers.join(", ")));
@@ -140,15 +148,12 @@ impl Operator {
     }
 
     /// Completes an action on the node's groups if its only failures come from earlier releases, or from
-    /// RocketMQ's brokers during a migration. Released nodes report that only in the text of `problem`.
-    async fn change_earlier_nodes(&self, request: &Request, problem: Problem) -> anyhow::Result<Vec<String>> {
-        let detail = problem.detail.as_str();
-        let (failures, done) = detail.split_once(PARTLY_MADE).unwrap_or((detail, ""));
-        let is_of_node = failures.contains(&format!("; a node of {EARLIER_RELEASE}"));
-        if !is_of_node && !failures.split("; ").all(|failure| failure.contains(EARLIER_RELEASE)) {
-            return Err(problem.into());
-        }
-        let mut done: Vec<_> = done.split_terminator(", ").map(str::to_owned).collect();
+    /// RocketMQ's brokers during a migration. `done` names the brokers that have made it already.
+    async fn change_earlier_nodes(
+        &self,
+        request: &Request,
+        mut done: Vec<String>,
+    ) -> anyhow::Result<Vec<String>> {
         let only = request.parameters().get("broker").and_then(Value::as_str).map(str::to_owned);
         // The node's first group comes last, as its users decide about the login.
         for (name, group) in self.node(only.clone()).await?.groups().await?.into_iter().rev() {
@@ -162,6 +167,15 @@ impl Operator {
             note(&format!("warning: brokers run RocketMQ or {EARLIER_RELEASE}, so this changes only {done}"));
         }
         Ok(done)
+    }
+
+    /// Executes an operation that has no pages, and reports its warnings. Its error says more than that of
+    /// [`Self::fetch`].
+    pub(crate) async fn send(&self, request: impl Into<Request>) -> Result<Value, RemoteError> {
+        let answer =
+            with_progress(Box::pin(self.service.send(request.into())), || WAITING.to_owned()).await?;
+        report_warnings(&answer).map_err(RemoteError::Other)?;
+        Ok(answer)
     }
 
     /// Executes an operation with all its pages, and reports its warnings.
@@ -178,11 +192,11 @@ impl Operator {
         );
         let limit = request.parameters().get("limit").and_then(Value::as_u64).map(|limit| limit as usize);
         let items_max = limit.unwrap_or(if is_endless { MESSAGES_DEFAULT } else { usize::MAX });
-        let status = parking_lot::Mutex::new("Waiting for the cluster".to_owned());
+        let status = parking_lot::Mutex::new(WAITING.to_owned());
         let progress = |items, reached_ms| *status.lock() = list_status(items, reached_ms);
         let fetched = Box::pin(request.fetch_with_progress(&self.service, items_max, usize::MAX, &progress));
         let answer = with_progress(fetched, || status.lock().clone()).await?;
-        split_answer::<Value>(&answer)?.1.iter().for_each(|warning| note(&format!("warning: {warning}")));
+        report_warnings(&answer)?;
         Ok(answer)
     }
 

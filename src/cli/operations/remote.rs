@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
+use super::remote_error::RemoteError;
 use crate::http::client::{exchange, problem_of};
 
 /// The next address is tried too if the one before has not answered in this time.
@@ -17,21 +18,12 @@ const NEXT_NODE_DELAY: Duration = Duration::from_millis(50);
 /// The search for a node that serves takes this long at most, as one of them may hang.
 const SERVING_NODE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The errors that say so end a request that a node has not understood.
-pub(crate) const EARLIER_RELEASE: &str = "an earlier release";
-/// These words separate the failures of an action from the brokers that have made it.
-pub(super) const PARTLY_MADE: &str = "; the change is made on ";
-/// A node begins its error like this if it lacks an operation or a parameter.
-const NOT_UNDERSTOOD: [&str; 3] = ["there is no operation", "there is no parameter", "unknown field"];
-
-fn with_remedy(Problem { kind, detail }: Problem) -> Problem {
-    let remedy = "; start a node, or name others with --addr HOST:PORT,HOST:PORT";
-    Problem { kind, detail: if detail.starts_with("connect to") { detail + remedy } else { detail } }
-}
-
 /// Returns the first node that serves, or else the first that answers. An action must go to a single node, so
 /// a query makes the choice.
-pub(crate) async fn first_answering(network: &dyn Network, addresses: &[String]) -> Result<String, Problem> {
+pub(crate) async fn first_answering(
+    network: &dyn Network,
+    addresses: &[String],
+) -> Result<String, RemoteError> {
     if let [only] = addresses {
         return Ok(only.clone());
     }
@@ -42,12 +34,18 @@ pub(crate) async fn first_answering(network: &dyn Network, addresses: &[String])
     }
 }
 
-async fn first_available(network: &dyn Network, addresses: &[String], path: &str) -> Result<String, Problem> {
+async fn first_available(
+    network: &dyn Network,
+    addresses: &[String],
+    path: &str,
+) -> Result<String, RemoteError> {
     let probes = addresses.iter().zip(0..).map(|(address, turn)| {
         Box::pin(async move {
             sleep(NEXT_NODE_DELAY * turn).await;
-            match exchange(network, ("GET", address, path), "").await.map_err(with_remedy)? {
-                (502..=504, body) => Err(problem_of(address, 503, &String::from_utf8_lossy(&body))),
+            match exchange(network, "GET", address, path, "").await? {
+                (502..=504, body) => {
+                    Err(RemoteError::Other(problem_of(address, 503, &String::from_utf8_lossy(&body))))
+                }
                 _ => Ok(address.clone()),
             }
         })
@@ -66,50 +64,40 @@ impl RemoteService {
         Self { network, addresses, chosen: OnceCell::new() }
     }
 
-    pub(super) async fn address(&self) -> Result<&String, Problem> {
+    pub(super) async fn address(&self) -> Result<&String, RemoteError> {
         self.chosen.get_or_try_init(|| first_answering(&*self.network, &self.addresses)).await
     }
 
-    async fn send(&self, address: &str, request: Request) -> Result<Value, Problem> {
+    /// Executes an operation with a single request.
+    pub(super) async fn send(&self, request: Request) -> Result<Value, RemoteError> {
+        let path = request.spec().path;
+        let is_in_path = |name: &str| path.contains(&format!("{{{name}}}"));
+        if let Some((name, _)) =
+            request.fields().into_iter().find(|(name, text)| text.is_empty() && is_in_path(name))
+        {
+            return Err(RemoteError::Other(ProblemKind::Invalid.with(format!("the {name} is empty"))));
+        }
+        let address = self.address().await?;
         let HttpRequest { method, target, body } = request.to_http();
-        let answer = exchange(&*self.network, (method, address, &target), &body).await;
-        let (status, body) = answer.map_err(|problem| match problem.kind {
-            ProblemKind::OutcomeUnknown if request.effect().is_none() => {
-                ProblemKind::Unavailable.with(problem)
+        let answer = exchange(&*self.network, method, address, &target, &body).await;
+        let (status, body) = answer.map_err(|error| match error.into() {
+            RemoteError::Other(problem)
+                if problem.kind == ProblemKind::OutcomeUnknown && request.effect().is_none() =>
+            {
+                RemoteError::Other(ProblemKind::Unavailable.with(problem))
             }
-            _ => with_remedy(problem),
+            other => other,
         })?;
-        if let (200, Ok(answer)) = (status, serde_json::from_slice(&body)) {
-            return Ok(answer);
+        match serde_json::from_slice(&body) {
+            Ok(answer) if status == 200 => Ok(answer),
+            _ => Err(RemoteError::of_answer(address, status, &body)),
         }
-        let problem = problem_of(address, status, &String::from_utf8_lossy(&body));
-        let lacks_api = matches!(status, 404 | 405)
-            && body.starts_with(b"{")
-            && serde_json::from_slice::<Problem>(&body).is_err();
-        if lacks_api || NOT_UNDERSTOOD.iter().any(|start| problem.detail.starts_with(start)) {
-            return Err(ProblemKind::Failed
-                .with(format!("{problem}; a node of {EARLIER_RELEASE} does not have this command")));
-        }
-        Err(if problem.detail.contains(PARTLY_MADE) {
-            ProblemKind::OutcomeUnknown.with(problem)
-        } else {
-            problem
-        })
     }
 }
 
 impl Service for RemoteService {
     fn execute(&self, request: Request) -> BoxFuture<'_, Result<Value, Problem>> {
-        Box::pin(async {
-            let path = request.spec().path;
-            let is_in_path = |name: &str| path.contains(&format!("{{{name}}}"));
-            if let Some((name, _)) =
-                request.fields().into_iter().find(|(name, text)| text.is_empty() && is_in_path(name))
-            {
-                return Err(ProblemKind::Invalid.with(format!("the {name} is empty")));
-            }
-            self.send(self.address().await?, request).await
-        })
+        Box::pin(async { Ok(self.send(request).await?) })
     }
 
     /// The node checks each operation when it gets it.

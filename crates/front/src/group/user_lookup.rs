@@ -18,6 +18,7 @@ use raftmq_world::Network;
 use tokio::time::{sleep, timeout};
 
 use crate::group::config::BrokerConfig;
+use crate::reply::is_rocketmq_exception;
 
 const NAME_SERVER_PATIENCE: Duration = Duration::from_secs(1);
 const BROKER_PATIENCE: Duration = Duration::from_secs(2);
@@ -213,5 +214,5 @@ fn gap_of(name_server: &str, listing: Option<&Listing>, asker: &str) -> Option<S
 /// RocketMQ does not know the request, and the access control of RocketMQ 4 refuses it with the text of an exception.
 fn is_of_unrelated_broker(answer: &Command) -> bool {
     matches!(answer.code, response::REQUEST_CODE_NOT_SUPPORTED | response::NO_PERMISSION)
-        || answer.remark.as_ref().is_some_and(|remark| remark.contains("org.apache.rocketmq"))
+        || answer.remark.as_deref().is_some_and(is_rocketmq_exception)
 }

@@ -14,6 +14,7 @@ use crate::group::runtime_keys::ROLE_KEY;
 use crate::limits::{NAME_SERVER_TIMEOUT, REGISTRATION_INTERVAL};
 use crate::name_servers::name_server::NameServer;
 use crate::name_servers::peer::{PeerError, call_server};
+use crate::reply::is_rocketmq_exception;
 
 /// A listed address that is silent for this long counts as a former member's.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -92,9 +93,8 @@ async fn is_foreign(name_server: &NameServer<'_>, address: &str) -> bool {
         Ok(answer) => {
             fastjson::parse::<KvTable>(&answer.body).is_ok_and(|info| !info.table.contains_key(ROLE_KEY))
         }
-        // The access control of RocketMQ 4 refuses with the text of an exception.
         Err(PeerError::Refused { code, remark }) => {
-            code == response::NO_PERMISSION || remark.contains("org.apache.rocketmq")
+            code == response::NO_PERMISSION || is_rocketmq_exception(&remark)
         }
         Err(_) => false,
     }

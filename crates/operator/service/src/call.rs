@@ -5,7 +5,7 @@ use raftmq_api::{
     Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
 };
 use raftmq_broker::observe::tasks::Stall;
-use raftmq_front::Refusal;
+use raftmq_front::{Refusal, RefusalReason};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};
 use serde::{Deserialize, Serialize};
@@ -85,7 +85,7 @@ impl Answer {
     pub(crate) fn read(address: &str, body: Result<Bytes, Refusal>) -> Result<Self, Problem> {
         let unreadable =
             |error| ProblemKind::Failed.with(format!("the answer of {address} cannot be read: {error}"));
-        let Refusal { code, remark, needs_leader, .. } = match body {
+        let Refusal { code, remark, needs_leader, reason } = match body {
             Ok(body) => return serde_json::from_slice(&body).map_err(unreadable),
             Err(refusal) => refusal,
         };
@@ -99,7 +99,7 @@ impl Answer {
             }
             response::NO_PERMISSION => ProblemKind::Refused
                 .with(format!("{address} does not trust this node: give both the same acl_key_file")),
-            _ if remark.contains("outcome is unknown") => ProblemKind::OutcomeUnknown.with(remark),
+            _ if reason == RefusalReason::OutcomeUnknown => ProblemKind::OutcomeUnknown.with(remark),
             _ => ProblemKind::Unavailable.with(remark),
         })
     }

@@ -12,7 +12,7 @@ use raftmq_broker::clients::Connection;
 use raftmq_broker::state::{State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
 use raftmq_front::{BrokerServer, Refusal, RefusalReason};
-use raftmq_raft::{DesiredRole, GroupStatus};
+use raftmq_raft::{DesiredRole, GroupStatus, LowLevelCause, MissingFeatureLevel};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore};
 
 use crate::history::History;
@@ -162,11 +162,10 @@ pub(super) fn matcher(search: Option<&str>) -> impl Fn(&[&str]) -> bool + use<> 
 pub(super) fn problem_of(error: Error) -> Problem {
     match error {
         Error::Store(_) => ProblemKind::Failed.with(error),
-        // A new group reaches its feature level a moment after its first election.
-        Error::ChangeRejected(_) if error.to_string().contains("has reported its level") => {
+        Error::MissingFeatureLevel(MissingFeatureLevel { cause: LowLevelCause::NotReported, .. }) => {
             ProblemKind::Unavailable.with(error)
         }
-        Error::ChangeRejected(_) => ProblemKind::Refused.with(error),
+        Error::MissingFeatureLevel(_) | Error::ChangeRejected(_) => ProblemKind::Refused.with(error),
         Error::LimitReached(LimitReached::Log(_)) => ProblemKind::Unavailable.with(error),
         other => problem_by_reason(other),
     }
@@ -184,4 +183,22 @@ pub(super) fn problem_by_reason(error: Error) -> Problem {
         RefusalReason::Invalid | RefusalReason::Unsupported | RefusalReason::Other => ProblemKind::Invalid,
     };
     kind.with(detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_feature_level_is_worth_a_retry_only_in_a_new_broker_group() {
+        let kind = |cause| problem_of(MissingFeatureLevel { needed: 2, level: 1, cause }.into()).kind;
+        assert_eq!(kind(LowLevelCause::NotReported), ProblemKind::Unavailable);
+        assert_eq!(kind(LowLevelCause::UpgradeNotFinished), ProblemKind::Refused);
+    }
+
+    #[test]
+    fn reached_limit_is_reported_without_the_mark_for_clients() {
+        let limit = LimitReached::Topics(3);
+        assert_eq!(problem_of(limit.clone().into()), ProblemKind::Refused.with(limit));
+    }
 }
