@@ -87,7 +87,7 @@ impl BoundListener {
                 is_serving: Box::new(move || probed.server().is_ok_and(|server| server.is_serving())),
                 obstacle: Box::new(move || examined.obstacle()),
                 waits_for_space: Box::new(move || waiting.waits_for_space()),
-                archive_fault: Box::new(move || archiving.server().ok()?.broker().archiver.fault()),
+                archive_fault: Box::new(move || archiving.server().ok()?.broker().archiver().fault()),
                 source: Box::new(source),
             }
         };

@@ -89,7 +89,7 @@ pub(super) async fn topics(member: Own, page: Parameters<TopicPage>) -> Answer {
     let listed = topics.iter().filter(|topic| topic.name > page.after);
     Ok(fill_page(listed.filter(|topic| server.is_system_topic(&topic.name) == page.system).map(|topic| {
         let queues = Vec::from_iter((0..topic.queues()).map(|id| {
-            let (min, max) = server.broker().queues.offset_bounds(&topic.name, id);
+            let (min, max) = server.broker().queues().offset_bounds(&topic.name, id);
             object! { queue_id: id, min_offset: min, max_offset: max }
         }));
         let item = object! {

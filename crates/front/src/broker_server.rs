@@ -111,7 +111,7 @@ pub fn start(
     tasks.background.push(spawn(&context, grpc::connection::turn_away_while_cut_off));
     tasks.background.extend(context.broker.tasks().into_iter().map(raftmq_world::spawn));
     tasks.background.push(spawn(&context, |context| async move {
-        context.rebalance_notifier.run_notifications(&context.state.groups, &context.broker.clients).await;
+        context.rebalance_notifier.run_notifications(&context.state.groups, context.broker.clients()).await;
     }));
     tasks.background.push(spawn(&context, |context| {
         run_periodically(context, limits::EXPIRY_SCAN_INTERVAL, |context| {
@@ -285,7 +285,7 @@ impl BrokerServer {
     /// # Errors
     /// The change breaks a rule or a limit, or this member is not the leader.
     pub async fn change_topic(&self, change: &TopicChange) -> Result<(), Error> {
-        self.context.change_topics(self.context.broker.topics.change_topic(change)).await
+        self.context.change_topics(self.context.broker.topics().change_topic(change)).await
     }
 
     /// Deletes a topic, and removes it from the name servers.
@@ -314,7 +314,7 @@ impl BrokerServer {
 
     /// Returns the retention service, which decides when messages expire.
     pub fn retention(&self) -> &Retention {
-        &self.context.broker.retention
+        self.context.broker.retention()
     }
 
     pub fn stats(&self) -> BrokerStats {
@@ -328,7 +328,7 @@ impl BrokerServer {
 
     /// Returns the group's current settings.
     pub fn settings(&self) -> Arc<DynamicConfig> {
-        self.context.broker.dynamic_config.current()
+        self.context.broker.settings()
     }
 
     /// Changes settings of the whole group, which go by RocketMQ's names.
@@ -365,7 +365,7 @@ impl BrokerServer {
 
     /// Returns true for the broker's internal topics, such as the half-message topic.
     pub fn is_system_topic(&self, name: &str) -> bool {
-        self.context.broker.topics.is_system_topic(name)
+        self.context.broker.topics().is_system_topic(name)
     }
 
     /// Reports a consumer group's state as this member sees it. Returns `None` if the group does not exist.
@@ -385,7 +385,7 @@ impl BrokerServer {
     /// No half message is pending at this offset, or this member is not the leader.
     pub async fn end_transaction(&self, queue_offset: u64, is_commit: bool) -> Result<(), Error> {
         tracing::info!(queue_offset, is_commit, "an operator ends a transaction");
-        self.context.broker.transactions.resolve(queue_offset, is_commit).await
+        self.context.broker.transactions().resolve(queue_offset, is_commit).await
     }
 
     /// Asks the current leader to change the KV configuration, which is shared by the name servers embedded in the group's
@@ -419,7 +419,7 @@ impl BrokerServer {
         let context = &self.context;
         context.is_leader()
             && context.replica.group().shares_client_address()
-            && context.broker.clients.has_orphaned_consumers()
+            && context.broker.clients().has_orphaned_consumers()
     }
 
     /// Unregisters from the name servers, but keeps serving clients that still have old routes: their requests are
@@ -493,7 +493,7 @@ impl BrokerServer {
         for task in background {
             abort_and_wait(task).await;
         }
-        self.context.broker.pull_service.refuse_unserved_pulls();
+        self.context.broker.pull_service().refuse_unserved_pulls();
         let grpc_clients = &self.context.grpc_clients;
         grpc_clients.advance_connections_to(ConnectionState::Ending);
         let count_busy = || self.context.connections.count_with_open_work() + grpc_clients.connection_count();

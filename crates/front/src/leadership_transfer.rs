@@ -28,7 +28,7 @@ pub(crate) async fn transfer_leadership(context: &GroupContext, target: Option<u
 pub(crate) async fn follow_preferred_leader(context: Arc<GroupContext>) {
     loop {
         context.process.wait_for_tick(limits::PREFERRED_LEADER_CHECK_INTERVAL).await;
-        let fitness = context.broker.archiver.reports.leader_fitness();
+        let fitness = context.broker.archiver().reports.leader_fitness();
         if let Some(successor) = context.replica.group().transfer_target(&fitness) {
             let whom = if fitness.successors.contains(&successor) {
                 "a node that can use the archive"
@@ -47,7 +47,7 @@ pub(crate) async fn follow_preferred_leader(context: Arc<GroupContext>) {
 
 /// Writes pending consumer offsets to the log, waiting at most `DRAIN_TIMEOUT`.
 pub(crate) async fn flush_offsets(context: &GroupContext) {
-    if timeout(limits::DRAIN_TIMEOUT, context.broker.offsets.flush(&context.replica)).await.is_err() {
+    if timeout(limits::DRAIN_TIMEOUT, context.broker.flush_offsets()).await.is_err() {
         tracing::warn!("committed consumer offsets could not be stored before the timeout");
     }
 }

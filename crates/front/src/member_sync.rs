@@ -98,7 +98,7 @@ async fn run_mux(context: &Arc<GroupContext>, member: u64) -> io::Result<()> {
         .map(|channel| channel.id)
         .filter(|id| accepting_broker(*id) == 0);
     for id in remoting.chain(context.grpc_clients.all().into_iter().map(|client| client.id)) {
-        for registration in context.broker.clients.registrations(id) {
+        for registration in context.broker.clients().registrations(id) {
             send_registration(&mux, registration);
         }
     }
@@ -118,7 +118,7 @@ async fn run_mux(context: &Arc<GroupContext>, member: u64) -> io::Result<()> {
 
 /// Sends this member's report about the archive, and sends it again whenever it changes.
 async fn send_archive_reports(context: &GroupContext, mux: &MuxSession) -> io::Result<()> {
-    let mut reports = context.broker.archiver.reports.subscribe();
+    let mut reports = context.broker.archiver().reports.subscribe();
     loop {
         let body = serde_json::to_vec(&*reports.borrow_and_update())?;
         mux.send_oneway(
@@ -242,7 +242,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
         }
         MuxEvent::Command(command) if command.code == ARCHIVE_REPORTED => {
             match serde_json::from_slice::<ArchiveReport>(&command.body) {
-                Ok(report) => context.broker.archiver.reports.receive(member, report),
+                Ok(report) => context.broker.archiver().reports.receive(member, report),
                 Err(error) => {
                     tracing::warn!(member, %error, "another member's report about the archive is ignored")
                 }
@@ -263,7 +263,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
     // soon.
     let can_move = context.replica.group().shares_client_address();
     sleep(if can_move { MOVED_CLIENTS_KEPT_TIME } else { REMOTE_CLIENTS_KEPT_TIME }).await;
-    context.rebalance_notifier.add_groups(context.broker.clients.broker_link_closed(number));
+    context.rebalance_notifier.add_groups(context.broker.clients().broker_link_closed(number));
 }
 
 /// Applies a heartbeat, unregistration or disconnect that another member reports for one of its clients. `number` is the
@@ -294,7 +294,7 @@ fn apply_client_update(
         ANSWER_ARRIVED => return crate::grpc::clients::accept_arrival(context, command),
         ANSWER_DROPPED => return crate::grpc::clients::accept_drop(context, command),
         CLIENT_DISCONNECTED => {
-            context.rebalance_notifier.add_groups(context.broker.clients.connection_closed(id));
+            context.rebalance_notifier.add_groups(context.broker.clients().connection_closed(id));
             Ok(())
         }
         code => Err(Refusal::unsupported(format!("{code} is unknown"))),

@@ -96,16 +96,16 @@ impl BrokerMetrics {
     /// May block on disk reads.
     pub(crate) fn collect(context: &GroupContext) -> Self {
         let (broker, state) = (&context.broker, &context.state);
-        let histograms = &broker.traffic.histograms;
+        let histograms = &broker.traffic().histograms;
         let by_topic = || histograms.by_topic.iter().map(|(topic, histograms)| (topic.clone(), histograms));
         let mut metrics = Self {
             stats: context.stats(),
             budgets: context.process.shares.usage(),
-            settings: broker.dynamic_config.current(),
+            settings: broker.settings(),
             topic_count: state.topics.count(),
             group_count: state.groups.count(),
             offset_count: state.offsets.count(),
-            children: broker.replica.store().children().parents(),
+            children: broker.replica().store().children().parents(),
             lite_subscription_count: state.lite_subscriptions.count(),
             traffic: topic_metrics(context),
             refused_sends: context.stats.refusals(true),
@@ -118,10 +118,10 @@ impl BrokerMetrics {
                 .collect(),
             topic_sizes: by_topic().map(|(topic, own)| (topic, own.sizes.counts())).collect(),
             oldest_message_age_ms: oldest_message_age_ms(context),
-            is_retention_held: broker.retention.hold().is_some_and(|hold| !is_routine_hold(&hold.by)),
-            unconsumed_losses: broker.retention.unconsumed_losses(),
-            stall_times: broker.replica.tasks().stall_times(),
-            inodes: context.process.world.disk.inodes(&broker.replica.group().config().dir),
+            is_retention_held: broker.retention().hold().is_some_and(|hold| !is_routine_hold(&hold.by)),
+            unconsumed_losses: broker.retention().unconsumed_losses(),
+            stall_times: broker.replica().tasks().stall_times(),
+            inodes: context.process.world.disk.inodes(&broker.replica().group().config().dir),
             lags: Vec::new(),
             producers: Vec::new(),
             consumers: Vec::new(),
@@ -137,19 +137,19 @@ impl BrokerMetrics {
 
     fn add_group_figures(&mut self, context: &GroupContext) {
         let (broker, delay) = (&context.broker, &context.state.delay);
-        let stored = |topic, queue_id| broker.queues.offset_bounds(topic, queue_id).1;
+        let stored = |topic, queue_id| broker.queues().offset_bounds(topic, queue_id).1;
         let waiting =
             |level| stored(SCHEDULE_TOPIC, level - 1).saturating_sub(delay.next_offset_of_level(level));
         self.lags = consumer_lags(&context.replica);
-        self.half_messages = broker.transactions.pending_by_group();
+        self.half_messages = broker.transactions().pending_by_group();
         self.delayed_messages = (1..=context.config.delay_levels.count()).map(waiting).collect();
         self.unscanned_timers = Some(stored(TIMER_TOPIC, 0).saturating_sub(delay.timer_progress().scanned));
-        let producers = broker.clients.producers().into_iter().map(|(_, client, _)| client);
+        let producers = broker.clients().producers().into_iter().map(|(_, client, _)| client);
         self.producers = count_clients(("", ""), producers).collect();
-        for group in broker.clients.consumer_groups() {
-            let Some(settings) = broker.clients.consume_settings(&group) else { continue };
+        for group in broker.clients().consumer_groups() {
+            let Some(settings) = broker.clients().consume_settings(&group) else { continue };
             let mode = if settings.kind.rocketmq_name() == "CONSUME_ACTIVELY" { "pull" } else { "push" };
-            let clients = broker.clients.consumer_clients(&group).into_iter();
+            let clients = broker.clients().consumer_clients(&group).into_iter();
             self.consumers.extend(count_clients((&group, mode), clients));
         }
     }
@@ -178,7 +178,7 @@ fn topic_metrics(context: &GroupContext) -> Vec<TopicMetrics> {
     const MESSAGE_TYPES: [&str; 5] = ["fifo", "delay", "transaction", "priority", "lite"];
     let with_labels = |traffic: TopicTraffic| {
         let topic = context.state.topics.get(&traffic.topic);
-        let is_system = context.broker.topics.is_system_topic(&traffic.topic);
+        let is_system = context.broker.topics().is_system_topic(&traffic.topic);
         let attribute = topic.as_ref().and_then(|topic| topic.attributes.get("message.type"));
         let message_type =
             attribute.and_then(|own| MESSAGE_TYPES.into_iter().find(|known| known.eq_ignore_ascii_case(own)));
@@ -188,10 +188,10 @@ fn topic_metrics(context: &GroupContext) -> Vec<TopicMetrics> {
             message_type: message_type.unwrap_or("normal"),
         })
     };
-    context.broker.traffic.by_topic().into_iter().filter_map(with_labels).collect()
+    context.broker.traffic().by_topic().into_iter().filter_map(with_labels).collect()
 }
 
 fn oldest_message_age_ms(context: &GroupContext) -> u64 {
-    let stored_ms = context.broker.queues.earliest_store_time();
+    let stored_ms = context.broker.queues().earliest_store_time();
     stored_ms.map_or(0, |stored_ms| context.message_time_ms().saturating_sub(stored_ms).max(0).unsigned_abs())
 }

@@ -51,7 +51,7 @@ impl NodeFigures {
                     status,
                     raft: running.group.counters(),
                     broker: running.server.metrics(),
-                    archive: running.server.broker().archiver.status(),
+                    archive: running.server.broker().archiver().status(),
                 }
             });
             (names, figures)

@@ -1,8 +1,11 @@
 //! The operations on topics, consumer groups and settings that concern several parts of the broker.
 
+use std::sync::Arc;
+
 use super::Broker;
 use crate::clients::Connection;
 use crate::error::Error;
+use crate::metadata::dynamic_config::DynamicConfig;
 use crate::metadata::{GroupDeletion, RequestModeChange, TopicDeletion};
 
 impl<C: Connection> Broker<C> {
@@ -49,6 +52,11 @@ impl<C: Connection> Broker<C> {
             self.retries.expect_pulls(change.group, change.topic);
         }
         Ok(())
+    }
+
+    /// Returns the settings that are in force now.
+    pub fn settings(&self) -> Arc<DynamicConfig> {
+        self.dynamic_config.current()
     }
 
     /// Changes settings of the whole broker group, which go by RocketMQ's names.

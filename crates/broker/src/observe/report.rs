@@ -87,13 +87,13 @@ type LockOwners = HashMap<(String, u32), String>;
 
 /// Reports on a consumer group. Returns `None` if the group does not exist.
 pub fn report_group<C: Connection>(broker: &Broker<C>, name: &str) -> Option<GroupReport> {
-    let state = broker.replica.state();
+    let state = broker.replica().state();
     let group = state.groups.get(name)?;
     let locks = state.locks.of_group(name).into_iter();
     let locks = locks.map(|lock| ((lock.topic, lock.queue_id), lock.client_id)).collect();
     let (mut queues, mut queues_omitted, mut lag) = (Vec::new(), 0, 0);
-    for topic in broker.consume_progress.consumed_topics(name) {
-        if owed::is_bound(&broker.replica, name, &topic.name) {
+    for topic in broker.consume_progress().consumed_topics(name) {
+        if owed::is_bound(broker.replica(), name, &topic.name) {
             continue;
         }
         let remaining = REPORTED_QUEUES_MAX.saturating_sub(queues.len());
@@ -104,8 +104,8 @@ pub fn report_group<C: Connection>(broker: &Broker<C>, name: &str) -> Option<Gro
         }
         queues_omitted += (topic.read_queues as usize).saturating_sub(remaining);
     }
-    let lite = group.lite().into_iter().flat_map(|lite| owed::child_backlogs(&broker.replica, lite));
-    let mut children = lite.chain(owed::light_backlogs(&broker.replica, name));
+    let lite = group.lite().into_iter().flat_map(|lite| owed::child_backlogs(broker.replica(), lite));
+    let mut children = lite.chain(owed::light_backlogs(broker.replica(), name));
     let lag = children.try_fold(lag, |sum: u64, backlog| Some(sum + backlog.ok()?.lag()));
     Some(GroupReport {
         name: name.to_owned(),
@@ -114,11 +114,11 @@ pub fn report_group<C: Connection>(broker: &Broker<C>, name: &str) -> Option<Gro
         retry_queues: group.retry_queues,
         retry_max_times: group.retry_max_times,
         broker_id: group.broker_id,
-        consumers: report_consumers(&broker.clients, name),
+        consumers: report_consumers(broker.clients(), name),
         lag,
         queues,
         queues_omitted,
-        retry_messages: owed::topics_of(&broker.replica, name)
+        retry_messages: owed::topics_of(broker.replica(), name)
             .iter()
             .filter(|topic| is_retry_queue_of(name, topic))
             .map(|topic| message_count(broker, topic))
@@ -158,9 +158,9 @@ fn queue_report<C: Connection>(
     queue_id: u32,
     locks: &LockOwners,
 ) -> QueueReport {
-    let state = broker.replica.state();
-    let (min_offset, max_offset) = broker.queues.offset_bounds(&topic.name, queue_id);
-    let backlog = broker.consume_progress.backlog(group, &topic.name, queue_id);
+    let state = broker.replica().state();
+    let (min_offset, max_offset) = broker.queues().offset_bounds(&topic.name, queue_id);
+    let backlog = broker.consume_progress().backlog(group, &topic.name, queue_id);
     QueueReport {
         topic: topic.name.clone(),
         queue_id,
@@ -175,7 +175,5 @@ fn queue_report<C: Connection>(
 
 /// Counts the messages in a topic, consumed or not.
 fn message_count<C: Connection>(broker: &Broker<C>, topic: &str) -> u64 {
-    let queues = broker.replica.state().topics.get(topic).map_or(0, |topic| topic.queues());
-    let ends = (0..queues).map(|queue_id| broker.queues.offset_bounds(topic, queue_id));
-    ends.map(|(min, max)| max.saturating_sub(min)).sum()
+    broker.replica().state().topics.get(topic).map_or(0, |topic| broker.message_count(&topic))
 }

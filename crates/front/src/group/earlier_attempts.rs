@@ -37,7 +37,7 @@ impl GroupContext {
         }
         let broker = self.broker.clone();
         let search = self.process.world.threads.run(move || {
-            let earlier = broker.send_encoder.find_duplicates(&records.bytes);
+            let earlier = broker.send_encoder().find_duplicates(&records.bytes);
             (records, earlier)
         });
         let Some((records, earlier)) = search.await else {
@@ -47,7 +47,7 @@ impl GroupContext {
         // Ignore half messages whose transactions have ended, so that the retry is stored anew. The producer is going to commit
         // or roll back the half message that the answer refers to, so that message has to be pending.
         earlier.retain(|earlier| {
-            earlier.half_message_offset.is_none_or(|at| self.broker.transactions.is_pending(at))
+            earlier.half_message_offset.is_none_or(|at| self.broker.transactions().is_pending(at))
         });
         let retried = earlier.iter().position(is_retry_of);
         tracing::debug!(key = records.keys, ?earlier, ?retried, "a send may be a duplicate");

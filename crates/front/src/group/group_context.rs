@@ -118,7 +118,7 @@ impl GroupContext {
         };
         let broker = Arc::new(Broker::new(settings, group, state.clone(), views, &env));
         Self {
-            replica: broker.replica.clone(),
+            replica: broker.replica().clone(),
             broker,
             state,
             connections: Connections::default(),
@@ -189,7 +189,7 @@ impl GroupContext {
         else {
             return Ok(());
         };
-        let limit = self.broker.dynamic_config.current().busy_after;
+        let limit = self.broker.settings().busy_after;
         if oldest_wait < limit {
             return Ok(());
         }
@@ -300,12 +300,12 @@ impl GroupContext {
         if !self.connections.close(channel) {
             return;
         }
-        self.broker.pull_service.connection_closed(channel.id);
+        self.broker.pull_service().connection_closed(channel.id);
         // 0 means that the client is connected directly. A forwarded client stays registered until the member that it is
         // connected to reports its disconnect.
         if accepting_broker(channel.id) == 0 {
-            let is_known = !self.broker.clients.registrations(channel.id).is_empty();
-            self.rebalance_notifier.add_groups(self.broker.clients.connection_closed(channel.id));
+            let is_known = !self.broker.clients().registrations(channel.id).is_empty();
+            self.rebalance_notifier.add_groups(self.broker.clients().connection_closed(channel.id));
             if is_known {
                 self.mux_sessions.broadcast_disconnect(&ClientConnection::Local(channel.clone()));
             }
@@ -315,13 +315,13 @@ impl GroupContext {
     /// Unregisters clients whose heartbeats have stopped, and closes idle connections.
     pub(crate) fn expire_clients(&self) {
         self.rebalance_notifier
-            .add_groups(self.broker.clients.remove_silent_clients(self.process.uptime_ms()));
+            .add_groups(self.broker.clients().remove_silent_clients(self.process.uptime_ms()));
         let idle = CONNECTION_IDLE_TIMEOUT.as_millis() as u64;
         self.connections.close_idle(self.process.uptime_ms().saturating_sub(idle));
     }
 
     pub(crate) fn stats(&self) -> BrokerStats {
-        let (producer_groups, consumer_groups) = self.broker.clients.producer_and_consumer_group_counts();
+        let (producer_groups, consumer_groups) = self.broker.clients().producer_and_consumer_group_counts();
         let (now_ms, report_time_ms) = (self.process.uptime_ms(), OVERLOAD_REPORT_TIME.as_millis() as u64);
         let disk_full =
             self.replica.group().check_disk_space().err().map(|full| format!("the disk is full: {full}"));
@@ -336,7 +336,7 @@ impl GroupContext {
             put_tps: self.stats.rates(|totals| totals.put_messages),
             get_tps: self.stats.rates(|totals| totals.get_messages),
             connections: self.connections.count() + self.grpc_clients.connection_count(),
-            held_pulls: self.broker.pull_service.held_count(),
+            held_pulls: self.broker.pull_service().held_count(),
             bytes_in_flight: self.process.bytes_in_flight.get(),
             busy: disk_full.or(busy),
             consumer_groups,

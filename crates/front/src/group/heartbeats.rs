@@ -93,11 +93,11 @@ pub(crate) fn apply_heartbeat(
             log_rejected_group(context, &client, group_name, &error.into());
             continue;
         }
-        let joined = context.broker.clients.register_producer(group_name, &client, now_ms);
+        let joined = context.broker.clients().register_producer(group_name, &client, now_ms);
         outcome.first_refusal = outcome.first_refusal.and(joined.map_err(Refusal::from));
     }
     for consumer in heartbeat.consumers {
-        if let Err(error) = context.broker.consumer_groups.check_joinable(&consumer.group) {
+        if let Err(error) = context.broker.consumer_groups().check_joinable(&consumer.group) {
             log_rejected_group(context, &client, &consumer.group, &error);
             continue;
         }
@@ -134,7 +134,7 @@ pub(crate) fn join_consumer_group(
     without_subscriptions: bool,
     client: &Client<ClientConnection>,
 ) -> Result<(), Refusal> {
-    let effect = context.broker.clients.register_consumer(
+    let effect = context.broker.clients().register_consumer(
         consumer,
         without_subscriptions,
         client,
@@ -144,7 +144,7 @@ pub(crate) fn join_consumer_group(
         context.rebalance_notifier.add_groups([consumer.group.clone()]);
     }
     if effect.is_filter_changed {
-        context.broker.pull_service.filter_changed(&consumer.group);
+        context.broker.pull_service().filter_changed(&consumer.group);
     }
     Ok(())
 }
@@ -186,7 +186,7 @@ fn check_heartbeat(heartbeat: &Heartbeat) -> Result<(), Refusal> {
 pub(crate) fn leave_groups(context: &GroupContext, connection: u64, header: &UnregisterClientHeader) {
     let producer = header.producer_group.as_deref();
     let consumer = header.consumer_group.as_deref();
-    if context.broker.clients.unregister(connection, producer, consumer) {
+    if context.broker.clients().unregister(connection, producer, consumer) {
         context.rebalance_notifier.add_groups(consumer.map(str::to_owned));
     }
 }

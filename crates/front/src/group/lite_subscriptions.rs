@@ -19,7 +19,7 @@ impl GroupContext {
         let evictions = self.broker.subscribe_lite(subscriber, change, names).await?;
         let group = subscriber.group.as_str();
         let clients =
-            if evictions.is_empty() { Vec::new() } else { self.broker.clients.consumer_clients(group) };
+            if evictions.is_empty() { Vec::new() } else { self.broker.clients().consumer_clients(group) };
         for Eviction { client_id, name } in &evictions {
             // Only one of a client's connections may have its Telemetry stream.
             for client in clients.iter().filter(|client| *client.id == **client_id) {

@@ -29,7 +29,7 @@ impl GroupContext {
     /// Returns the settings of a consumer group. If the group or its retry topic is missing, creates it first, provided that the
     /// broker's configuration allows automatic creation.
     pub(crate) async fn create_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Refusal> {
-        Ok(self.change_topics(self.broker.consumer_groups.create_group(name)).await?)
+        Ok(self.change_topics(self.broker.consumer_groups().create_group(name)).await?)
     }
 
     pub(crate) async fn delete_topic(&self, deletion: TopicDeletion<'_>) -> Result<(), Error> {

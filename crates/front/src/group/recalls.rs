@@ -22,7 +22,7 @@ pub(crate) async fn recall_message(
         return Ok(Err("recall failed, the handle belongs to another topic or broker"));
     }
     let message = TimerMessage { topic, unique_key: unique_key.clone(), offset: position };
-    Ok(match context.broker.delay.recall(message).await? {
+    Ok(match context.broker.delay().recall(message).await? {
         RecallOutcome::Recalled => Ok(unique_key),
         RecallOutcome::Delivered => Err("recall failed, the message is already delivered"),
         RecallOutcome::Unknown => {

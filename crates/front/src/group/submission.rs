@@ -50,7 +50,7 @@ impl GroupContext {
     ) -> MessageBatch {
         let context = self.clone();
         let bytes = records.len();
-        let body_sizes = self.broker.traffic.histograms.body_sizes(&records);
+        let body_sizes = self.broker.traffic().histograms.body_sizes(&records);
         let submitted_at = Instant::now();
         self.process.bytes_in_flight.add(bytes);
         let complete = move |outcome: Outcome<'_>| {

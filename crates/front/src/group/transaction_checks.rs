@@ -23,7 +23,7 @@ use crate::network::client_connection::ClientConnection;
 
 /// Asks producers for the outcome of pending half messages. Runs until the task is aborted.
 pub(crate) async fn run_transaction_checks(context: Arc<GroupContext>) {
-    while let Some(check) = context.broker.transactions.next_check().await {
+    while let Some(check) = context.broker.transactions().next_check().await {
         check_with_producer(&context, &check);
     }
 }
@@ -39,7 +39,7 @@ fn select_producer(
     queue_offset: u64,
     times: u32,
 ) -> Option<Client<ClientConnection>> {
-    let mut producers = context.broker.clients.producer_group(group)?;
+    let mut producers = context.broker.clients().producer_group(group)?;
     let record = WholeQueue::new(&context.replica, TRANS_HALF_TOPIC, 0).message_at(queue_offset).ok()??;
     let check = Command::request(request::CHECK_TRANSACTION_STATE, Ext::new()).with_body(record);
     let half = RecordView::parse(&check.body).ok()?;
@@ -128,7 +128,7 @@ struct TransactionItem {
 /// Reports the pending transactions of one producer group, or of all groups if `group` is `None`. Lists only half messages whose
 /// queue offset is greater than `after`. May block on disk reads.
 pub(crate) fn report(context: &GroupContext, group: Option<&str>, after: Option<u64>) -> TransactionReport {
-    let transactions = &context.broker.transactions;
+    let transactions = context.broker.transactions();
     let now_ms = context.message_time_ms();
     let from = after.map_or(0, |after| after.saturating_add(1));
     let listed = transactions.pending_transactions(group, from, REPORT_PAGE_MAX);

@@ -18,7 +18,7 @@ pub(crate) async fn pull_within_share(
     before_waiting: impl FnMut(),
     waiter: impl FnOnce() -> Box<dyn PullResponder>,
 ) -> Result<(PullOutcome, usize), Error> {
-    let service = &context.broker.pull_service;
+    let service = context.broker.pull_service();
     let is_turned_away = !pull.hold.is_zero() && account.admit(Budget::HeldPulls, 1).is_err();
     if is_turned_away {
         pull.hold = Duration::ZERO;
@@ -42,5 +42,5 @@ pub(crate) async fn receive_within_share(
     let claimed = account.try_claim(Budget::WaitingReceives, 1);
     let _claim =
         claimed.map_err(|_| LimitReached::WaitingReceives(context.process.limits.group.held_pulls))?;
-    context.broker.pop_service.receive(receive).await
+    context.broker.pop_service().receive(receive).await
 }

@@ -134,8 +134,7 @@ impl Call {
 
     pub(super) fn filter(&self, expression: &Option<pb::FilterExpression>) -> Result<Filter, Failure> {
         let Some(filter) = expression else { return Ok(Filter::All) };
-        let parsed =
-            self.context.broker.pull_service.filters().parse(&filter.expression, Some(filter.type_name()));
+        let parsed = self.context.broker.parse_filter(&filter.expression, Some(filter.type_name()));
         Ok(parsed.map_err(Error::from)?)
     }
 

@@ -149,7 +149,7 @@ pub(super) fn subscribe(
 
 /// Fails unless a consumer group exists or can be created automatically.
 pub(super) fn check_group(context: &GroupContext, group: &str) -> Result<(), Failure> {
-    context.broker.consumer_groups.check_joinable(group).map_err(|error| match error {
+    context.broker.consumer_groups().check_joinable(group).map_err(|error| match error {
         Error::NoGroup(_) => Failure::new(
             Code::ConsumerGroupNotFound,
             format!("the group {group} does not exist: create it with `raftmq group create`"),
@@ -236,7 +236,7 @@ fn heartbeat_of(client: &GrpcClient) -> Heartbeat {
 pub(super) fn unregister(context: &GroupContext, client: &Arc<GrpcClient>) {
     if context.grpc_clients.remove(client) {
         client.end();
-        context.rebalance_notifier.add_groups(context.broker.clients.connection_closed(client.id));
+        context.rebalance_notifier.add_groups(context.broker.clients().connection_closed(client.id));
         context.mux_sessions.broadcast_disconnect(&ClientConnection::Grpc(client.clone()));
     }
 }
@@ -315,9 +315,9 @@ fn broadcast_answer(
 /// Applies a member's report with the code [`ANSWER_ARRIVED`].
 pub(crate) fn accept_arrival(context: &GroupContext, report: &Command) {
     let [group, client_id, answer] = ANSWER_FIELDS.map(|name| report.ext.get(name).unwrap_or_default());
-    context.broker.pop_service.expect_next_call(&group, &client_id);
+    context.broker.pop_service().expect_next_call(&group, &client_id);
     if let Ok(answer) = answer.parse() {
-        context.broker.pop_service.confirm_answer(&group, &client_id, answer);
+        context.broker.pop_service().confirm_answer(&group, &client_id, answer);
     }
 }
 
@@ -325,6 +325,6 @@ pub(crate) fn accept_arrival(context: &GroupContext, report: &Command) {
 pub(crate) fn accept_drop(context: &GroupContext, report: &Command) {
     let [group, client_id, answer] = ANSWER_FIELDS.map(|name| report.ext.get(name).unwrap_or_default());
     if let Ok(answer) = answer.parse() {
-        context.broker.pop_service.drop_answer(&group, &client_id, answer);
+        context.broker.pop_service().drop_answer(&group, &client_id, answer);
     }
 }

@@ -77,7 +77,7 @@ fn check<'a>(
     topic: &Topic,
     message: &'a pb::Message,
 ) -> Result<SentRecord<'a>, Failure> {
-    let config = context.broker.dynamic_config.current();
+    let config = context.broker.settings();
     let bytes = message.body.len();
     let bytes_max = config.message_bytes;
     // Only the first topic was checked against the caller's rights.
@@ -159,7 +159,7 @@ async fn submit(
     };
     // The send is in flight before its key is recorded, so that another attempt that finds the key waits for it.
     let (mut in_flight, mut records) = (context.open_sends.begin(), RecordBuffer::default());
-    let encoded = context.broker.send_encoder.encode_send(&mut TopicCache::default(), &send, &mut records);
+    let encoded = context.broker.send_encoder().encode_send(&mut TopicCache::default(), &send, &mut records);
     let encoded = encoded.map_err(|error| match error {
         SendError::Refused(error) => Failure::from(error),
         SendError::Missing(_) => Failure::no_topic(topic),

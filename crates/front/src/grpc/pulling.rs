@@ -133,7 +133,7 @@ fn offset_answer(offset: u64) -> CallResult {
 /// Answers once the offset is in the log. An offset that an operator has reset meanwhile stays.
 pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest) -> CallResult {
     let (offsets, (topic, queue_id)) =
-        (&call.context.broker.offsets, existing_queue(call, &request.message_queue)?);
+        (call.context.broker.offsets(), existing_queue(call, &request.message_queue)?);
     let offset = u64::try_from(request.offset)
         .map_err(|_| Failure::new(Code::IllegalOffset, "the offset is below 0"))?;
     let group = call.consumer_group(name_of(&request.group)).await?;
@@ -148,7 +148,7 @@ pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest
 
 pub(super) fn get_offset(call: &Call, request: &pb::GetOffsetRequest) -> CallResult {
     let (topic, queue_id) = existing_queue(call, &request.message_queue)?;
-    let committed = call.context.broker.offsets.get(name_of(&request.group), topic, queue_id);
+    let committed = call.context.broker.offsets().get(name_of(&request.group), topic, queue_id);
     offset_answer(
         committed
             .ok_or_else(|| Failure::new(Code::OffsetNotFound, "the group has no offset in this queue"))?,
@@ -160,7 +160,7 @@ pub(super) async fn query_offset(call: &Call, request: &pb::QueryOffsetRequest) 
     // Without this wait, the queue could lack messages that were only just acknowledged.
     context.replica.wait_until_visible().await;
     context.leader_term()?;
-    let (first, end) = context.broker.queues.offset_bounds(topic, queue_id);
+    let (first, end) = context.broker.queues().offset_bounds(topic, queue_id);
     offset_answer(match (request.query_offset_policy(), request.timestamp) {
         (QueryOffsetPolicy::Beginning, _) => first,
         (QueryOffsetPolicy::End, _) => end,
@@ -171,7 +171,7 @@ pub(super) async fn query_offset(call: &Call, request: &pb::QueryOffsetRequest) 
             let topic = topic.to_owned();
             context
                 .run_patient_lookup(move |context| {
-                    context.broker.queues.offset_at_time(
+                    context.broker.queues().offset_at_time(
                         &topic,
                         queue_id,
                         timestamp_ms(time),

@@ -24,7 +24,7 @@ use crate::network::pieces::Piece;
 
 pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) -> CallResult {
     let (context, queue) = (&call.context, call.own_queue(&request.message_queue)?);
-    let (service, topic) = (&context.broker.pop_service, name_of(&queue.topic));
+    let (service, topic) = (context.broker.pop_service(), name_of(&queue.topic));
     let max_messages = usize::try_from(request.batch_size).ok().filter(|count| *count > 0);
     let max_messages =
         max_messages.ok_or_else(|| Failure::new(Code::BadRequest, "batch_size has to be above 0"))?;
@@ -119,7 +119,7 @@ fn invisible_time(
     proxy_min: Duration,
 ) -> Result<Duration, Failure> {
     let time = duration_from(time);
-    if call.context.broker.dynamic_config.current().has_rocketmq_limits {
+    if call.context.broker.settings().has_rocketmq_limits {
         proxy_limits::check_invisible_time(time, proxy_min)?;
     }
     let reason =
@@ -146,7 +146,7 @@ fn receipt_of(
     let topic = if is_retry { Pair { group, topic }.usual_name() } else { topic.to_owned() };
     let named = PopQueue { group: group.to_owned(), topic, queue_id };
     let receipt = Receipt { offset, popped_ms };
-    Ok((call.context.broker.pop_service.accept_receipt(named, receipt), receipt))
+    Ok((call.context.broker.pop_service().accept_receipt(named, receipt), receipt))
 }
 
 /// The text names the code, because Java's exceptions show only its number and programs search for the name.
@@ -170,7 +170,7 @@ pub(super) async fn acknowledge(call: &Call, request: &pb::AckMessageRequest) ->
     let _in_flight = call.context.open_sends.begin();
     let results = join_all(request.entries.iter().map(|entry| async {
         let (queue, receipt) = receipt_of(call, (&request.group, &request.topic), &entry.receipt_handle)?;
-        require_in_flight(call.context.broker.pop_service.acknowledge(&queue, &[receipt]).await?)
+        require_in_flight(call.context.broker.pop_service().acknowledge(&queue, &[receipt]).await?)
     }))
     .await;
     if let Some(failure) =
@@ -202,7 +202,7 @@ pub(super) async fn change_invisible_time(
     require_in_flight(
         call.context
             .broker
-            .pop_service
+            .pop_service()
             .change_invisible_time(queue, receipt, invisible, is_attempt)
             .await?
             .is_some(),
@@ -219,6 +219,6 @@ pub(super) async fn make_dead_letter(
     request: &pb::ForwardMessageToDeadLetterQueueRequest,
 ) -> CallResult {
     let (queue, receipt) = receipt_of(call, (&request.group, &request.topic), &request.receipt_handle)?;
-    call.context.broker.pop_service.make_dead_letter(queue, receipt).await?;
+    call.context.broker.pop_service().make_dead_letter(queue, receipt).await?;
     answer_ok()
 }

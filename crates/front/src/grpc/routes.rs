@@ -80,7 +80,7 @@ async fn create_missing_topic(call: &Call, name: &str) {
             producer_group: "",
         };
         // After a failure, the answer says that the topic is missing.
-        let _ = context.change_topics(context.broker.topics.create_topic_for_send(topic)).await;
+        let _ = context.change_topics(context.broker.topics().create_topic_for_send(topic)).await;
     }
 }
 
@@ -133,7 +133,7 @@ async fn brokers_of(
     let own = context.state.topics.get(name);
     if let Some(own) = &own {
         let own_counts = QueueData {
-            perm: (own.perm & context.broker.dynamic_config.current().permission).cast_signed(),
+            perm: (own.perm & context.broker.settings().permission).cast_signed(),
             read_queue_nums: own.read_queues.cast_signed(),
             write_queue_nums: own.write_queues.cast_signed(),
             ..QueueData::default()

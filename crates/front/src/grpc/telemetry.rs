@@ -165,7 +165,7 @@ impl Telemetry {
                 add_produced_topic(&mut client.state.lock(), name);
             }
         }
-        let message_bytes = self.call.context.broker.dynamic_config.current().message_bytes;
+        let message_bytes = self.call.context.broker.settings().message_bytes;
         (publishing.max_body_size, publishing.validate_message_type) =
             (message_bytes.try_into().unwrap_or(i32::MAX), true);
         Ok((

@@ -379,7 +379,7 @@ impl NameServer<'_> {
     /// Returns the body of a registration with these topics and their permissions.
     fn registration_body(&self, topics: &[Arc<Topic>], data_version: DataVersion) -> RegisterBrokerBody {
         // The broker-wide permission can only clear a topic's read and write bits; the other bits are kept.
-        let denied = (perm::READ | perm::WRITE) & !self.context.broker.dynamic_config.current().permission;
+        let denied = (perm::READ | perm::WRITE) & !self.context.broker.settings().permission;
         let mut wrapper = topic_table(topics, data_version);
         for topic in wrapper.topic_config_table.values_mut() {
             topic.perm &= !denied.cast_signed();

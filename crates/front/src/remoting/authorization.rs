@@ -192,14 +192,14 @@ impl Authorization<'_> {
             _ => command.ext.get_i64("offset").map_err(Refusal::from)?,
         };
         let offset = offset.ok_or_else(|| Refusal::error("the request names no message"))?;
-        if context.broker.send_encoder.is_undispatched(offset) {
+        if context.broker.send_encoder().is_undispatched(offset) {
             context.replica.wait_until_visible().await;
         }
         let principal = principal.clone();
         let actions = Actions::of(spec.permission.1);
         let source = self.channel.peer.ip();
         let lookup = context.run_lookup(move |context| {
-            let stored = context.broker.queues.record_at(offset)?;
+            let stored = context.broker.queues().record_at(offset)?;
             let record = RecordView::parse(&stored).ok()?;
             let require = |need| principal.require(need, source);
             Some(match Pair::of_retry(&record) {

@@ -173,13 +173,13 @@ impl RequestDispatcher {
         }
         let Ok(SendBackHeader { offset, .. }) = SendBackHeader::decode(command) else { return Ok(()) };
         let replica = &self.context.replica;
-        if self.context.broker.send_encoder.is_undispatched(offset) {
+        if self.context.broker.send_encoder().is_undispatched(offset) {
             self.finish(sends);
             replica.wait_until_visible().await;
         } else if replica.archive().is_expected() && offset.cast_unsigned() < replica.store().expired_end() {
             self.finish(sends);
             self.context.leader_term()?;
-            self.context.run_lookup(move |context| context.broker.queues.record_at(offset)).await?;
+            self.context.run_lookup(move |context| context.broker.queues().record_at(offset)).await?;
         }
         Ok(())
     }

@@ -102,7 +102,7 @@ impl SendDispatcher {
         let records = sends.records(&self.context);
         let start = records.end();
         let header = SendBackHeader::decode(command).map_err(Refusal::from)?;
-        match self.context.broker.send_encoder.send_back(&convert_send_back(command, &header), records)? {
+        match self.context.broker.send_encoder().send_back(&convert_send_back(command, &header), records)? {
             Some(encoded) => sends.add(&self.context, &self.channel, (command, true), &encoded, start),
             // Retries are disabled for this consumer group, so no copy of the message is stored.
             None if command.is_oneway() => {}
@@ -119,7 +119,7 @@ impl SendDispatcher {
         let header = SendHeader::decode(command).map_err(Refusal::from)?;
         self.record_producer(&header.producer_group);
         let send = convert_send(&header, &command.body, self.channel.peer);
-        let encoded = self.context.broker.send_encoder.encode_send(&mut self.topic, &send, records)?;
+        let encoded = self.context.broker.send_encoder().encode_send(&mut self.topic, &send, records)?;
         // Clients do not retry one-way sends, so these are never duplicates.
         let is_oneway = || command.is_oneway() || command.ext.get(ONE_WAY_FIELD).is_some();
         if encoded.may_be_duplicate && !is_oneway() && !Mutation::StoreEveryTry.is_on() {
@@ -195,7 +195,7 @@ impl SendDispatcher {
             candidate,
             self.context.message_time_ms(),
         );
-        let trace_on = self.context.broker.dynamic_config.current().trace_on;
+        let trace_on = self.context.broker.settings().trace_on;
         let timer_topic = SendHeader::topic(command).filter(|_| stored.is_timer);
         let answer =
             SendAnswer { queue_id: *queue_id, positions, key, trace_on, timer_topic: timer_topic.as_deref() };

@@ -38,14 +38,14 @@ async fn group_gets_all_messages_of_queue_that_was_added_while_it_was_away() {
         topic.attributes.insert(RETENTION_MS.into(), "1000".into());
         topic
     };
-    broker.consumer_groups.create_group("G").await.unwrap();
+    broker.consumer_groups().create_group("G").await.unwrap();
     store_topic(broker, expiring(1)).await.unwrap();
     send_to(&mut client, 0).await;
     commit_offset(&mut client, "1").await;
 
     store_topic(broker, expiring(2)).await.unwrap();
     send_to(&mut client, 1).await;
-    broker.retention.request_scan().unwrap();
+    broker.retention().request_scan().unwrap();
     f.wait_until(|f| f.group.store().queue("T", 1).is_some_and(|queue| queue.min_offset() == 1)).await;
     store_topic(broker, Topic::new("T", 2, 6)).await.unwrap();
     send_to(&mut client, 1).await;

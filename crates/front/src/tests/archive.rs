@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use raftmq_broker::archive::{ArchiveOptions, Bucket, BucketError, BucketFuture, DEFAULT_CACHE_BYTES, Parts};
-use raftmq_broker::consume::owed::{Fate, fate_of};
+use raftmq_broker::consume::owed::Fate;
 use raftmq_broker::observe::lag::consumer_lags;
 use raftmq_broker::state::{Topic, TopicCommand, Topics};
 use raftmq_message::RecordView;
@@ -108,7 +108,7 @@ async fn archive_all(leader: &BrokerServer, client: &mut Client) {
         let send = Command::request(request::SEND_MESSAGE_V2, header.to_ext());
         client.call_ok(send.with_body(vec![b'x'; LARGE_BYTES])).await;
     }
-    wait_until(|| leader.context.broker.retention.request_scan().is_ok() && log.expired_end() >= end).await;
+    wait_until(|| leader.context.broker.retention().request_scan().is_ok() && log.expired_end() >= end).await;
 }
 
 /// Returns a request of group G about queue 0 of T.
@@ -179,17 +179,17 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
     archive_all(leader, client).await;
     assert_eq!(read(client, search("%DLQ%G", "a", "U")).await, "a");
     let dead = client.call_ok(view(first)).await.body;
-    let index = broker.views.index.clone();
-    let fate = broker.replica.read(move |own| fate_of(own, &index, "G", &RecordView::parse(&dead).unwrap()));
+    let reader = broker.clone();
+    let fate = broker.replica().read(move |_| reader.fate_of("G", &RecordView::parse(&dead).unwrap()));
     assert_eq!(fate.await.unwrap(), Some(Fate::Dead));
 
     assert_eq!(read(client, view(short)).await, "s");
     for retention_ms in ["1", "-1"] {
         let attributes = [("retention.ms".to_owned(), retention_ms.to_owned())].into();
         let put = TopicCommand::Put(Topic { attributes, ..Topic::new("Short", 4, 6) });
-        broker.replica.change_table::<Topics>(&put).await.unwrap();
-        let has_expired = || broker.queues.offset_bounds("Short", 0) == (1, 1);
-        wait_until(|| broker.retention.request_scan().is_ok() && has_expired()).await;
+        broker.replica().change_table::<Topics>(&put).await.unwrap();
+        let has_expired = || broker.queues().offset_bounds("Short", 0) == (1, 1);
+        wait_until(|| broker.retention().request_scan().is_ok() && has_expired()).await;
     }
     broker.delete_topic(group.role().term, TopicDeletion::new("T").unwrap()).await.unwrap();
     store(client, "T", "new").await;
@@ -214,9 +214,12 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
             .await;
     }
     let is_held = || {
-        broker.retention.hold().is_some_and(|hold| hold.by == raftmq_broker::retain::retention::CHILDREN_HOLD)
+        broker
+            .retention()
+            .hold()
+            .is_some_and(|hold| hold.by == raftmq_broker::retain::retention::CHILDREN_HOLD)
     };
-    wait_until(|| broker.retention.request_scan().is_ok() && is_held()).await;
+    wait_until(|| broker.retention().request_scan().is_ok() && is_held()).await;
     assert_eq!(read(client, pull("%LMQ%q", 0, 0, "*")).await.len(), LARGE_BYTES);
     cluster.stop().await;
 }
@@ -259,7 +262,7 @@ async fn faulty_store_fails_only_old_reads() {
     assert_eq!((lag.messages, lag.age_ms.is_some()), (2, true));
 
     *bucket.read_fault.lock() = None;
-    let queues = &f.broker.context.broker.queues;
+    let queues = f.broker.context.broker.queues();
     wait_until(|| queues.record_at(old).is_some()).await;
     client.call_ok(send_back(old, 0)).await;
 
@@ -295,10 +298,10 @@ async fn check_that_retry_stays(unlimited: &str) {
     let broker = &f.broker.context.broker;
     let client = &mut f.client().await;
     // The group records its archive before any segment is complete.
-    wait_until(|| broker.replica.archive().catalog().is_in_use()).await;
+    wait_until(|| broker.replica().archive().catalog().is_in_use()).await;
     let attributes = [("retention.ms".to_owned(), "-1".to_owned())].into();
     broker
-        .replica
+        .replica()
         .change_table::<Topics>(&TopicCommand::Put(Topic { attributes, ..Topic::new(unlimited, 4, 6) }))
         .await
         .unwrap();
@@ -306,12 +309,14 @@ async fn check_that_retry_stays(unlimited: &str) {
     let failed = store(client, "T", "a").await;
     client.call_ok(ask(request::UPDATE_CONSUMER_OFFSET, &[("commitOffset", 1)])).await;
     client.call_ok(send_back(failed, 1)).await;
-    wait_until(|| broker.queues.offset_bounds("%RETRY%G", 0).1 == 1).await;
+    wait_until(|| broker.queues().offset_bounds("%RETRY%G", 0).1 == 1).await;
     archive_all(&f.broker, client).await;
     archive_all(&f.broker, client).await;
     broker.change_settings(&[("commitLogMaxBytes", "1")]).await.unwrap();
-    wait_until(|| broker.retention.request_scan().is_ok() && broker.queues.offset_bounds("Large", 0).0 >= 4)
-        .await;
+    wait_until(|| {
+        broker.retention().request_scan().is_ok() && broker.queues().offset_bounds("Large", 0).0 >= 4
+    })
+    .await;
     assert_eq!(read(client, pull("%RETRY%G", 0, 0, "*")).await, "a");
     f.stop().await;
 }

@@ -17,7 +17,7 @@ fn replacing(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>
 
 /// Creates or replaces a topic.
 pub(super) async fn store_topic(broker: &Broker<ClientConnection>, topic: Topic) -> Result<(), Error> {
-    let before = broker.replica.state().topics.get(&topic.name).map(|old| old.attributes.clone());
+    let before = broker.replica().state().topics.get(&topic.name).map(|old| old.attributes.clone());
     let change = TopicChange {
         attributes: replacing(&before.unwrap_or_default(), &topic.attributes),
         name: topic.name,
@@ -28,7 +28,7 @@ pub(super) async fn store_topic(broker: &Broker<ClientConnection>, topic: Topic)
         is_ordered: Some(topic.order),
         filter_type: Some(topic.filter_type),
     };
-    broker.topics.change_topic(&change).await
+    broker.topics().change_topic(&change).await
 }
 
 /// Creates or replaces a consumer group.
@@ -36,7 +36,7 @@ pub(super) async fn store_group(
     broker: &Broker<ClientConnection>,
     group: SubscriptionGroup,
 ) -> Result<(), Error> {
-    let before = broker.replica.state().groups.get(&group.name).map(|old| old.attributes.clone());
+    let before = broker.replica().state().groups.get(&group.name).map(|old| old.attributes.clone());
     let change = GroupChange {
         attributes: replacing(&before.unwrap_or_default(), &group.attributes),
         name: group.name,
@@ -55,5 +55,5 @@ pub(super) async fn store_group(
         retry_policy: Some(group.retry_policy),
         subscriptions: Some(group.subscriptions),
     };
-    broker.consumer_groups.change_group(&change).await
+    broker.consumer_groups().change_group(&change).await
 }

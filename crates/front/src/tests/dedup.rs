@@ -132,7 +132,7 @@ async fn first_attempt_that_is_handled_after_its_retry_is_a_duplicate() {
     f.wait_until(|f| count_stored_messages(&f.group, "T") == 1).await;
     let unit = (0..4).find_map(|queue_id| f.group.store().queue("T", queue_id)?.get(0)).unwrap();
     let record = f.group.store().record_at(unit.physical_offset).unwrap();
-    let stored = context.broker.send_encoder.find_duplicates(&record).unwrap().remove(0);
+    let stored = context.broker.send_encoder().find_duplicates(&record).unwrap().remove(0);
 
     // The first attempt came over another connection, and has waited for a leader.
     let network = &context.process.world.network;
@@ -232,7 +232,7 @@ async fn decided_half_message_does_not_deduplicate_new_one() {
         msg_id: None,
     };
     client.call_ok(Command::request(request::END_TRANSACTION, end.to_ext())).await;
-    f.wait_until(|f| f.broker.context.broker.transactions.pending_by_group().is_empty()).await;
+    f.wait_until(|f| f.broker.context.broker.transactions().pending_by_group().is_empty()).await;
     drop(client);
     f.wait_until(|f| f.broker.context.connections.count() == 0).await;
     assert_eq!(message_position(&f.client().await.call_ok(half()).await).0, first.0 + 1);

@@ -28,10 +28,7 @@ async fn setting_applies_on_every_member_and_in_next_term() {
     follower.call_ok(update_config_request("autoCreateTopicEnable=false\nmaxMessageSize=100\n")).await;
     cluster
         .wait_until(|cluster| {
-            cluster
-                .members
-                .iter()
-                .all(|(broker, _)| broker.context.broker.dynamic_config.current().message_bytes == 100)
+            cluster.members.iter().all(|(broker, _)| broker.context.broker.settings().message_bytes == 100)
         })
         .await;
     assert_eq!(follower.call(send("new", "x")).await.code, response::TOPIC_NOT_EXIST);

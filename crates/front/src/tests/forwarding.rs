@@ -106,7 +106,7 @@ async fn every_member_knows_every_client_once() {
     };
     let known = |cluster: &TestCluster, ids: &[&str]| {
         cluster.members.iter().all(|(broker, _)| {
-            let mut known = broker.context.broker.clients.consumer_ids("G");
+            let mut known = broker.context.broker.clients().consumer_ids("G");
             known.sort_unstable();
             known == ids
         })
@@ -240,7 +240,7 @@ async fn large_heartbeat_does_not_close_mux_session() {
     let ext = fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     client.write([heartbeat("a", group).with_ext(ext)]).await;
     cluster
-        .wait_until(|cluster| cluster.members[leader].0.context.broker.clients.consumer_ids("G") == ["a"])
+        .wait_until(|cluster| cluster.members[leader].0.context.broker.clients().consumer_ids("G") == ["a"])
         .await;
     assert!(!changes.has_changed().unwrap(), "the sessions between the members are unchanged");
     cluster.stop().await;

@@ -197,7 +197,7 @@ async fn heartbeat_with_illegal_names_joins_its_other_groups() {
         client.call_for_code(Command::request(request::HEART_BEAT, Ext::new()).with_body(heartbeat)).await,
         response::SUCCESS
     );
-    let clients = &f.broker.context.broker.clients;
+    let clients = f.broker.context.broker.clients();
     assert_eq!(["G", "H", "shop.order"].map(|group| clients.consumer_ids(group).len()), [1, 1, 0]);
     assert_eq!(clients.subscribed_topics("G").len(), 2003);
     assert_eq!(["P", "shop.order"].map(|group| clients.producer_group(group).unwrap().len()), [1, 1]);
@@ -229,7 +229,7 @@ async fn group_with_notifications_disabled_gets_none() {
             assert_eq!(command.code, response::SUCCESS);
         };
         assert_eq!(notification.ext.get("consumerGroup").as_deref(), Some("loud"));
-        assert_eq!(f.broker.context.broker.clients.consumer_ids("loud"), [id]);
+        assert_eq!(f.broker.context.broker.clients().consumer_ids("loud"), [id]);
     }
     f.stop().await;
 }
@@ -244,7 +244,7 @@ async fn hundreds_of_joining_consumers_are_all_notified() {
         client.write([heartbeat(&format!("client-{n}"), consumer("G", &[("T", "*", 1)]))]).await;
         clients.push(client);
     }
-    f.wait_until(|f| f.broker.context.broker.clients.consumer_ids("G").len() == CONSUMER_COUNT).await;
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").len() == CONSUMER_COUNT).await;
     for mut client in clients {
         let mut codes = [0; 2].map(|_| None);
         // Each client gets the answer to its heartbeat and at least one notification.
@@ -315,7 +315,7 @@ async fn pending_offsets_are_deleted_with_their_group() {
     assert_eq!(joined, response::SUCCESS);
     let context = f.broker.context.clone();
     // Act as the task that writes pending offsets to the log: take its lock now, and propose an offset while the deletion waits.
-    let round = context.broker.offsets.pause_proposals().await;
+    let round = context.broker.offsets().pause_proposals().await;
     let fields = [("groupName", "G"), ("cleanOffset", "true")];
     let delete = Command::request(request::DELETE_SUBSCRIPTIONGROUP, fields.into_iter().collect());
     let mut deleting =

@@ -199,6 +199,7 @@ pub(super) struct Fixture {
     pub(super) broker: BrokerServer,
     pub(super) group: Group,
     pub(super) state: State,
+    views: Views,
     registrations: Registrations,
     _name_server: FakeServer,
     dir: tempfile::TempDir,
@@ -283,12 +284,12 @@ impl Fixture {
 
     /// Restarts the broker, and calls `change_files` with its data directory while it is stopped.
     async fn restart_after(self, change_files: impl FnOnce(&Path)) -> Self {
-        let Self { broker, group, dir, .. } = self;
+        let Self { broker, group, views, dir, .. } = self;
         broker.shutdown().await;
         group.shutdown().await;
         let raft = group.config().members[0].raft.parse().unwrap();
         change_files(&group.config().dir);
-        drop((broker, group));
+        drop((broker, group, views));
         Self::start_in(dir, raft, Limits::default(), |_| ()).await
     }
 
@@ -306,8 +307,8 @@ impl Fixture {
         let namesrv = vec![free_address().to_string(), name_server.addr.to_string()];
         let mut config = BrokerConfig { namesrv, ..broker_config(&group) };
         configure(&mut config);
-        let broker = start(config, group.clone(), state.clone(), views, process(limits)).unwrap();
-        let fixture = Self { broker, group, state, registrations, _name_server: name_server, dir };
+        let broker = start(config, group.clone(), state.clone(), views.clone(), process(limits)).unwrap();
+        let fixture = Self { broker, group, state, views, registrations, _name_server: name_server, dir };
         fixture.wait_until(|f| f.registered_topics().contains(&"C1_REPLY_TOPIC".to_owned())).await;
         fixture.wait_until(|f| f.group.feature_level() == FEATURE_LEVEL).await;
         fixture

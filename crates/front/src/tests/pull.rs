@@ -242,7 +242,7 @@ async fn group_is_not_created_if_creation_is_disabled() {
     for pull in [pull("T", 0, 0, "*"), pull_by_subscription("G", "T", 1)] {
         assert_eq!(client.call(pull).await.code, response::SUBSCRIPTION_GROUP_NOT_EXIST);
     }
-    assert!(f.broker.context.broker.clients.consumer_ids("G").is_empty());
+    assert!(f.broker.context.broker.clients().consumer_ids("G").is_empty());
     f.stop().await;
 }
 
@@ -421,12 +421,12 @@ async fn offset_in_pull_is_committed_and_never_decreases() {
         pull.ext.set("commitOffset", offset).set("sysFlag", "5");
         client.call_ok(pull).await;
         f.wait_until(|f| f.state.offsets.get("G", "T", 0) == committed).await;
-        assert_eq!(f.broker.context.broker.offsets.get("G", "T", 0), committed);
+        assert_eq!(f.broker.context.broker.offsets().get("G", "T", 0), committed);
     }
     let mut unflagged = pull("T", 0, 0, "*");
     unflagged.ext.set("commitOffset", "11");
     client.call_ok(unflagged).await;
-    assert_eq!(f.broker.context.broker.offsets.get("G", "T", 0), Some(9));
+    assert_eq!(f.broker.context.broker.offsets().get("G", "T", 0), Some(9));
     f.stop().await;
 }
 
@@ -612,7 +612,7 @@ async fn hostile_consumers_are_refused_without_effect_on_others() {
     assert_eq!(answer.code, response::SUBSCRIPTION_PARSE_FAILED);
     let long = "x".repeat(1 << 20);
     assert_ne!(hostile.call(heartbeat(&long, consumer("H", &[]))).await.code, response::SUCCESS);
-    assert!(f.broker.context.broker.clients.consumer_ids("H").is_empty());
+    assert!(f.broker.context.broker.clients().consumer_ids("H").is_empty());
     let absurd = consumer("H", &[("T", &long[..500_000], 1)]);
     assert_eq!(hostile.call_for_code(heartbeat("h", absurd)).await, response::SUCCESS);
     assert_eq!(

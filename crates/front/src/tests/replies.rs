@@ -43,7 +43,7 @@ async fn reply_reaches_requester_on_any_member() {
         asking.call_ok(requester_heartbeat(&id)).await;
         cluster
             .wait_until(|cluster| {
-                cluster.members[leader].0.context.broker.clients.producer_client(&id).is_some()
+                cluster.members[leader].0.context.broker.clients().producer_client(&id).is_some()
             })
             .await;
         let mut replying = cluster.client((at + 1) % 3).await;
@@ -117,6 +117,6 @@ async fn reply_to_unknown_client_is_refused() {
     assert_eq!(replying.call(reply("a", "3")).await.code, response::SYSTEM_ERROR);
     asking.call_ok(requester_heartbeat("a")).await;
     drop(asking);
-    f.wait_until(|f| f.broker.context.broker.clients.producer_client("a").is_none()).await;
+    f.wait_until(|f| f.broker.context.broker.clients().producer_client("a").is_none()).await;
     f.stop().await;
 }

@@ -63,7 +63,7 @@ async fn send_delayed(leader: &TestMember, properties: &str) {
 /// Gives the disk the space back that a real one would get. That is too little for sends.
 pub(super) async fn free_two_deleted_segments(member: &TestMember) {
     let bytes = 2 * member.group.config().segment_bytes;
-    let retention = &member.broker.context.broker.retention;
+    let retention = member.broker.context.broker.retention();
     wait_until(|| retention.request_scan().is_ok() && member.group.store().min_physical_offset() >= bytes)
         .await;
     member.disk.set_free_bytes(bytes);
@@ -227,6 +227,6 @@ async fn more_topics_expire_at_once_than_one_change_holds() {
     }
     let has_expired = |name: &String| member.broker.state().expiry_offsets.topic_expiry_offset(name) > 0;
     assert!(!names.iter().any(has_expired));
-    wait_until(|| broker.retention.request_scan().is_ok() && names.iter().all(has_expired)).await;
+    wait_until(|| broker.retention().request_scan().is_ok() && names.iter().all(has_expired)).await;
     stop_members(members).await;
 }

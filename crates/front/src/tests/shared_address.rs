@@ -74,7 +74,7 @@ async fn consumer_of_a_stopped_member_gets_its_answer_and_goes_on_without_a_hear
     let cluster = TestCluster::start_with_shared_address(Some(&address), &[], |_| World::system()).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
-    let clients = &cluster.members[leader].0.context.broker.clients;
+    let clients = &cluster.members[leader].0.context.broker.clients();
     let beat = || heartbeat("a", consumer("G", &[("T", "*", 0)]));
     let mut before = cluster.client(follower).await;
     before.call_ok(send("T", "zero")).await;

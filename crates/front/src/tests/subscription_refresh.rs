@@ -90,7 +90,7 @@ async fn pull_with_newer_subscription_is_served_after_refresh() {
         response::SUCCESS,
         "the new subscription is registered"
     );
-    let known = f.broker.context.broker.clients.subscription("G", "T").unwrap();
+    let known = f.broker.context.broker.clients().subscription("G", "T").unwrap();
     assert_eq!((known.version, known.expression.as_str()), (6, "B"));
     // A later version causes a new request for subscriptions.
     client.write([pull_with_version(7, "0")]).await;
@@ -125,7 +125,7 @@ async fn pull_is_refused_if_refresh_fails() {
     client.next_request().await;
     drop(client);
     f.wait_until(|f| f.broker.stats().connections == 0).await;
-    assert!(f.broker.context.broker.clients.consumer_ids("G").is_empty());
+    assert!(f.broker.context.broker.clients().consumer_ids("G").is_empty());
     f.stop().await;
 }
 

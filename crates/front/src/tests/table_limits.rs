@@ -9,14 +9,14 @@ async fn limit_of_groups_can_be_raised_while_the_group_runs() {
     let f = Fixture::start().await;
     let broker = &f.broker.context.broker;
     broker.change_settings(&[("maxSubscriptionGroupCount", "1")]).await.unwrap();
-    broker.consumer_groups.create_group("A").await.unwrap();
-    let error = broker.consumer_groups.create_group("B").await.unwrap_err().to_string();
+    broker.consumer_groups().create_group("A").await.unwrap();
+    let error = broker.consumer_groups().create_group("B").await.unwrap_err().to_string();
     assert!(
         error.contains("maxSubscriptionGroupCount") && error.contains("unusedGroupReservedTime"),
         "{error}"
     );
     broker.change_settings(&[("maxSubscriptionGroupCount", "2")]).await.unwrap();
-    broker.consumer_groups.create_group("B").await.unwrap();
+    broker.consumer_groups().create_group("B").await.unwrap();
     f.stop().await;
 }
 

@@ -124,7 +124,7 @@ async fn transaction_is_decided_once_by_its_producer_group() {
         response::SYSTEM_ERROR
     );
     assert_eq!(client.call(send(TRANS_HALF_TOPIC, "x")).await.code, response::NO_PERMISSION);
-    let counts = f.broker.context.broker.transactions.counts();
+    let counts = f.broker.context.broker.transactions().counts();
     assert_eq!(counts.committed.load(Ordering::Relaxed), 2);
     assert_eq!(counts.rolled_back.load(Ordering::Relaxed), 1);
     f.stop().await;
@@ -176,7 +176,7 @@ async fn producers_are_checked_until_decision_or_limit() {
     };
     producer.write([end_transaction_request(&answer).oneway()]).await;
     assert_eq!(pull_messages(&mut client, "T", 1).await, [b"known".to_vec()]);
-    let transactions = &f.broker.context.broker.transactions;
+    let transactions = f.broker.context.broker.transactions();
     f.wait_until(|_| transactions.pending_by_group() == [("P".into(), 1)]).await;
     let pending = transactions.pending_transactions(Some("P"), 0, 9);
     assert_eq!((pending.len(), pending[0].unique_key.as_str(), pending[0].checks), (1, "later", 0));
@@ -207,7 +207,7 @@ async fn pending_transactions_survive_restart() {
     for half in &halves {
         client.call_ok(end_transaction_request(&end_header(half, COMMIT))).await;
     }
-    f.wait_until(|f| f.broker.context.broker.transactions.pending_by_group().is_empty()).await;
+    f.wait_until(|f| f.broker.context.broker.transactions().pending_by_group().is_empty()).await;
     assert_eq!(count_stored_messages(&f.group, "T"), 10);
     f.stop().await;
 }

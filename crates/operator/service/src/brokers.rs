@@ -262,7 +262,7 @@ async fn call(pool: &ConnectionPool, address: &str, request: Command) -> Result<
 /// Has this node's member take an action to its leader.
 async fn act_through(own: &BrokerServer, action: &Call, deadline: Instant) -> Result<Answer, Problem> {
     let answer = Answer::read("the leader's node", own.act(&action.to_command(), deadline).await)?;
-    let applied = own.broker().replica.group().wait_until_applied(answer.applied_index);
+    let applied = own.broker().replica().group().wait_until_applied(answer.applied_index);
     // The action is done even if this member lags.
     let _ = timeout(APPLY_TIMEOUT, applied).await;
     Ok(answer)

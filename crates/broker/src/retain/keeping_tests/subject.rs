@@ -122,7 +122,7 @@ impl Subject {
     }
 
     fn replica(&self) -> &Arc<Replica> {
-        &self.broker.replica
+        self.broker.replica()
     }
 
     fn term(&self) -> u64 {
@@ -236,7 +236,7 @@ impl Subject {
     }
 
     fn changed_settings(&self, step: &Step) -> RetentionSettings {
-        let mut config = DynamicConfig::clone(&self.broker.dynamic_config.current());
+        let mut config = DynamicConfig::clone(&self.broker.settings());
         if let Step::Set(name, value) = step {
             config.set(name, value).unwrap();
         }
@@ -253,7 +253,7 @@ impl Subject {
     pub(super) async fn change(&self, step: &Step) {
         match step {
             Step::Set(name, value) => {
-                self.broker.dynamic_config.change_settings(self.replica(), &[(name, value)]).await.unwrap();
+                self.broker.change_settings(&[(name, value)]).await.unwrap();
             }
             _ => self.put(self.changed_topic(step).unwrap()).await,
         }
@@ -281,16 +281,18 @@ impl Subject {
         }
         let end = store.max_physical_offset();
         wait_until(|| store.dispatched_physical_offset() >= end).await;
-        let open = self.broker.transactions.open_transactions();
+        let open = self.broker.transactions().open_transactions();
         tokio::select! {
-            () = Box::pin(self.broker.transactions.run()) => {}
+            () = Box::pin(self.broker.transactions().run()) => {}
             () = wait_until(|| open.read_end() >= end) => {}
         }
     }
 
     /// Runs uploads, scans and releases until they have nothing left to do.
     pub(super) async fn settle(&self) {
-        let Broker { archiver, retention, transactions, .. } = &*self.broker;
+        let archiver = self.broker.archiver();
+        let retention = self.broker.retention();
+        let transactions = self.broker.transactions();
         let open = transactions.open_transactions();
         for _ in 0..SETTLING_ROUNDS_MAX {
             let log_end = self.replica().store().max_physical_offset();
@@ -344,7 +346,7 @@ impl Subject {
             units.iter().map(|unit| unit.physical_offset).filter(|at| store.record_at(*at).is_some());
         Observation {
             now_ms: self.now_ms(),
-            settings: self.broker.dynamic_config.current().retention.clone(),
+            settings: self.broker.settings().retention.clone(),
             own_times: TOPICS
                 .iter()
                 .filter_map(|name| Some((*name, self.topic(name).retention()?)))

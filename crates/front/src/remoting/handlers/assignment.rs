@@ -25,7 +25,7 @@ pub(crate) async fn query_assignment(context: Arc<GroupContext>, command: Comman
     let query: AssignmentQuery = fastjson::parse(&command.body)
         .map_err(|error| Refusal::error(format!("assignment query: {error}")))?;
     validate_topic(&query.topic).map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
-    let mode = context.broker.consumer_groups.request_mode(&query.consumer_group, &query.topic);
+    let mode = context.broker.consumer_groups().request_mode(&query.consumer_group, &query.topic);
     let assigned = match readable_queues(&context, &query.topic).await {
         Some(queues) if query.message_model == MessageModel::Broadcasting => Some(queues),
         Some(queues) => share_of(&context, &query, &mode, queues)?,
@@ -55,8 +55,7 @@ async fn readable_queues(context: &GroupContext, topic: &str) -> Option<Vec<Mess
     let mut counts: BTreeMap<_, _> =
         readable.map(|queues| (&queues.broker_name, queues.read_queue_nums)).collect();
     let own = context.state.topics.get(topic);
-    let permission =
-        own.as_ref().map_or(0, |topic| topic.perm) & context.broker.dynamic_config.current().permission;
+    let permission = own.as_ref().map_or(0, |topic| topic.perm) & context.broker.settings().permission;
     counts.extend(
         own.filter(|_| permission.cast_signed() & perm::READ != 0)
             .map(|topic| (&context.config.broker_name, topic.read_queues.cast_signed())),
@@ -92,7 +91,7 @@ fn share_of(
         )
     };
     let strategy = Strategy::named(&query.strategy_name).ok_or_else(unknown)?;
-    let mut members = context.broker.clients.consumer_ids(&query.consumer_group);
+    let mut members = context.broker.clients().consumer_ids(&query.consumer_group);
     members.sort_unstable();
     let Some(position) = members.iter().position(|id| *id == query.client_id) else { return Ok(None) };
     let share = match mode.is_pop {
@@ -115,7 +114,7 @@ pub(crate) async fn set_request_mode(context: &GroupContext, command: &Command) 
         "PULL" | "" => false,
         _ => {
             // A wrong name decides the response code, even if the mode is wrong too.
-            context.broker.consumer_groups.check_request_mode(group, topic)?;
+            context.broker.consumer_groups().check_request_mode(group, topic)?;
             return Err(Refusal::invalid_parameter("the mode has to be PULL or POP"));
         }
     };

@@ -44,7 +44,8 @@ fn advertised_host(address: &str) -> &str {
 }
 
 fn all_settings(context: &GroupContext) -> BTreeMap<&'static str, String> {
-    let (config, group) = (&context.config, context.replica.group().config());
+    let config = &context.config;
+    let group = context.replica.group().config();
     let is_leader = context.replica.group().status().role == Role::Leader;
     let (election_min, election_max) = group.election_timeout_ms;
     let members = group.members.iter().map(|member| format!("{}={}", member.id, member.raft));
@@ -76,8 +77,8 @@ fn all_settings(context: &GroupContext) -> BTreeMap<&'static str, String> {
         ("storePathRootDir", group.dir.display().to_string()),
     ];
     let fixed = FIXED_SETTINGS.map(|(name, value)| (name, value.to_owned()));
-    let dynamic_config = context.broker.dynamic_config.current();
-    let delay_max = context.broker.waiting_room.delay_max(dynamic_config.allowed_timer_delay());
+    let dynamic_config = context.broker.settings();
+    let delay_max = context.broker.delay_max();
     let in_force = [("timerMaxDelaySec", delay_max.as_secs().to_string())];
     fixed.into_iter().chain(own).chain(dynamic_config.values()).chain(in_force).collect()
 }

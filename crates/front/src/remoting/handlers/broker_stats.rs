@@ -23,7 +23,7 @@ pub(crate) async fn topic_stats(context: &Arc<GroupContext>, command: &Command) 
             offset_table
                 .insert(context.message_queue(&name, queue_id), topic_offset(context, &name, queue_id));
         }
-        let topic_put_tps = context.broker.traffic.messages_per_second(&name, TrafficKind::Put);
+        let topic_put_tps = context.broker.traffic().messages_per_second(&name, TrafficKind::Put);
         body(TopicStatsTable { offset_table, topic_put_tps }.to_json())
     };
     context.run_lookup(stats).await?
@@ -31,7 +31,7 @@ pub(crate) async fn topic_stats(context: &Arc<GroupContext>, command: &Command) 
 
 /// Returns a queue's minimum and maximum offsets, and the store time of its last message.
 fn topic_offset(context: &GroupContext, topic: &str, queue_id: u32) -> TopicOffset {
-    let queues = &context.broker.queues;
+    let queues = context.broker.queues();
     let (min, max) = queues.offset_bounds(topic, queue_id);
     let last = max.checked_sub(1).and_then(|last| queues.store_time_at(topic, queue_id, last));
     TopicOffset { last_update_timestamp: last.unwrap_or(0), max_offset: max as i64, min_offset: min as i64 }
@@ -72,7 +72,7 @@ fn find_counts(context: &GroupContext, name: &str, key: &str) -> Option<(RecentC
         "LATENCY" => |counts| counts.took_ms,
         _ => return None,
     };
-    let traffic = &context.broker.traffic;
+    let traffic = context.broker.traffic();
     let parts: Vec<_> = key.split('@').collect();
     let queue = |id: &str| id.parse().ok();
     let spans = match (kind, name, parts.as_slice()) {
@@ -98,6 +98,6 @@ fn find_counts(context: &GroupContext, name: &str, key: &str) -> Option<(RecentC
 pub(crate) fn system_topics(context: &GroupContext) -> HandlerResult {
     let topics = context.state.topics.all();
     let of_system =
-        topics.iter().map(|topic| &topic.name).filter(|name| context.broker.topics.is_system_topic(name));
+        topics.iter().map(|topic| &topic.name).filter(|name| context.broker.topics().is_system_topic(name));
     json(&TopicList { topic_list: of_system.cloned().collect(), ..TopicList::default() })
 }

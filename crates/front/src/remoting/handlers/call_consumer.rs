@@ -42,7 +42,7 @@ pub(crate) async fn consume_directly(context: Arc<GroupContext>, command: Comman
         Refusal::error(remark)
     };
     let offset = id.physical_offset.cast_signed();
-    let lookup = context.run_patient_lookup(move |context| context.broker.queues.record_at(offset));
+    let lookup = context.run_patient_lookup(move |context| context.broker.queues().record_at(offset));
     let record = lookup.await?.ok_or_else(missing)?;
     let mut ext = command.ext.clone();
     ext.set("brokerName", &context.config.broker_name);
@@ -60,7 +60,7 @@ async fn call_consumer(
     let (group, id) = (&header.consumer_group, &header.client_id);
     let client = context
         .broker
-        .clients
+        .clients()
         .consumer_client(group, id)
         .ok_or_else(|| Refusal::error(format!("The Consumer <{group}> <{id}> not online")))?;
     if client.version < RUNNING_INFO_VERSION_MIN {
@@ -91,7 +91,7 @@ pub(crate) async fn consumer_status(context: Arc<GroupContext>, command: Command
         ))
     })?;
     let client_id = header.client_id.take().filter(|id| !id.trim().is_empty());
-    let mut clients = context.broker.clients.consumer_clients(&header.group);
+    let mut clients = context.broker.clients().consumer_clients(&header.group);
     if clients.is_empty() {
         let remark = format!("No Any Consumer online in the consumer group: [{}]", header.group);
         return Err(Refusal::error(remark));

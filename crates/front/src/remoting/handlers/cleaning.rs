@@ -5,13 +5,13 @@ use crate::reply::{HandlerResult, Reply};
 
 /// Handles request 329: starts deleting expired messages from the log now, regardless of the time of day.
 pub(crate) fn delete_expired_log(context: &GroupContext) -> HandlerResult {
-    context.broker.retention.request_scan()?;
+    context.broker.retention().request_scan()?;
     Reply::empty()
 }
 
 /// Handles request 306: deletes this member's ConsumeQueue files that refer only to messages no longer in the log.
 pub(crate) async fn clean_expired_queues(context: &GroupContext) -> HandlerResult {
-    context.broker.retention.delete_expired_queue_files().await?;
+    context.broker.retention().delete_expired_queue_files().await?;
     Reply::empty()
 }
 

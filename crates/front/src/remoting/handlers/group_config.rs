@@ -34,7 +34,7 @@ pub(crate) async fn put_group_list(context: &GroupContext, command: &Command) ->
 async fn put_groups(context: &GroupContext, configs: &[SubscriptionGroupConfig]) -> HandlerResult {
     let mut refusals = Vec::new();
     for config in configs {
-        let outcome = context.broker.consumer_groups.change_group(&change_from(config)).await;
+        let outcome = context.broker.consumer_groups().change_group(&change_from(config)).await;
         refusals.extend(outcome.err().map(Refusal::from));
     }
     reply_to_list(configs.len(), refusals)

@@ -28,7 +28,7 @@ use crate::reply::{HandlerResult, Refusal, body, json};
 /// Handles request 203: returns the members and subscriptions of a consumer group.
 pub(crate) fn consumer_connection(context: &GroupContext, command: &Command) -> HandlerResult {
     let group = ConsumerGroupHeader::decode(command)?.consumer_group;
-    match context.broker.clients.consumer_group(&group) {
+    match context.broker.clients().consumer_group(&group) {
         Some(info) => json(&bodies::consumer_connection(info)),
         None => {
             let remark = format!("the consumer group[{group}] not online");
@@ -40,7 +40,7 @@ pub(crate) fn consumer_connection(context: &GroupContext, command: &Command) -> 
 /// Handles request 204: returns the members of a producer group.
 pub(crate) fn producer_connection(context: &GroupContext, command: &Command) -> HandlerResult {
     let group = ProducerGroupHeader::decode(command)?.producer_group;
-    match context.broker.clients.producer_group(&group) {
+    match context.broker.clients().producer_group(&group) {
         Some(clients) => {
             json(&ProducerConnection { connection_set: clients.iter().map(connection_body).collect() })
         }
@@ -50,7 +50,7 @@ pub(crate) fn producer_connection(context: &GroupContext, command: &Command) -> 
 
 /// Handles request 328: returns all producers by group.
 pub(crate) async fn all_producers(context: &Arc<GroupContext>) -> HandlerResult {
-    let count = context.broker.clients.producer_count();
+    let count = context.broker.clients().producer_count();
     if count > REPORTED_PRODUCERS_MAX {
         let remark =
             format!("{count} producers, at most {REPORTED_PRODUCERS_MAX}: ask for one group at a time");
@@ -63,7 +63,7 @@ pub(crate) async fn all_producers(context: &Arc<GroupContext>) -> HandlerResult 
 fn producer_table(context: &GroupContext) -> HandlerResult {
     let boot_ms = context.boot_timestamp_ms;
     let mut table = ProducerTable::default();
-    for (group, client, last_heartbeat_ms) in context.broker.clients.producers() {
+    for (group, client, last_heartbeat_ms) in context.broker.clients().producers() {
         table.data.entry(group).or_default().push(ProducerInfo {
             client_id: client.id.to_string(),
             language: client.language.to_owned(),
@@ -80,7 +80,7 @@ fn producer_table(context: &GroupContext) -> HandlerResult {
 pub(crate) fn consumer_groups_of_topic(context: &GroupContext, command: &Command) -> HandlerResult {
     let topic = TopicHeader::decode(command)?.topic;
     let mut groups: BTreeSet<String> =
-        context.broker.clients.groups_subscribing(&topic).into_iter().collect();
+        context.broker.clients().groups_subscribing(&topic).into_iter().collect();
     groups.extend(context.state.offsets.groups_with_offsets(&topic));
     groups.extend(bound_groups(&context.replica, &topic));
     json(&GroupList { group_list: groups.into_iter().collect() })
@@ -90,7 +90,7 @@ pub(crate) fn consumer_groups_of_topic(context: &GroupContext, command: &Command
 pub(crate) fn topics_of_group(context: &GroupContext, command: &Command) -> HandlerResult {
     let group = GroupConfigHeader::decode(command)?.group;
     json(&TopicList {
-        topic_list: context.broker.consume_progress.committed_topics(&group).into_iter().collect(),
+        topic_list: context.broker.consume_progress().committed_topics(&group).into_iter().collect(),
         ..TopicList::default()
     })
 }
@@ -99,7 +99,7 @@ pub(crate) fn topics_of_group(context: &GroupContext, command: &Command) -> Hand
 pub(crate) fn subscription(context: &GroupContext, command: &Command) -> HandlerResult {
     let QuerySubscriptionHeader { group, topic } = QuerySubscriptionHeader::decode(command)?;
     let topic = topic.unwrap_or_default();
-    let subscription_data = context.broker.clients.subscription(&group, &topic).map(subscription_data);
+    let subscription_data = context.broker.clients().subscription(&group, &topic).map(subscription_data);
     json(&QuerySubscription { group, topic, subscription_data })
 }
 
@@ -117,8 +117,10 @@ fn stats_of_group(context: &GroupContext, header: &ConsumeStatsHeader) -> Handle
     for topic in find_selected_topics(context, header) {
         check_queue_count(stats.offset_table.len(), &topic)?;
         stats.offset_table.append(&mut offsets_by_queue(context, &header.consumer_group, &topic)?);
-        stats.consume_tps +=
-            context.broker.traffic.messages_per_second(&topic.name, TrafficKind::Got(&header.consumer_group));
+        stats.consume_tps += context
+            .broker
+            .traffic()
+            .messages_per_second(&topic.name, TrafficKind::Got(&header.consumer_group));
     }
     body(stats.to_json())
 }
@@ -151,7 +153,7 @@ fn find_selected_topics(context: &GroupContext, header: &ConsumeStatsHeader) -> 
     let topic = |name: &str| context.replica.topic_or_light_queue(name).ok();
     match selected_topics(header) {
         TopicSelection::Consumed => {
-            let progress = &context.broker.consume_progress;
+            let progress = context.broker.consume_progress();
             let mut light = progress.committed_topics(&header.consumer_group);
             light.retain(|name| is_light_queue(name) && !context.state.topics.has(name));
             let mut topics = progress.consumed_topics(&header.consumer_group);
@@ -159,7 +161,7 @@ fn find_selected_topics(context: &GroupContext, header: &ConsumeStatsHeader) -> 
             topics
         }
         TopicSelection::Subscribed(name) => {
-            let subscribed = context.broker.clients.subscribed_topics(&header.consumer_group);
+            let subscribed = context.broker.clients().subscribed_topics(&header.consumer_group);
             let is_consumed = subscribed.is_empty()
                 || is_retry_queue_of(&header.consumer_group, name)
                 || subscribed.iter().any(|topic| topic == name);
@@ -186,7 +188,7 @@ fn stats_of_groups(context: &GroupContext, header: &BrokerConsumeStatsHeader) ->
         let mut of_group = Vec::new();
         for topic in context
             .broker
-            .consume_progress
+            .consume_progress()
             .consumed_topics(&group.name)
             .iter()
             .filter(|topic| topic.order || !header.is_order)
@@ -196,7 +198,7 @@ fn stats_of_groups(context: &GroupContext, header: &BrokerConsumeStatsHeader) ->
             queues += offset_table.len();
             list.total_diff += offset_table.values().map(lag).sum::<i64>();
             let consume_tps =
-                context.broker.traffic.messages_per_second(&topic.name, TrafficKind::Got(&group.name));
+                context.broker.traffic().messages_per_second(&topic.name, TrafficKind::Got(&group.name));
             of_group.push(ConsumeStats { consume_tps, offset_table });
         }
         list.groups.push((group.name.clone(), of_group));
@@ -236,13 +238,13 @@ fn offsets_by_queue(
 }
 
 fn lag_in_children(context: &GroupContext, group: &str, topic: &str) -> Result<Option<LiteLag>, Refusal> {
-    let lag = context.broker.consume_progress.lag_in_children(group, topic);
+    let lag = context.broker.consume_progress().lag_in_children(group, topic);
     lag.map_err(|error| Refusal::error(error.to_string()))
 }
 
 /// Returns a queue's maximum offset, the group's committed offset, and the store time of the last message that it consumed.
 fn queue_offsets(context: &GroupContext, group: &str, topic: &str, queue_id: u32) -> OffsetWrapper {
-    let progress = context.broker.consume_progress.queue_progress(group, topic, queue_id);
+    let progress = context.broker.consume_progress().queue_progress(group, topic, queue_id);
     OffsetWrapper {
         broker_offset: progress.max_offset as i64,
         consumer_offset: progress.consumed as i64,
@@ -280,7 +282,7 @@ pub(crate) async fn consume_time_span(context: &Arc<GroupContext>, command: &Com
 
 /// Returns the store times of a queue's first, last and last consumed messages, and the age of the next one to be consumed.
 fn time_span(context: &GroupContext, group: &str, topic: &str, queue_id: u32) -> QueueTimeSpan {
-    let span = context.broker.consume_progress.queue_timestamps(group, topic, queue_id);
+    let span = context.broker.consume_progress().queue_timestamps(group, topic, queue_id);
     // As in RocketMQ, a timestamp is -1 if the message that it refers to does not exist.
     QueueTimeSpan {
         message_queue: context.message_queue(topic, queue_id),

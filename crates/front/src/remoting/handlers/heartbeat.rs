@@ -56,7 +56,7 @@ pub(crate) fn unregister_client(
 /// Handles request 38: returns the client ids of a consumer group's members.
 pub(crate) fn consumer_ids(context: &GroupContext, command: &Command) -> HandlerResult {
     let group = ConsumerGroupHeader::decode(command)?.consumer_group;
-    let consumer_id_list = context.broker.clients.consumer_ids(&group);
+    let consumer_id_list = context.broker.clients().consumer_ids(&group);
     if consumer_id_list.is_empty() {
         return Err(Refusal::error(format!("no consumer for this group, {group}")));
     }
@@ -72,7 +72,7 @@ pub(crate) fn check_subscription(context: &GroupContext, command: &Command) -> H
         fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("client check: {error}")))?;
     let SubscriptionData { sub_string, expression_type, .. } = &request.subscription_data;
     if !is_tag_type(Some(expression_type)) {
-        let filter = context.broker.pull_service.filters().parse(sub_string, Some(expression_type));
+        let filter = context.broker.parse_filter(sub_string, Some(expression_type));
         filter.map_err(|error| Refusal::new(response::SUBSCRIPTION_PARSE_FAILED, error.to_string()))?;
     }
     Reply::empty()

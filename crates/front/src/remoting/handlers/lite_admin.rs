@@ -34,7 +34,7 @@ pub(crate) fn broker_info(context: &GroupContext, _: &Command) -> HandlerResult 
     let children = context.replica.store().children().totals().0;
     reply::json(&json!({
         "storeType": "default",
-        "maxLmqNum": context.broker.dynamic_config.current().tables.children.min(i32::MAX as usize),
+        "maxLmqNum": context.broker.settings().tables.children.min(i32::MAX as usize),
         "currentLmqNum": children,
         "liteSubscriptionCount": state.lite_subscriptions.count(),
         "orderInfoCount": ABSENT,
@@ -202,7 +202,7 @@ pub(crate) fn dispatch(context: &GroupContext, command: &Command) -> HandlerResu
             ids.push(backlog.child.queue_id);
         }
     }
-    context.broker.pop_service.wake_children(lite, ids.into_iter());
+    context.broker.pop_service().wake_children(lite, ids.into_iter());
     Reply::empty()
 }
 

@@ -15,7 +15,7 @@ pub(crate) async fn lock_queues(context: &GroupContext, request: &Command) -> Ha
     if !context.state.groups.has(&batch.consumer_group) {
         context.create_group(&batch.consumer_group).await?;
     }
-    let granted = context.broker.locks.lock(lock_holder(&batch), requested_queues(&batch)).await?;
+    let granted = context.broker.locks().lock(lock_holder(&batch), requested_queues(&batch)).await?;
     json(&LockBatchResponse { lock_ok_mq_set: granted_queues(batch.mq_set, &granted) })
 }
 
@@ -50,8 +50,8 @@ pub(crate) async fn unlock_queues(
     if !context.state.groups.has(group) {
         return Err(raftmq_broker::Error::NoGroup(group.clone()).into());
     }
-    if !context.broker.clients.has_newer_connection(group, &batch.client_id, channel.id) {
-        context.broker.locks.unlock(lock_holder(&batch), requested_queues(&batch)).await?;
+    if !context.broker.clients().has_newer_connection(group, &batch.client_id, channel.id) {
+        context.broker.locks().unlock(lock_holder(&batch), requested_queues(&batch)).await?;
     }
     Reply::empty()
 }

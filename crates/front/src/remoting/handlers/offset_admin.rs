@@ -31,12 +31,12 @@ pub(crate) async fn reset_offset(context: &GroupContext, command: &Command) -> H
             let remedy = "name no queue, or use `raftmq offset reset --lite-topic`";
             return Err(Refusal::invalid_parameter(format!("{} consumes lite topics: {remedy}", group.name)));
         }
-        context.broker.lite.seek(&group, None, target.into(), header.is_force).await?;
+        context.broker.seek_in_lite_topics(&group, None, target.into(), header.is_force).await?;
         return body(OffsetTable { offset_table: Default::default() }.to_json());
     }
     let reached = context
         .broker
-        .resets
+        .resets()
         .reset_group_offsets(&header.group, &topic, queue_id, target, header.is_force)
         .await?;
     // Offsets fit in 63 bits, so the conversion is lossless.
@@ -60,16 +60,16 @@ pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> 
     let term = context.leader_term()?;
     let header = CloneOffsetsHeader::decode(command)?;
     let (source, destination) = (&header.source, &header.destination);
-    if let Some(reason) = context.broker.resets.copy_refusal(source, destination) {
+    if let Some(reason) = context.broker.resets().copy_refusal(source, destination) {
         return Err(Refusal::invalid_parameter(reason));
     }
     context.create_group(destination).await?;
-    let subscribed: BTreeSet<_> = context.broker.clients.subscribed_topics(source).into_iter().collect();
+    let subscribed: BTreeSet<_> = context.broker.clients().subscribed_topics(source).into_iter().collect();
     let requested_topic = header.topic.filter(|topic| !topic.is_empty());
     let is_selected = |topic: &str| {
         requested_topic.as_deref().is_none_or(|requested_topic| requested_topic == topic)
             && (header.offline || subscribed.is_empty() || subscribed.contains(topic))
     };
-    context.broker.resets.copy_offsets(term, source, destination, is_selected).await?;
+    context.broker.resets().copy_offsets(term, source, destination, is_selected).await?;
     Reply::empty()
 }

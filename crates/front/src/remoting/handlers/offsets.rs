@@ -33,11 +33,11 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
     let (group, topic) = (&header.consumer_group, &header.topic);
     let committed = u32::try_from(header.queue_id)
         .ok()
-        .and_then(|queue_id| context.broker.offsets.get(group, topic, queue_id));
+        .and_then(|queue_id| context.broker.offsets().get(group, topic, queue_id));
     if let Some(committed) = committed {
         // rocketmq-mqtt pulls as another group than it commits, so no pull would apply a reset.
         if header.queue_id == 0 && context.replica.is_light_queue(topic) && context.leader_term().is_ok() {
-            context.broker.offsets.apply_reset(NO_CONNECTION, (group, topic, 0), committed.cast_signed());
+            context.broker.offsets().apply_reset(NO_CONNECTION, (group, topic, 0), committed.cast_signed());
         }
         return offset_reply(committed);
     }
@@ -49,10 +49,10 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
         let memory_bytes = context.process.world.memory_bytes;
         // Given "not found", a consumer configured to start at the queue's end would skip all messages in the queue. So for such
         // a consumer, also look for the first message that its group has not seen.
-        let consume_settings = context.broker.clients.consume_settings(group).unwrap_or_default();
+        let consume_settings = context.broker.clients().consume_settings(group).unwrap_or_default();
         let starts_at_end = consume_settings.from_where.is_queue_end() && !topic.starts_with(RETRY_PREFIX);
         let lookup = context.run_patient_lookup(move |context| {
-            let (queues, topic, queue_id) = (&context.broker.queues, &header.topic, header.queue_id);
+            let (queues, topic, queue_id) = (context.broker.queues(), &header.topic, header.queue_id);
             let first = initial_offset(queues.new_group_queue(topic, queue_id), memory_bytes);
             if first.is_some() || !starts_at_end {
                 return first;
@@ -107,7 +107,7 @@ pub(crate) fn update_consumer_offset(
         CommitOutcome::Ignored => {
             return Err(Refusal::new(response::SUCCESS, "Offset has been previously reset"));
         }
-        CommitOutcome::Pending if !command.is_oneway() => Some(context.broker.offsets.request_flush()?),
+        CommitOutcome::Pending if !command.is_oneway() => Some(context.broker.offsets().request_flush()?),
         CommitOutcome::Pending | CommitOutcome::Committed => None,
     };
     Ok(async move {
@@ -123,7 +123,7 @@ pub(crate) fn update_consumer_offset(
 /// one.
 fn queue_bounds(context: &GroupContext, command: &Command) -> Result<(u64, u64), Refusal> {
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
-    let queues = &context.broker.queues;
+    let queues = context.broker.queues();
     let bounds = |id| (queues.first_offset(&topic, id, false), queues.offset_bounds(&topic, id).1);
     Ok(queues.existing_queue_id(&topic, queue_id).map_or((0, 0), bounds))
 }
@@ -144,7 +144,7 @@ pub(crate) fn min_offset(context: &GroupContext, command: &Command) -> HandlerRe
 pub(crate) async fn earliest_store_time(context: Arc<GroupContext>, command: Command) -> HandlerResult {
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(&command)?;
     let first = move |context: &GroupContext| {
-        let queues = &context.broker.queues;
+        let queues = context.broker.queues();
         let id = queues.existing_queue_id(&topic, queue_id)?;
         let queue = WholeQueue::new(&context.replica, &topic, id);
         // The lookup fails as a whole if the archive cannot be read.
@@ -158,13 +158,13 @@ pub(crate) async fn earliest_store_time(context: Arc<GroupContext>, command: Com
 /// Handles request 29: returns the offset for a time, or 0 if the queue does not exist.
 pub(crate) async fn search_offset(context: Arc<GroupContext>, command: Command) -> HandlerResult {
     let header = SearchOffsetHeader::decode(&command)?;
-    let Some(queue_id) = context.broker.queues.existing_queue_id(&header.topic, header.queue_id) else {
+    let Some(queue_id) = context.broker.queues().existing_queue_id(&header.topic, header.queue_id) else {
         return offset_reply(0);
     };
     let is_upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("UPPER"));
     let boundary = if is_upper { Boundary::Upper } else { Boundary::Lower };
     let search = context.run_patient_lookup(move |context| {
-        context.broker.queues.offset_at_time(&header.topic, queue_id, header.timestamp, boundary)
+        context.broker.queues().offset_at_time(&header.topic, queue_id, header.timestamp, boundary)
     });
     offset_reply(search.await??)
 }

@@ -47,9 +47,7 @@ async fn probe_of(
     }
     let filter = context
         .broker
-        .pull_service
-        .filters()
-        .parse(&header.expression.unwrap_or_default(), header.expression_type.as_deref());
+        .parse_filter(&header.expression.unwrap_or_default(), header.expression_type.as_deref());
     let channel = channel.clone();
     Ok(Receive {
         group,
@@ -87,7 +85,7 @@ pub(crate) async fn pop(
         },
         client_id: context
             .broker
-            .clients
+            .clients()
             .member(&header.consumer_group, channel.id)
             .map(|(client, _)| client.id.to_string()),
         // A client that has merely lost its connection may still work on its messages, which must not overtake each other.
@@ -207,7 +205,7 @@ fn receipt_of(
         queue.queue_id = child.ok_or_else(not_in_flight)?.queue_id;
     }
     let receipt = Receipt { offset: header.offset.try_into().map_err(|_| not_in_flight())?, popped_ms };
-    Ok((context.broker.pop_service.accept_receipt(queue, receipt), receipt))
+    Ok((context.broker.pop_service().accept_receipt(queue, receipt), receipt))
 }
 
 fn not_in_flight() -> Refusal {
@@ -220,7 +218,7 @@ fn not_in_flight() -> Refusal {
 /// Handles request 200051.
 pub(crate) async fn acknowledge(context: Arc<GroupContext>, command: Command) -> HandlerResult {
     let (queue, receipt) = receipt_of(&context, &command, AckHeader::decode(&command)?)?;
-    if context.broker.pop_service.acknowledge(&queue, &[receipt]).await? {
+    if context.broker.pop_service().acknowledge(&queue, &[receipt]).await? {
         Reply::empty()
     } else {
         Err(not_in_flight())
@@ -251,10 +249,10 @@ pub(crate) async fn acknowledge_batch(context: Arc<GroupContext>, command: Comma
         let topic =
             if is_origin { Pair { group: &consumer_group, topic: &topic }.usual_name() } else { topic };
         let named = existing_queue(&context, consumer_group, topic, queue_id)?;
-        let accept = |queue, receipt: &Receipt| context.broker.pop_service.accept_receipt(queue, *receipt);
+        let accept = |queue, receipt: &Receipt| context.broker.pop_service().accept_receipt(queue, *receipt);
         batches.push((receipts.iter().fold(named, accept), receipts));
     }
-    let service = &context.broker.pop_service;
+    let service = context.broker.pop_service();
     let outcomes = futures_util::future::try_join_all(
         batches.iter().map(|(queue, receipts)| service.acknowledge(queue, receipts)),
     )
@@ -271,7 +269,7 @@ pub(crate) async fn change_invisible_time(context: Arc<GroupContext>, command: C
     let revive_queue_id = header.revive_queue_id().unwrap_or(0);
     let (queue, receipt) = receipt_of(&context, &command, header)?;
     let visible_ms =
-        context.broker.pop_service.change_invisible_time(queue, receipt, invisible, is_attempt).await?;
+        context.broker.pop_service().change_invisible_time(queue, receipt, invisible, is_attempt).await?;
     let invisible_time = visible_ms.ok_or_else(not_in_flight)?.saturating_sub(receipt.popped_ms);
     Reply::with_fields(
         PopResponse {
@@ -289,7 +287,7 @@ pub(crate) async fn peek(context: &Arc<GroupContext>, command: &Command) -> Hand
     let PeekHeader { consumer_group, topic, queue_id, max_msg_nums, .. } = PeekHeader::decode(command)?;
     let count = message_count(max_msg_nums)?;
     let lookup = context.run_lookup(move |context| {
-        context.broker.pop_service.peek(&consumer_group, &topic, queue_id.try_into().ok(), count)
+        context.broker.pop_service().peek(&consumer_group, &topic, queue_id.try_into().ok(), count)
     });
     let (records, rest) = lookup.await??;
     if records.is_empty() {
@@ -323,6 +321,6 @@ pub(crate) async fn polling_info(context: &GroupContext, command: &Command) -> H
     let PeekHeader { consumer_group, topic, queue_id, .. } = PeekHeader::decode(command)?;
     context.replica.topic_or_light_queue(&topic)?;
     let waiting =
-        context.broker.pop_service.waiting_count(&consumer_group, &topic, queue_id.try_into().ok()).await?;
+        context.broker.pop_service().waiting_count(&consumer_group, &topic, queue_id.try_into().ok()).await?;
     Reply::with_fields(PollingInfoResponse { waiting: waiting.try_into().unwrap_or(i32::MAX) }.to_ext())
 }

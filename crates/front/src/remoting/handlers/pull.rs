@@ -47,7 +47,7 @@ fn log_refusal(
         return;
     }
     if let Some(before) = context.refusal_log.record(group, *code, context.process.uptime_ms()) {
-        let known = context.broker.clients.subscription_version(group, topic);
+        let known = context.broker.clients().subscription_version(group, topic);
         let client = channel.peer;
         tracing::warn!(
             group, topic, %client, version, ?known, code, %remark, before,
@@ -65,7 +65,7 @@ pub(crate) async fn serve_pull(
     mut before_waiting: impl FnMut(),
 ) -> Result<(), Refusal> {
     let header = PullHeader::decode(command)?;
-    let group = match context.broker.pull_service.group(&header.consumer_group) {
+    let group = match context.broker.pull_service().group(&header.consumer_group) {
         Some(group) => group,
         None => {
             context.leader_term()?;

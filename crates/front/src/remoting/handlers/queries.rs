@@ -26,7 +26,7 @@ pub(crate) async fn view_message(context: Arc<GroupContext>, command: Command) -
     let header = ViewMessageHeader::decode(&command)?;
     context.replica.wait_until_visible().await;
     let lookup = context.run_patient_lookup(move |context| {
-        let record = context.broker.queues.record_at(header.offset);
+        let record = context.broker.queues().record_at(header.offset);
         record.map(|record| Bytes::copy_from_slice(&record))
     });
     match lookup.await? {
@@ -94,7 +94,7 @@ fn find_messages(
     query: &KeyQuery,
     kind: KeyKind,
 ) -> HandlerResult {
-    let log = &context.broker.message_search;
+    let log = context.broker.message_search();
     let mut found = if kind == KeyKind::Tag { log.find_by_tag(query)? } else { log.find(query)? };
     let mut archive = ArchiveSearch::default();
     match kind {
@@ -110,7 +110,7 @@ fn find_messages(
         let remark = "can not find message, maybe time range not correct";
         return Err(Refusal::new(response::QUERY_NOT_FOUND, remark));
     }
-    let (last_ms, last_physical) = context.broker.views.index.newest_message().unwrap_or_default();
+    let (last_ms, last_physical) = context.broker.newest_indexed_message().unwrap_or_default();
     let fields = QueryMessageResponse {
         index_last_update_timestamp: last_ms,
         // Offsets fit in 63 bits, so the conversion is lossless.
@@ -146,7 +146,7 @@ fn read_consume_queue(context: &GroupContext, header: &QueryConsumeQueueHeader) 
         ..Default::default()
     };
     if let Some(group) = &header.consumer_group {
-        let subscription = context.broker.clients.subscription(group, topic).map(subscription_data);
+        let subscription = context.broker.clients().subscription(group, topic).map(subscription_data);
         body.filter_data = Some(match subscription {
             Some(_) => "null".to_owned(),
             None => format!("{group}@{topic} is not online!"),

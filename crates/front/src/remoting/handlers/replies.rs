@@ -47,7 +47,7 @@ async fn deliver_and_store(context: &GroupContext, channel: &Channel, command: &
     context.charge_records(command, records.bytes.len());
     let pushed = push_to_requester(context, channel, &header, &command.body).await;
     let RecordBuffer { bytes, keys } = records;
-    let position = if context.broker.dynamic_config.current().stores_replies {
+    let position = if context.broker.settings().stores_replies {
         let stored = context.replica.store_messages(bytes, 1).await;
         let stored =
             stored.map_err(|error| tracing::debug!(%error, "a reply was sent but could not be stored"));
@@ -66,7 +66,7 @@ async fn deliver_and_store(context: &GroupContext, channel: &Channel, command: &
         queue_offset: position.map_or(0, |position| position.queue_offset as i64),
         transaction_id: Some(keys.into()),
         region: Some(REGION_NAME.into()),
-        trace_on: context.broker.dynamic_config.current().trace_on,
+        trace_on: context.broker.settings().trace_on,
         recall_handle: None,
     };
     Reply::with_fields(fields.to_ext())
@@ -85,10 +85,10 @@ async fn encode_reply(
     }
     let send = convert_send(header, &command.body, channel.peer);
     let (mut cache, mut records) = (TopicCache::default(), RecordBuffer::default());
-    let encoded = match context.broker.send_encoder.encode_send(&mut cache, &send, &mut records) {
+    let encoded = match context.broker.send_encoder().encode_send(&mut cache, &send, &mut records) {
         Err(SendError::Missing(missing)) => {
             create_missing_target(context, command, &missing).await?;
-            context.broker.send_encoder.encode_send(&mut cache, &send, &mut records)
+            context.broker.send_encoder().encode_send(&mut cache, &send, &mut records)
         }
         encoded => encoded,
     };
@@ -111,7 +111,7 @@ async fn push_to_requester(
     let Some(requester) = properties::get(&header.properties, names::REPLY_TO_CLIENT) else {
         return Err(Refusal::error("reply message properties[REPLY_TO_CLIENT] is null"));
     };
-    let Some(client) = context.broker.clients.producer_client(requester) else {
+    let Some(client) = context.broker.clients().producer_client(requester) else {
         let remark = format!("push reply message fail, channel of <{requester}> not found.");
         return Err(Refusal::error(remark));
     };

@@ -28,7 +28,7 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
     let dir = &context.replica.group().config().dir;
     let (disk_ratio, capacity) = disk_usage(context);
     let open_transactions: u64 =
-        context.broker.transactions.pending_by_group().iter().map(|(_, count)| count).sum();
+        context.broker.transactions().pending_by_group().iter().map(|(_, count)| count).sum();
     let own = [
         ("brokerVersionDesc", VERSION_NAME.to_owned()),
         ("brokerVersion", raftmq_remoting::command::ROCKETMQ_VERSION_ORDINAL.to_string()),
@@ -43,7 +43,7 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
         ("consumeQueueDiskRatio", disk_ratio.clone()),
         ("dispatchBehindBytes", behind.to_string()),
         ("remainHowManyDataToFlush", format!("{flush_behind} B")),
-        ("earliestMessageTimeStamp", context.broker.queues.earliest_store_time().unwrap_or(-1).to_string()),
+        ("earliestMessageTimeStamp", context.broker.queues().earliest_store_time().unwrap_or(-1).to_string()),
         (ROLE_KEY, format!("{:?}", status.role)),
         ("raftTerm", status.term.to_string()),
         (MEMBERS_KEY, format_members(&status)),
@@ -81,7 +81,7 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
         "timerOffsetBehind",
     ];
     table.extend(ZERO_VALUE_KEYS.map(|name| (name.to_owned(), "0".to_owned())));
-    table.extend(context.broker.delay.runtime_info());
+    table.extend(context.broker.delay().runtime_info());
     table
 }
 

@@ -90,7 +90,7 @@ impl SendBatch {
         start: BufferPosition,
     ) {
         context.charge_records(request, self.records.bytes.len() - start.bytes);
-        if start.bytes > 0 && self.records.bytes.len() > context.broker.submit_bytes {
+        if start.bytes > 0 && self.records.bytes.len() > context.broker.submit_bytes() {
             let own_records = self.records.split_off(start);
             let in_flight_guard = context.open_sends.begin();
             self.submit(context, channel);
@@ -184,7 +184,7 @@ impl PendingSends {
     fn complete_stored(&mut self, context: &GroupContext, positions: &[MessagePosition], waited: Duration) {
         self.record_replies(context, positions, waited);
         self.in_flight_guard = None;
-        let trace_on = context.broker.dynamic_config.current().trace_on;
+        let trace_on = context.broker.settings().trace_on;
         self.channel.append(|out| {
             let (mut at, mut key_start) = (0, 0);
             for reply in &self.replies {

@@ -57,7 +57,7 @@ pub(crate) async fn pull(
 fn wait_for_refresh(context: &Arc<GroupContext>, channel: &Arc<Channel>, command: &Command) -> bool {
     let Ok(header) = PullHeader::decode(command) else { return false };
     let group = header.consumer_group.to_string();
-    let Some((client, _)) = context.broker.clients.member(&group, channel.id) else { return false };
+    let Some((client, _)) = context.broker.clients().member(&group, channel.id) else { return false };
     if client.version < RUNNING_INFO_VERSION_MIN {
         return false;
     }
@@ -128,7 +128,7 @@ async fn refresh_subscriptions(
     // The client may have left the group meanwhile.
     let member = context
         .broker
-        .clients
+        .clients()
         .member(group, client.connection.id())
         .ok_or("the client has left the group")?;
     let subscriptions = running.subscription_set.iter().map(subscription_from).collect();

@@ -33,7 +33,7 @@ async fn put_topics(context: &GroupContext, configs: Vec<TopicConfig>) -> Handle
     let change_all = async {
         let mut refusals = Vec::new();
         for config in configs {
-            let outcome = context.broker.topics.change_topic(&change_from(config)).await;
+            let outcome = context.broker.topics().change_topic(&change_from(config)).await;
             refusals.extend(outcome.err().map(Refusal::from));
         }
         Ok(refusals)

@@ -25,7 +25,7 @@ pub(crate) fn end_transaction(
     let EndTransactionHeader { producer_group, queue_offset, physical_offset, .. } = header;
     let end = |is_commit| {
         let end = EndTransaction { group: Some(producer_group), queue_offset, physical_offset, is_commit };
-        context.broker.transactions.end_transaction(end)
+        context.broker.transactions().end_transaction(end)
     };
     let outcome = is_commit.map(end).transpose()?;
     Ok(async move {

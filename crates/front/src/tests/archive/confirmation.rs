@@ -9,7 +9,7 @@ async fn start_cluster(configure: impl Fn(&mut BrokerConfig)) -> TestCluster {
 }
 
 fn status_of(member: &BrokerServer) -> ArchiveStatus {
-    member.context.broker.archiver.status().unwrap()
+    member.context.broker.archiver().status().unwrap()
 }
 
 /// Completes three segments, and waits until the catalog lists them. Returns the end of the catalog.
@@ -26,7 +26,7 @@ async fn upload_segments(leader: &BrokerServer, client: &mut Client) -> u64 {
 async fn wait_until_expired(leader: &BrokerServer, end: u64) {
     let context = &leader.context;
     wait_until(|| {
-        context.broker.retention.request_scan().is_ok() && context.replica.store().expired_end() >= end
+        context.broker.retention().request_scan().is_ok() && context.replica.store().expired_end() >= end
     })
     .await;
 }
@@ -42,7 +42,7 @@ async fn segments_stay_until_a_second_member_shares_the_archive() {
 
     wait_until(|| status_of(leader).unconfirmed_bytes == end).await;
     wait_until(|| !status_of(&cluster.members[follower].0).problems.is_empty()).await;
-    let retention = &leader.context.broker.retention;
+    let retention = leader.context.broker.retention();
     wait_until(|| retention.request_scan().is_ok() && retention.hold().is_some()).await;
     assert_eq!(leader.context.replica.store().expired_end(), 0);
 
@@ -66,13 +66,13 @@ async fn objects_that_are_lost_after_their_confirmation_are_uploaded_again() {
     let client = &mut cluster.client(at).await;
     store(client, "T", "old").await;
     let end = upload_segments(leader, client).await;
-    wait_until(|| broker.replica.confirmed_archive_end() == end).await;
+    wait_until(|| broker.replica().confirmed_archive_end() == end).await;
 
     // The topic's later messages will be in objects of another class, but the copy has to be in the old one.
     let attributes = [("retention.ms".to_owned(), "-1".to_owned())].into();
     let unlimited = TopicCommand::Put(Topic { attributes, ..Topic::new("T", 4, 6) });
-    broker.replica.change_table::<Topics>(&unlimited).await.unwrap();
-    let list = broker.replica.archive().catalog().objects();
+    broker.replica().change_table::<Topics>(&unlimited).await.unwrap();
+    let list = broker.replica().archive().catalog().objects();
     let keys: Vec<_> = list.all().map(|object| list.key(object.id)).collect();
     bucket.files.lock().remove(&keys[0]).unwrap();
     bucket.files.lock().get_mut(&keys[1]).unwrap().pop();
@@ -80,7 +80,7 @@ async fn objects_that_are_lost_after_their_confirmation_are_uploaded_again() {
 
     wait_until_expired(leader, end).await;
     assert_eq!(read(client, pull("T", 0, 0, "*")).await, "old");
-    let list = broker.replica.archive().catalog().objects();
+    let list = broker.replica().archive().catalog().objects();
     let is_replaced: Vec<_> =
         list.all().zip(&keys).map(|(object, key)| list.key(object.id) != *key).collect();
     assert_eq!(is_replaced, [true, true, false]);

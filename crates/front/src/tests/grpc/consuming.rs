@@ -69,7 +69,7 @@ async fn orderly_queue_goes_on_after_its_consumer_gives_a_message_up() {
         assert_eq!(client.code_of(Method::ForwardMessageToDeadLetterQueue, &give_up).await, Code::Ok);
     }
     assert_eq!(ids(&client.receive(&one(HOUR), 1).await), ["second"]);
-    assert_eq!(fixture.broker.context.broker.queues.offset_bounds("%DLQ%G", 0), (0, 1));
+    assert_eq!(fixture.broker.context.broker.queues().offset_bounds("%DLQ%G", 0), (0, 1));
     fixture.stop().await;
 }
 
@@ -116,7 +116,7 @@ async fn delivery_that_outlasts_its_receive_is_repeated_at_once() {
     let (client, at_once) = (GrpcClient::connect(&broker, "c").await, push_receive_for(Duration::ZERO));
     client.try_receive(&at_once).await;
     client.send(message("lost", |_| ())).await;
-    wait_until(|| broker.context.broker.queues.offset_bounds("T", 0) == (0, 1)).await;
+    wait_until(|| broker.context.broker.queues().offset_bounds("T", 0) == (0, 1)).await;
 
     disk.0.store(true, Ordering::Relaxed);
     let code = client.try_receive(&at_once).await.0;
@@ -133,7 +133,7 @@ async fn delivery_that_outlasts_its_receive_is_repeated_at_once() {
 async fn receive_over_a_new_connection_ends_the_one_that_its_client_has_left() {
     let (fixture, old) = start_with_topic(|_| ()).await;
     let left = tokio::spawn(async move { old.try_receive(&push_receive_for(HOUR)).await });
-    while fixture.broker.context.broker.pop_service.waiting_count("G", "T", None).await.unwrap() == 0 {}
+    while fixture.broker.context.broker.pop_service().waiting_count("G", "T", None).await.unwrap() == 0 {}
     GrpcClient::connect(&fixture.broker, "c").await.try_receive(&push_receive_for(Duration::ZERO)).await;
     assert_eq!(left.await.unwrap().0, Code::MessageNotFound);
     fixture.stop().await;
@@ -274,7 +274,7 @@ async fn message_that_the_client_cannot_read_is_the_only_dead_letter() {
         }
     }
     assert_eq!(ids(&consumed), ["before", "after"]);
-    fixture.wait_until(|f| f.broker.context.broker.queues.offset_bounds("%DLQ%G", 0) == (0, 1)).await;
+    fixture.wait_until(|f| f.broker.context.broker.queues().offset_bounds("%DLQ%G", 0) == (0, 1)).await;
     fixture.stop().await;
 }
 
@@ -282,7 +282,7 @@ async fn message_that_the_client_cannot_read_is_the_only_dead_letter() {
 async fn waiting_receive_ends_when_its_client_says_goodbye() {
     let (fixture, client) = start_with_topic(|_| ()).await;
     let leaving = async {
-        while fixture.broker.context.broker.pop_service.waiting_count("G", "T", None).await.unwrap() == 0 {}
+        while fixture.broker.context.broker.pop_service().waiting_count("G", "T", None).await.unwrap() == 0 {}
         let goodbye = pb::NotifyClientTerminationRequest { group: named("G") };
         client.code_of(Method::NotifyClientTermination, &goodbye).await;
         client.send(message("late", |_| ())).await;

@@ -16,8 +16,9 @@ async fn start_cluster() -> (TestCluster, [usize; 3]) {
 }
 
 async fn wait_for_receives(leader: &BrokerServer, count: usize) {
-    let counting =
-        async { while leader.context.broker.pop_service.waiting_count("G", "T", None).await != Ok(count) {} };
+    let counting = async {
+        while leader.context.broker.pop_service().waiting_count("G", "T", None).await != Ok(count) {}
+    };
     timeout(TEST_TIMEOUT, counting).await.unwrap();
 }
 
@@ -126,7 +127,7 @@ async fn message_that_a_stopping_member_has_not_passed_on_comes_again_at_once() 
     direct.send(message("dropped", |_| ())).await;
     direct.receive(&wait, 1).await;
     let stopping = async {
-        let service = &leader.context.broker.pop_service;
+        let service = leader.context.broker.pop_service();
         let counting = async { while service.waiting_count("G", "Empty", None).await != Ok(1) {} };
         timeout(TEST_TIMEOUT, counting).await.unwrap();
         follower.shutdown().await;
@@ -181,7 +182,7 @@ async fn all_members_know_a_client_until_it_leaves() {
             cluster
                 .members
                 .iter()
-                .all(|(broker, _)| broker.context.broker.clients.consumer_ids("G") == expected)
+                .all(|(broker, _)| broker.context.broker.clients().consumer_ids("G") == expected)
         })
     };
     let heartbeat =
@@ -192,7 +193,7 @@ async fn all_members_know_a_client_until_it_leaves() {
     assert_eq!(settings.backoff_policy.unwrap().max_attempts, 17);
     cluster
         .wait_until(|cluster| {
-            cluster.members[leader].0.context.broker.clients.subscribed_topics("G") == ["T"]
+            cluster.members[leader].0.context.broker.clients().subscribed_topics("G") == ["T"]
         })
         .await;
 

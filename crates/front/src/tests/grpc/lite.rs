@@ -90,7 +90,7 @@ async fn consumer_gets_its_children_in_order_and_a_failing_one_blocks_only_itsel
     assert_eq!(client.consume(1).await, "a1");
     assert_eq!(client.sync(CompleteAdd, "x").await, Code::Ok);
     client.send_lite(broker, "a2").await;
-    assert_eq!(broker.context.broker.queues.offset_bounds("%DLQ%G", 0), (0, 1));
+    assert_eq!(broker.context.broker.queues().offset_bounds("%DLQ%G", 0), (0, 1));
     assert_eq!(client.consume(1).await, "x0");
     assert!(client.gets_nothing().await);
     for (position, expected) in [
@@ -183,7 +183,7 @@ async fn eviction_reaches_a_followers_client_and_a_new_leader_goes_on() {
         panic!("no subscription")
     };
     assert_eq!((settings.lite_subscription_quota(), settings.max_lite_topic_size()), (2000, 64));
-    cluster.wait_until(|_| leader.context.broker.clients.consumer_ids("G").len() == 2).await;
+    cluster.wait_until(|_| leader.context.broker.clients().consumer_ids("G").len() == 2).await;
     assert_eq!(old.sync(PartialAdd, "a").await, Code::Ok);
     for (client, action) in [(&new, PartialAdd), (&old, CompleteAdd)] {
         assert_eq!(client.sync(action, "a").await, Code::Ok);

@@ -4,7 +4,7 @@ use super::*;
 
 async fn set_limits(f: &Fixture, is_on: bool) {
     f.broker.context.broker.change_settings(&[("rocketmqLimits", is_on.to_string().as_str())]).await.unwrap();
-    f.wait_until(|f| f.broker.context.broker.dynamic_config.current().has_rocketmq_limits == is_on).await;
+    f.wait_until(|f| f.broker.context.broker.settings().has_rocketmq_limits == is_on).await;
 }
 
 #[track_caller]

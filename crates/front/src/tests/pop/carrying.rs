@@ -42,11 +42,15 @@ async fn expire_with(f: &Fixture, segments: usize) {
         client.call_ok(send("Other", vec![0; BODY_BYTES])).await;
     }
     f.wait_until(|f| {
-        f.broker.context.broker.retention.request_scan().unwrap();
+        f.broker.context.broker.retention().request_scan().unwrap();
         f.group.store().min_physical_offset() > end
     })
     .await;
     set(&f.broker, "fileReservedTime", "72").await;
+}
+
+fn timer_count(f: &Fixture) -> u64 {
+    f.broker.context.broker.delay().runtime_info()["timerCongestNum"].parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,14 +58,14 @@ async fn receipts_and_attempts_outlive_their_segments() {
     let (f, mut client) = start_with(&["acknowledged", "released", "passed", "unread"]).await;
     let held = client.pop(pop_of(3)).await;
     expire_all(&f).await;
-    let losses = f.broker.context.broker.retention.unconsumed_losses();
+    let losses = f.broker.context.broker.retention().unconsumed_losses();
     assert_eq!(losses.iter().map(|loss| loss.messages).collect::<Vec<_>>(), [1]);
     expire_all(&f).await;
     let f = f.restart().await;
     let mut client = f.client().await;
     let lag = raftmq_broker::observe::lag::consumer_lags(&f.broker.context.replica).remove(0);
     assert!(lag.in_flight == 3 && lag.age_ms > Some(0), "{lag:?}");
-    assert_eq!(f.broker.context.broker.consume_progress.queue_progress("G", "T", 0).consumed, 4 - 3);
+    assert_eq!(f.broker.context.broker.consume_progress().queue_progress("G", "T", 0).consumed, 4 - 3);
     client.call_ok(held[0].acknowledgement()).await;
     client.call_ok(held[1].release()).await;
     let again = client.pop(pop_of(32)).await;
@@ -90,12 +94,12 @@ async fn timers_keep_their_order_ids_and_recall_handles() {
         sent.push(client.call_ok(timer(YEAR_MS / 600 * (600 - number), number.to_string())).await);
     }
     let waiting = |f: &Fixture, max| {
-        let due = f.broker.context.broker.timers.read_due((0, 0), i64::MAX, u64::MAX, max).unwrap();
+        let due = f.broker.context.broker.waiting_timers((0, 0), max).unwrap();
         due.iter().map(|entry| entry.queue_offset).collect::<Vec<_>>()
     };
     client.call_ok(recall(&sent[0])).await;
     assert_eq!(waiting(&f, 1000), (1..600).rev().collect::<Vec<_>>());
-    assert_eq!(f.broker.context.broker.views.timers.count_due_from(0), 4);
+    assert_eq!(f.views.timers.count_due_from(0), 4);
     expire_all(&f).await;
     client.call_ok(recall(&sent[1])).await;
     expire_all(&f).await;
@@ -105,7 +109,7 @@ async fn timers_keep_their_order_ids_and_recall_handles() {
     let mut client = f.client().await;
     assert_eq!(f.group.store().queue(TIMER_TOPIC, 0).unwrap().min_offset(), 600);
     assert_eq!(waiting(&f, 1000), (2..600).rev().collect::<Vec<_>>());
-    assert_eq!((waiting(&f, 2), f.broker.context.broker.timers.count()), (vec![599, 598], 598));
+    assert_eq!((waiting(&f, 2), timer_count(&f)), (vec![599, 598], 598));
     let id = OffsetMessageId::parse(&SendResponse::decode(&sent[300]).unwrap().msg_id).unwrap();
     assert_eq!(message_bodies(&client.call_ok(view(id.physical_offset)).await.body), [b"300"]);
     let parcel = f.group.store().queue(PARCEL_TOPIC, 0).unwrap().physical_offset_from(0).unwrap().unwrap();
@@ -125,7 +129,7 @@ async fn transactions_keep_their_checks_and_are_decided_once() {
         halves.push(client.call_ok(send_half_message(key, "")).await);
     }
     let checks = |f: &Fixture| {
-        let pending = f.broker.context.broker.transactions.pending_transactions(None, 0, 9);
+        let pending = f.broker.context.broker.transactions().pending_transactions(None, 0, 9);
         pending.iter().map(|half| (half.queue_offset, half.checks)).collect::<Vec<_>>()
     };
     f.wait_until(|f| checks(f) == [(0, 1), (1, 1), (2, 1)]).await;
@@ -155,14 +159,14 @@ async fn segments_of_timers_stay_until_later_ones_make_carrying_worth_it() {
     for _ in 0..21 {
         client.call_ok(timer(YEAR_MS, vec![0; BODY_BYTES])).await;
     }
-    let retention = &f.broker.context.broker.retention;
+    let retention = f.broker.context.broker.retention();
     wait_until(|| retention.request_scan().is_ok() && retention.hold().is_some()).await;
     assert_eq!(
         (retention.hold().unwrap().by.as_str(), f.state.carried.bytes_from(0)),
         ("delayed messages", 0)
     );
     expire_all(&f).await;
-    assert_eq!(f.broker.context.broker.timers.count(), 21);
+    assert_eq!(timer_count(&f), 21);
     f.stop().await;
 }
 

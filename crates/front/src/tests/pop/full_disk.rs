@@ -92,8 +92,8 @@ async fn operators_and_expiry_have_space_that_consumers_cannot_take() {
     let queue = PopQueue { group: "G".into(), topic: "T".into(), queue_id: 0 };
     let popped_ms = member.broker.state().pops.get("G", "T", 0).unwrap().get(0).unwrap().popped_ms;
     let receipt = |offset| Receipt { offset, popped_ms };
-    assert!(broker.pop_service.acknowledge_as_operator(queue.clone(), receipt(0)).await.unwrap());
-    assert!(broker.pop_service.release_as_operator(queue, receipt(1)).await.unwrap());
+    assert!(broker.pop_service().acknowledge_as_operator(queue.clone(), receipt(0)).await.unwrap());
+    assert!(broker.pop_service().release_as_operator(queue, receipt(1)).await.unwrap());
     let reset = [("timestamp", "0"), ("offset", "2"), ("isForce", "true")];
     client.call_ok(offset_request(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
     broker
@@ -117,7 +117,7 @@ async fn space_for_pending_messages_counts_as_used_and_takes_their_retries() {
     for _ in 0..10 {
         client.call_ok(send_with("TIMER_DELAY_SEC=9000;", "").with_body(vec![0; 100 << 10])).await;
     }
-    let retention = &member.broker.context.broker.retention;
+    let retention = member.broker.context.broker.retention();
     wait_until(|| retention.request_scan().is_ok() && store.kept_bytes() > 1 << 20).await;
     // Without the kept space, this would be enough for the four pieces that new messages need.
     member.disk.set_free_bytes(3 << 20);
@@ -155,7 +155,7 @@ async fn timers_for_a_retry_topic_count_towards_the_share_of_delayed_messages() 
     client.store(&["a"]).await;
     client.pop(pop_of(1)).await;
     let broker = &member.broker.context.broker;
-    broker.consumer_groups.create_retry_topic("G").await.unwrap();
+    broker.consumer_groups().create_retry_topic("G").await.unwrap();
     member.disk.set_free_bytes(12 << 20);
     let retry = |delay| {
         let mut send = send_with(delay, "").with_body(vec![0; 100 << 10]);
@@ -163,7 +163,7 @@ async fn timers_for_a_retry_topic_count_towards_the_share_of_delayed_messages() 
         send
     };
     let refusal = loop {
-        broker.retention.request_scan().unwrap();
+        broker.retention().request_scan().unwrap();
         let answer = client.call(retry("TIMER_DELAY_SEC=9000;")).await;
         if answer.code != response::SUCCESS {
             break answer.remark.unwrap();

@@ -1,6 +1,6 @@
 //! Tests that retries follow their group, count as its lag, and end with it.
 
-use raftmq_broker::consume::owed::{Fate, fate_of};
+use raftmq_broker::consume::owed::Fate;
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn fate(f: &Fixture, offset: u64) -> Fate {
     let broker = &f.broker.context.broker;
     let stored = f.group.store().record_at(position(f, offset)).unwrap();
     let message = raftmq_message::RecordView::parse(&stored).unwrap();
-    fate_of(&broker.replica, &broker.views.index, "G", &message).unwrap()
+    broker.fate_of("G", &message).unwrap()
 }
 
 fn commit(offset: &str) -> Command {
@@ -116,7 +116,7 @@ async fn retries_of_both_kinds_end_with_the_backlog_and_with_the_group() {
         }
         f.wait_until(|f| (lag(f, "G"), [0, 1, 2].map(|at| fate(f, at))) == (2, [Fate::Retrying; 3])).await;
         let pair = raftmq_broker::consume::retry_queues::Pair { group: "G", topic: "T" };
-        assert_eq!(f.broker.context.broker.retries.count_sent_back(pair).unwrap(), 2);
+        assert_eq!(f.broker.context.broker.count_sent_back(pair).unwrap(), 2);
         client.call_ok(end).await;
         client
             .call_ok(put_group(&SubscriptionGroupConfig { group_name: "G".into(), ..Default::default() }))
@@ -146,7 +146,7 @@ async fn messages_that_wait_behind_a_failed_one_keep_their_attempts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_that_pulls_neither_shares_an_orderly_queue_nor_undoes_acknowledgements() {
     let (f, mut client) = start_with(&["a"]).await;
-    let locks = &f.broker.context.broker.locks;
+    let locks = f.broker.context.broker.locks();
     let holder = raftmq_broker::consume::locks::LockHolder { group: "G", client_id: "puller" };
     locks.lock(holder, vec![("T".into(), 0)]).await.unwrap();
     assert!(client.has_nothing_to_pop(true).await);
@@ -193,12 +193,12 @@ async fn pair_and_group_with_one_name_inherit_nothing_from_each_other() {
     fail_next(&f, &mut client).await;
     f.wait_until(|f| f.state.delay.next_offset_of_level(1) == 1).await;
     let broker = &f.broker.context.broker;
-    broker.replica.wait_until_visible().await;
+    broker.replica().wait_until_visible().await;
     let queue = client.pop(pop_of(1)).await.remove(0).ack.topic;
-    assert_eq!(broker.queues.offset_bounds(&queue, 0), (0, 1));
+    assert_eq!(broker.queues().offset_bounds(&queue, 0), (0, 1));
 
     store_topic(broker, raftmq_broker::state::Topic::new(&queue, 1, 0)).await.unwrap();
-    broker.consumer_groups.create_group(queue.strip_prefix("%RETRY%").unwrap()).await.unwrap();
+    broker.consumer_groups().create_group(queue.strip_prefix("%RETRY%").unwrap()).await.unwrap();
     assert_eq!(f.state.topics.get(&queue).unwrap().perm, 6);
     f.stop().await;
 }

@@ -8,7 +8,7 @@ use crate::call::ArchiveSettings;
 
 impl LocalMember {
     pub(super) fn archive_report(&self) -> Option<Archive> {
-        let status = self.broker().archiver.status()?;
+        let status = self.broker().archiver().status()?;
         Some(Archive {
             broker: self.name().to_owned(),
             node: self.node.node_id,
@@ -36,9 +36,9 @@ impl LocalMember {
     pub(super) fn archive_settings(&self) -> ArchiveSettings {
         let settings = self.server.settings();
         let retention = &settings.retention;
-        let group_id = self.broker().replica.group().status().group_id;
+        let group_id = self.broker().replica().group().status().group_id;
         ArchiveSettings {
-            segment_bytes: self.broker().replica.store().log().segment_bytes(),
+            segment_bytes: self.broker().replica().store().log().segment_bytes(),
             has_local_limits: retention.local_time.is_some() || retention.local_bytes.is_some(),
             deletes_unarchived: retention.deletes_unarchived,
             capped_topics: self.capped_topics(),
@@ -49,7 +49,7 @@ impl LocalMember {
     pub(super) async fn take_over_archive(&self) -> Result<Vec<String>, Problem> {
         let missing = || ProblemKind::NotFound.with("there is no archive: start the nodes with --archive");
         let predecessors = self.archive_report().ok_or_else(missing)?.predecessors;
-        self.broker().archiver.take_over().await.map_err(problem_of)?;
+        self.broker().archiver().take_over().await.map_err(problem_of)?;
         let note = format!("{} owns its folder, and has no objects of earlier groups.", self.name());
         Ok(Vec::from_iter(predecessors.is_empty().then_some(note)))
     }

@@ -11,7 +11,7 @@ use super::local::LocalMember;
 impl LocalMember {
     pub(super) fn is_broadcasting(&self, group: &str) -> bool {
         self.broker()
-            .clients
+            .clients()
             .consume_settings(group)
             .is_some_and(|settings| settings.model == MessageModel::Broadcasting)
     }
@@ -19,7 +19,7 @@ impl LocalMember {
     /// Returns the backlog of each queue of a topic, and nothing for a group that keeps its offsets itself
     /// or is bound to the topic.
     pub(super) fn backlogs(&self, group: &str, topic: &Topic) -> Vec<Backlog> {
-        let has_none = self.is_broadcasting(group) || is_bound(&self.broker().replica, group, &topic.name);
+        let has_none = self.is_broadcasting(group) || is_bound(self.broker().replica(), group, &topic.name);
         let queues = if has_none { 0 } else { topic.read_queues };
         // Consumers from before a change of the binding still name the old parent.
         let is_old_parent =
@@ -29,7 +29,7 @@ impl LocalMember {
     }
 
     pub(super) fn backlog(&self, group: &str, topic: &str, queue_id: u32) -> Backlog {
-        self.broker().consume_progress.backlog(group, topic, queue_id)
+        self.broker().consume_progress().backlog(group, topic, queue_id)
     }
 
     /// Returns the number of a group's retries of a topic that it pops.
@@ -43,6 +43,6 @@ impl LocalMember {
 
     /// Returns the age of the oldest message, or 0 if there is none or it is corrupt.
     pub(super) fn age_ms(&self, backlogs: &[Backlog]) -> u64 {
-        Backlog::oldest_age_ms(&self.broker().replica, backlogs).unwrap_or(0)
+        Backlog::oldest_age_ms(self.broker().replica(), backlogs).unwrap_or(0)
     }
 }

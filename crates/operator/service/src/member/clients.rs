@@ -29,7 +29,7 @@ impl LocalMember {
     }
 
     pub(super) fn consumers_of(&self, group: &str) -> Vec<Client> {
-        let registry = &self.broker().clients;
+        let registry = self.broker().clients();
         let pulls =
             registry.consume_settings(group).is_some_and(|settings| settings.kind == ConsumeType::Actively);
         let role = if pulls { ClientRole::PullConsumer } else { ClientRole::PushConsumer };
@@ -37,7 +37,7 @@ impl LocalMember {
     }
 
     pub(super) fn list_clients(&self, list: &ListClients) -> Result<Page<Client>, Problem> {
-        let (registry, matches) = (&self.broker().clients, matcher(list.search.as_deref()));
+        let (registry, matches) = (self.broker().clients(), matcher(list.search.as_deref()));
         let producers = registry
             .producers()
             .into_iter()

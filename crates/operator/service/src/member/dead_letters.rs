@@ -69,14 +69,11 @@ impl LocalMember {
             .property(names::UNIQ_KEY)
             .or(dead_letter.property(names::ORIGIN_MESSAGE_ID))
             .unwrap_or(own_id.as_str());
-        let (store, topic, since) =
-            (self.broker().replica.store(), retry_topic(group), (dead_letter.store_timestamp_ms(), i64::MAX));
-        let newest = self
-            .broker()
-            .views
-            .index
-            .query_with_repair(store, (&topic, id), since, COPIES_MAX)
-            .map_err(unreadable)?;
+        let store = self.broker().replica().store();
+        let topic = retry_topic(group);
+        let since_ms = dead_letter.store_timestamp_ms();
+        let newest =
+            self.broker().candidates_for_key(&topic, id, since_ms, COPIES_MAX).map_err(unreadable)?;
         let position = physical_offset.to_string();
         // The retries of a copy inherit its properties.
         let is_copy = |copy: &RecordView<'_>| {
@@ -93,7 +90,7 @@ impl LocalMember {
             None => {
                 let query = KeyQuery::since(dead_letter, &topic, id, 1);
                 let (copies, is_partial) =
-                    find_archived(&self.broker().replica, &query, is_copy).map_err(unreadable)?;
+                    find_archived(self.broker().replica(), &query, is_copy).map_err(unreadable)?;
                 if copies.is_empty() && is_partial {
                     let reason = "it is too old to tell whether it was resent: resend it by its position";
                     return Err(ProblemKind::Failed.with(reason));
@@ -111,7 +108,7 @@ impl LocalMember {
     }
 
     fn read_resends(&self, group: &str, mut reads_max: usize) -> Option<u64> {
-        let replica = &self.broker().replica;
+        let replica = self.broker().replica();
         let dead_topic = dlq_topic(group);
         let dead_letters = WholeQueue::new(replica, &dead_topic, 0);
         let Some(oldest) = dead_letters.units_from(0, 1).ok()?.1.pop().map(|unit| unit.physical_offset)
@@ -146,7 +143,7 @@ impl LocalMember {
     /// Returns the store time of a group's newest dead letter, unless it was resent.
     pub(super) fn last_dead_letter_ms(&self, group: &str) -> Option<i64> {
         let topic = dlq_topic(group);
-        let queue = WholeQueue::new(&self.broker().replica, &topic, 0);
+        let queue = WholeQueue::new(self.broker().replica(), &topic, 0);
         let last = queue.unexpired().end.checked_sub(1)?;
         if queue.is_archived(last) {
             // A list of groups must not search the archive for each, so it uses the work of `count_resent`.
@@ -171,22 +168,22 @@ impl LocalMember {
                  --lite-topic`, or go back to it with `offset reset --lite-topic`",
             ));
         }
-        broker.consumer_groups.create_retry_topic(&group.name).await.map_err(problem_of)?;
+        broker.consumer_groups().create_retry_topic(&group.name).await.map_err(problem_of)?;
         // An action has to find the copies of all earlier ones in the index.
         let _turn = self.resend_lock.lock().await;
-        if !broker.replica.wait_until_visible().await {
+        if !broker.replica().wait_until_visible().await {
             return Err(ProblemKind::Unavailable.with("the broker is behind with its index"));
         }
         let Copies { entries, report, bytes } =
             self.on_thread(move |member| member.copy_dead_letters(&resend)).await?;
         for (done, (records, count)) in entries.into_iter().filter(|(_, count)| *count > 0).enumerate() {
-            broker.replica.store_messages(records.bytes, count).await.map_err(|error| match done {
+            broker.replica().store_messages(records.bytes, count).await.map_err(|error| match done {
                 0 => problem_of(error),
                 // Any other kind would let the caller repeat the whole action.
                 _ => ProblemKind::OutcomeUnknown.with(format!("only some dead letters were resent: {error}")),
             })?;
         }
-        broker.replica.wait_until_visible().await;
+        broker.replica().wait_until_visible().await;
         Ok(ResentPart { report, bytes })
     }
 
@@ -206,8 +203,8 @@ impl LocalMember {
         }
         // Dead letters are always stored in queue 0.
         let topic = dlq_topic(&resend.group);
-        let replica = &self.broker().replica;
-        let (min, max) = self.broker().queues.offset_bounds(&topic, 0);
+        let replica = self.broker().replica();
+        let (min, max) = self.broker().queues().offset_bounds(&topic, 0);
         let mut blocks = NeededBlocks::default();
         let first = first_offset_after(resend.after.as_deref(), self.name())?.max(min);
         for offset in first..max.min(first.saturating_add(BATCH_MESSAGES_MAX)) {
@@ -233,7 +230,7 @@ impl LocalMember {
     fn was_popped_from_light_queue(&self, group: &str, dead: &RecordView<'_>) -> bool {
         let topic = dead.property(names::RETRY_TOPIC).unwrap_or_default();
         let reads = |name: &str| self.state().offsets.get(group, name, 0).is_some();
-        let pops = |name: &str| self.broker().consumer_groups.request_mode(group, name).is_pop;
+        let pops = |name: &str| self.broker().consumer_groups().request_mode(group, name).is_pop;
         let queues = light_queues_in(dead.property(names::MULTI_DISPATCH).unwrap_or_default());
         !reads(topic) && queues.into_iter().any(|name| reads(name) && (pops(name) || pops(topic)))
     }
@@ -258,10 +255,14 @@ impl LocalMember {
             copies.entries.push(Default::default());
         }
         let Some((records, count)) = copies.entries.last_mut() else { return Ok(()) };
-        self.broker().send_encoder.resend(&resend.group, &record, records).map_err(|error| match error {
-            SendError::Refused(error) => problem_of(error),
-            SendError::Missing(_) => ProblemKind::NotFound.with("the consumer group was deleted meanwhile"),
-        })?;
+        self.broker().send_encoder().resend(&resend.group, &record, records).map_err(
+            |error| match error {
+                SendError::Refused(error) => problem_of(error),
+                SendError::Missing(_) => {
+                    ProblemKind::NotFound.with("the consumer group was deleted meanwhile")
+                }
+            },
+        )?;
         *count += 1;
         copies.bytes += slice.len();
         copies.report.resent += 1;

@@ -33,7 +33,7 @@ const THOROUGH_READS_MAX: usize = 10_000;
 impl LocalMember {
     pub(super) fn list_groups(&self, list: &ListGroups) -> Result<Page<GroupSummary>, Problem> {
         let matches = matcher(list.search.as_deref());
-        let mut names = self.broker().replica.device_groups();
+        let mut names = self.broker().replica().device_groups();
         names.extend(self.state().groups.all().iter().map(|group| group.name.clone()));
         names.retain(|name| Some(name) > list.after.as_ref() && matches(&[name]));
         names.sort_unstable();
@@ -54,24 +54,24 @@ impl LocalMember {
     fn summary_with(&self, group: &SubscriptionGroup, children: LiteLag) -> GroupSummary {
         let name = &group.name;
         let broker = self.broker();
-        let topics = broker.consume_progress.consumed_topics(name);
+        let topics = broker.consume_progress().consumed_topics(name);
         let backlogs: Vec<_> = topics.iter().flat_map(|topic| self.backlogs(name, topic)).collect();
         GroupSummary {
             name: name.clone(),
             brokers: vec![self.name().to_owned()],
-            consumers: broker.clients.consumer_clients(name).len() as u64,
+            consumers: broker.clients().consumer_clients(name).len() as u64,
             lag: backlogs.iter().map(Backlog::lag).sum::<u64>() + children.messages,
             lag_ms: self.age_ms(&backlogs).max(children.age_ms(self.now_ms())),
             dead_letters: self
                 .state()
                 .topics
                 .get(&dlq_topic(name))
-                .map_or(0, |topic| self.message_count(&topic)),
+                .map_or(0, |topic| self.broker().message_count(&topic)),
             resent_dead_letters: self.count_resent(name, ROW_READS_MAX),
             last_dead_letter_ms: self.last_dead_letter_ms(name),
             is_enabled: group.consume_enable,
             is_broadcasting: self.is_broadcasting(name),
-            has_conflicts: !broker.clients.subscription_conflicts(name).is_empty(),
+            has_conflicts: !broker.clients().subscription_conflicts(name).is_empty(),
         }
     }
 
@@ -95,7 +95,7 @@ impl LocalMember {
 
     /// Returns true if the consumers of a group get their messages from this member.
     fn serves(&self, group: &SubscriptionGroup) -> bool {
-        match self.broker().replica.preferred_broker_id(group) {
+        match self.broker().replica().preferred_broker_id(group) {
             0 => self.is_leader(),
             node => node == self.node.node_id,
         }
@@ -131,7 +131,7 @@ impl LocalMember {
     pub(super) fn group(&self, name: &str) -> Result<Group, Problem> {
         let group = self.existing_group(name)?;
         let broker = self.broker();
-        let topics = broker.consume_progress.consumed_topics(name);
+        let topics = broker.consume_progress().consumed_topics(name);
         let of_topic =
             |at: usize| self.backlogs(name, &topics[at]).into_iter().map(move |backlog| (at, backlog));
         let mut backlogs: Vec<_> = (0..topics.len()).flat_map(of_topic).collect();
@@ -141,15 +141,15 @@ impl LocalMember {
             locks.iter().map(|lock| ((&lock.topic, lock.queue_id), &lock.client_id)).collect();
         let is_serving = self.serves(&group);
         let last_pull =
-            |topic: &str, queue| broker.traffic.last_pull(name, topic, queue).filter(|_| is_serving);
+            |topic: &str, queue| broker.traffic().last_pull(name, topic, queue).filter(|_| is_serving);
         let owners: BTreeMap<_, _> =
-            broker.clients.consumer_ids(name).into_iter().map(|id| (short_id(&id), id)).collect();
+            broker.clients().consumer_ids(name).into_iter().map(|id| (short_id(&id), id)).collect();
         let consumer = |topic: &str, queue| {
             let leases = self.state().pops.get(name, topic, queue);
             match leases.and_then(|leases| leases.messages_from(0).next()) {
                 Some((_, oldest)) => owners.get(&oldest.owner?).cloned(),
                 None => {
-                    Some(broker.clients.member(name, last_pull(topic, queue)?.connection)?.0.id.to_string())
+                    Some(broker.clients().member(name, last_pull(topic, queue)?.connection)?.0.id.to_string())
                 }
             }
         };
@@ -167,13 +167,13 @@ impl LocalMember {
             locked_by: locks.get(&(&topics[*at].name, backlog.queue_id)).map(|id| (*id).clone()),
         };
         let subscriptions =
-            broker.clients.consumer_group(name).into_iter().flat_map(|info| info.subscriptions);
+            broker.clients().consumer_group(name).into_iter().flat_map(|info| info.subscriptions);
         let is_readable = |bits: u32| bits & self.server.settings().permission & perm::READ != 0;
         let history = self.history.lock().lag_of(name);
         let leases = self.state().pops.of_group(name);
         let is_popped = |topic: &&String| {
-            broker.consumer_groups.request_mode(name, topic).is_pop
-                || is_bound(&broker.replica, name, topic)
+            broker.consumer_groups().request_mode(name, topic).is_pop
+                || is_bound(broker.replica(), name, topic)
                 || leases.binary_search_by_key(topic, |(topic, ..)| topic).is_ok()
         };
         let own_topics =
@@ -185,15 +185,16 @@ impl LocalMember {
         Ok(Group {
             in_flight: leases
                 .iter()
-                .filter(|(topic, queue, _)| broker.replica.store().queue(topic, *queue).is_some())
+                .filter(|(topic, queue, _)| broker.replica().store().queue(topic, *queue).is_some())
                 .map(|(topic, queue, _)| self.backlog(name, topic, *queue).in_flight())
                 .sum::<u64>()
                 + children.in_flight,
             popped_topics: own_topics.filter(is_popped).cloned().collect(),
             summary: self.thorough(self.summary_with(&group, children)),
             // The reads of all devices are counted together.
-            consumed_per_second: (is_serving && !broker.replica.is_device_group(name)).then(|| {
-                let rate_of = |topic: &str| broker.traffic.messages_per_second(topic, TrafficKind::Got(name));
+            consumed_per_second: (is_serving && !broker.replica().is_device_group(name)).then(|| {
+                let rate_of =
+                    |topic: &str| broker.traffic().messages_per_second(topic, TrafficKind::Got(name));
                 topics.iter().fold(rate_of(LIGHT_QUEUE_PREFIX), |sum, topic| sum + rate_of(&topic.name))
             }),
             catch_up_ms: None,
@@ -205,7 +206,7 @@ impl LocalMember {
             attributes: group.attributes.clone(),
             stored_per_second: topics
                 .iter()
-                .map(|topic| broker.traffic.messages_per_second(&topic.name, TrafficKind::Put))
+                .map(|topic| broker.traffic().messages_per_second(&topic.name, TrafficKind::Put))
                 .sum(),
             clients: self.consumers_of(name),
             subscriptions: subscriptions
@@ -215,7 +216,7 @@ impl LocalMember {
                     expression: subscription.expression,
                 })
                 .collect(),
-            conflicts: broker.clients.subscription_conflicts(name),
+            conflicts: broker.clients().subscription_conflicts(name),
             unreadable_topics: topics
                 .iter()
                 .filter(|topic| !is_readable(topic.perm))
@@ -257,7 +258,7 @@ impl LocalMember {
             priority_factor: request.priority_factor,
             ..GroupChange::new(name)
         };
-        self.broker().consumer_groups.change_group(&change).await.map_err(|error| match error {
+        self.broker().consumer_groups().change_group(&change).await.map_err(|error| match error {
             // RocketMQ's text for this error speaks of a topic.
             Error::Metadata(MetadataError::Attribute(AttributeError::RemovedAtCreation(attribute))) => {
                 problem_of(AttributeError::NotSet(attribute).into())

@@ -33,7 +33,7 @@ impl LocalMember {
         // Store times never decrease along the log (invariant 6), so only the messages of the page have to be read.
         let mut oldest = BTreeMap::<u64, (LeaseTerms, Option<String>)>::new();
         for (topic, queue_id, leases) in &queues {
-            if let Some(child) = self.broker().replica.store().children().get(topic, *queue_id) {
+            if let Some(child) = self.broker().replica().store().children().get(topic, *queue_id) {
                 for (offset, terms) in leases.messages_from(0) {
                     let units =
                         child.units(offset..offset + 1, true).map_err(|own| unreadable(own.into()))?;
@@ -52,7 +52,7 @@ impl LocalMember {
                 }
                 continue;
             }
-            let queue = WholeQueue::new(&self.broker().replica, topic, *queue_id);
+            let queue = WholeQueue::new(self.broker().replica(), topic, *queue_id);
             let mut first = self.pending_after(queue, cursor)?;
             let start = queue.unexpired().start;
             if let Some(cursor) = cursor.filter(|_| queue.is_archived(start)) {
@@ -75,7 +75,7 @@ impl LocalMember {
         }
         let owners = self
             .broker()
-            .clients
+            .clients()
             .consumer_ids(&list.group)
             .into_iter()
             .map(|id| (short_id(&id), id))
@@ -98,7 +98,7 @@ impl LocalMember {
         if let Some(terms) = leases.and_then(|leases| leases.get(offset)) {
             return Ok(Some((queue, offset, terms)));
         }
-        let replica = &self.broker().replica;
+        let replica = self.broker().replica();
         let slice =
             WholeQueue::new(replica, &queue.topic, queue.queue_id).message_at(offset).map_err(unreadable)?;
         let Some(record) = slice.as_ref().and_then(|own| RecordView::parse(own).ok()) else {
@@ -113,7 +113,7 @@ impl LocalMember {
         (terms, lite_topic): (LeaseTerms, Option<String>),
         owners: &BTreeMap<u32, String>,
     ) -> Option<InFlightMessage> {
-        let slice = record_at(&self.broker().replica, physical_offset)?;
+        let slice = record_at(self.broker().replica(), physical_offset)?;
         let record = RecordView::parse(&slice).ok()?;
         Some(InFlightMessage {
             topic: record.topic().to_owned(),
@@ -144,7 +144,7 @@ impl LocalMember {
         let (queue, leased_offset, terms) = lease.ok_or_else(|| missing.clone())?;
         let receipt = Receipt { offset: leased_offset, popped_ms: terms.popped_ms };
         tracing::info!(group, topic, queue_id, offset, ?end, "an operator ends a lease");
-        let service = &self.broker().pop_service;
+        let service = self.broker().pop_service();
         let has_ended = match end {
             LeaseEnd::Acknowledge => service.acknowledge_as_operator(queue, receipt).await,
             LeaseEnd::Release => service.release_as_operator(queue, receipt).await,

@@ -28,7 +28,7 @@ impl LocalMember {
         let first = first_offset_after(list.after.as_deref(), self.name())?;
         let first = u32::try_from(first).unwrap_or(u32::MAX).saturating_add(FIRST_CHILD_ID);
         let parent = list.topic.as_deref().unwrap_or(NO_PARENT);
-        let children = self.broker().replica.store().children();
+        let children = self.broker().replica().store().children();
         let found: Vec<_> = match &list.name {
             Some(name) => {
                 children.find(parent, name).into_iter().filter(|own| own.queue_id >= first).collect()
@@ -45,7 +45,7 @@ impl LocalMember {
         lite: Option<LiteGroup<'_>>,
         child: &ChildQueue<'_>,
     ) -> Result<LiteTopic, StoreError> {
-        let replica = &self.broker().replica;
+        let replica = self.broker().replica();
         let backlog = match (lite, &list.group) {
             (Some(lite), _) if owed::is_owed(replica, lite, child) => {
                 Some(ChildBacklog::new(replica, lite, child.clone())?)
@@ -79,7 +79,7 @@ impl LocalMember {
         group: &SubscriptionGroup,
         rows_max: usize,
     ) -> Result<(LiteLag, Vec<QueueProgress>), StoreError> {
-        let replica = &self.broker().replica;
+        let replica = self.broker().replica();
         let lite = group.lite().into_iter().flat_map(|lite| owed::child_backlogs(replica, lite));
         let mut lag = LiteLag::default();
         let mut worst: Vec<ChildBacklog<'_>> = Vec::new();
@@ -104,7 +104,7 @@ impl LocalMember {
         let (topic, queue) = lite.map_or((child.name.as_str(), 0), |lite| (lite.parent, child.queue_id));
         let leases = self.state().pops.get(&group.name, topic, queue);
         let owner = leases.and_then(|leases| leases.get(backlog.oldest_offset())?.owner);
-        let consumers = || self.broker().clients.consumer_ids(&group.name).into_iter();
+        let consumers = || self.broker().clients().consumer_ids(&group.name).into_iter();
         let mut lag = LiteLag::default();
         lag.add(backlog)?;
         Ok(QueueProgress {

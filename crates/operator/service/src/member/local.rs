@@ -80,13 +80,13 @@ impl LocalMember {
     }
 
     pub(crate) fn status(&self) -> GroupStatus {
-        self.broker().replica.group().status()
+        self.broker().replica().group().status()
     }
 
     /// Returns true if the member has not joined its broker group, or was removed or replaced. A member that was down
     /// during its removal finds nothing of it in its log, but it counts as not joined once another member has told it.
     pub(crate) fn is_outside_group(&self, status: &GroupStatus) -> bool {
-        !self.broker().replica.group().has_joined()
+        !self.broker().replica().group().has_joined()
             || status.desired_roles.get(&status.node_id) == Some(&DesiredRole::Removed)
             || status.members.iter().all(|member| member.id != status.node_id)
     }
@@ -95,21 +95,21 @@ impl LocalMember {
     /// with other members, such as that of a load balancer, still does.
     pub(crate) fn former_address(&self) -> Option<String> {
         let is_former =
-            self.is_outside_group(&self.status()) && !self.broker().replica.group().shares_client_address();
+            self.is_outside_group(&self.status()) && !self.broker().replica().group().shares_client_address();
         is_former.then(|| self.server.config().advertise.clone())
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.broker().replica.is_serving_leader()
+        self.broker().replica().is_serving_leader()
     }
 
     pub(super) fn leader_term(&self) -> Result<u64, Problem> {
-        self.broker().replica.leader_term().map_err(|error| problem_of(error.into()))
+        self.broker().replica().leader_term().map_err(|error| problem_of(error.into()))
     }
 
     /// Returns the time on the clock that stamps messages.
     pub(super) fn now_ms(&self) -> i64 {
-        self.broker().replica.group().clock().now_ms()
+        self.broker().replica().group().clock().now_ms()
     }
 
     /// Runs `query` on a thread that may block, and again after each load that it needs from the archive.
@@ -127,7 +127,7 @@ impl LocalMember {
             Ok(Some(Err(problem))) => problem.kind == ProblemKind::Unavailable,
             other => other.is_err(),
         };
-        if is_unavailable && self.broker().replica.archive().is_expected() {
+        if is_unavailable && self.broker().replica().archive().is_expected() {
             outcome = run(NEEDED_ARCHIVE_WAIT, query).await;
         }
         let outcome = outcome.map_err(|error| ProblemKind::Unavailable.with(error))?;
@@ -140,7 +140,7 @@ impl LocalMember {
 
     /// The group of a device exists while it has offsets.
     pub(super) fn existing_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Problem> {
-        if self.broker().replica.is_device_group(name) && !self.state().offsets.of_group(name).is_empty() {
+        if self.broker().replica().is_device_group(name) && !self.state().offsets.of_group(name).is_empty() {
             return Ok(Arc::new(SubscriptionGroup::new(name)));
         }
         self.state().groups.get(name).ok_or_else(|| not_found("consumer group", name))

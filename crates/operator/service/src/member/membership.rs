@@ -16,19 +16,19 @@ impl LocalMember {
         };
         let replaced = change.replaces.map(|old| (old, DesiredRole::UntilReplaced(change.node)));
         let roles: Vec<_> = [(change.node, role)].into_iter().chain(replaced).collect();
-        let changed = self.broker().replica.group().set_desired_roles(&roles, change.force).await;
+        let changed = self.broker().replica().group().set_desired_roles(&roles, change.force).await;
         changed.map_err(|error| self.problem_of_proposal(error))
     }
 
     pub(super) async fn finish_upgrade(&self) -> Result<(), Problem> {
-        let finished = self.broker().replica.group().finish_upgrade().await;
+        let finished = self.broker().replica().group().finish_upgrade().await;
         finished.map(drop).map_err(|error| self.problem_of_proposal(error))
     }
 
     fn problem_of_proposal(&self, error: ProposeError) -> Problem {
         match error {
             ProposeError::Refused(reason) => ProblemKind::Refused.with(reason),
-            other => problem_of(self.broker().replica.store_error(&other)),
+            other => problem_of(self.broker().replica().store_error(&other)),
         }
     }
 
@@ -45,7 +45,7 @@ impl LocalMember {
         if !status.members.iter().any(|member| member.id == node && may_lead(member)) {
             return Err(refused());
         }
-        self.broker().replica.group().clear_preferred_leader();
+        self.broker().replica().group().clear_preferred_leader();
         self.server.transfer_leadership_to(node).await;
         (self.wait_for_other_leader().await == Some(node)).then_some(()).ok_or_else(refused)
     }
@@ -66,7 +66,7 @@ impl LocalMember {
 
     async fn wait_for_other_leader(&self) -> Option<u64> {
         const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-        let (mut role, own) = (self.broker().replica.watch_role(), self.node.node_id);
+        let (mut role, own) = (self.broker().replica().watch_role(), self.node.node_id);
         let moved = role.wait_for(|role| role.leader.is_some_and(|leader| leader != own));
         tokio::time::timeout(ELECTION_TIMEOUT, moved).await.ok()?.ok()?.leader
     }

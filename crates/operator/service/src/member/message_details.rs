@@ -1,7 +1,7 @@
 //! Shows one message with its consumer groups and its timeline.
 
 use raftmq_api::*;
-use raftmq_broker::consume::owed::{Fate, fate_of, is_bound, lite_place};
+use raftmq_broker::consume::owed::{Fate, is_bound, lite_place};
 
 use super::local::LocalMember;
 use super::messages::BODY_BYTES_MAX;
@@ -12,10 +12,10 @@ impl LocalMember {
         let record = self.record(topic, get.queue, get.offset)?;
         let consumption = |group: String| {
             let filter =
-                self.broker().clients.topic_filter(&group, topic).and_then(|known| known.subscription);
-            let fate = raftmq_message::RecordView::parse(&record).ok().and_then(|message| {
-                fate_of(&self.broker().replica, &self.broker().views.index, &group, &message)
-            });
+                self.broker().clients().topic_filter(&group, topic).and_then(|known| known.subscription);
+            let fate = raftmq_message::RecordView::parse(&record)
+                .ok()
+                .and_then(|message| self.broker().fate_of(&group, &message));
             let state = match fate {
                 Some(Fate::InFlight) => ConsumptionState::InFlight,
                 Some(Fate::Retrying) => ConsumptionState::Retrying,
@@ -38,7 +38,7 @@ impl LocalMember {
         let original =
             view.as_ref().ok().filter(|_| !topic.starts_with('%') && !self.server.is_system_topic(topic));
         let mut groups = original.map(|message| self.groups_with_copies(message)).unwrap_or_default();
-        let replica = &self.broker().replica;
+        let replica = self.broker().replica();
         let is_for_others = |group: &str| {
             is_bound(replica, group, topic)
                 && view.as_ref().is_ok_and(|message| matches!(lite_place(replica, group, message), Ok(None)))

@@ -136,7 +136,7 @@ impl QueueScan<'_> {
 impl LocalMember {
     /// Returns the offset of the first message in a queue that was stored at a time or later.
     pub(super) fn offset_at(&self, topic: &str, queue: u32, time_ms: i64) -> Result<u64, Problem> {
-        self.broker().queues.offset_at_time(topic, queue, time_ms, Boundary::Lower).map_err(problem_of)
+        self.broker().queues().offset_at_time(topic, queue, time_ms, Boundary::Lower).map_err(problem_of)
     }
 
     /// Returns the offset that separates the messages of a queue before a cursor from those after it.
@@ -147,7 +147,7 @@ impl LocalMember {
         cursor: Cursor<'_>,
         direction: Direction,
     ) -> Result<u64, Problem> {
-        let queue = WholeQueue::new(&self.broker().replica, topic, queue_id);
+        let queue = WholeQueue::new(self.broker().replica(), topic, queue_id);
         let (first, end) = (
             self.offset_at(topic, queue_id, cursor.time_ms)?,
             self.offset_at(topic, queue_id, cursor.time_ms.saturating_add(1))?,
@@ -202,7 +202,7 @@ impl LocalMember {
             (Some(offset), Direction::NewestFirst) => end = end.min(offset),
             (None, _) => {}
         }
-        let queue = WholeQueue::new(&self.broker().replica, topic, queue_id);
+        let queue = WholeQueue::new(self.broker().replica(), topic, queue_id);
         let stored = queue.unexpired();
         Ok(QueueScan { queue, offsets: start.max(stored.start)..end.min(stored.end) })
     }
@@ -217,7 +217,7 @@ impl LocalMember {
             filters.collect::<Result<Vec<_>, _>>().map_err(|error| ProblemKind::Invalid.with(error))?;
         let queue_ids = match list.queue {
             Some(queue)
-                if self.broker().queues.existing_queue_id(&topic.name, queue.cast_signed()).is_none() =>
+                if self.broker().queues().existing_queue_id(&topic.name, queue.cast_signed()).is_none() =>
             {
                 return Err(not_found("queue", &format!("{}/{queue}", self.name())));
             }
@@ -236,7 +236,7 @@ impl LocalMember {
         let mut unloaded = 0;
         while let Some((NextMessage { physical_offset, offset, bytes, .. }, at)) = next.pop() {
             next.extend(scans[at].next(direction)?.map(|unit| (unit, at)));
-            blocks.add(&self.broker().replica, at, physical_offset, bytes);
+            blocks.add(self.broker().replica(), at, physical_offset, bytes);
             let record = match scans[at].queue.unexpired_message(offset) {
                 // This run's result is dropped. It goes on, so that the page's blocks load side by side.
                 Err(StoreError::Archive(_)) if items.len() + unloaded < size && !blocks.are_too_many() => {
@@ -331,9 +331,9 @@ impl LocalMember {
         max: usize,
     ) -> Result<Vec<LogSlice>, Problem> {
         let query = KeyQuery { topic: topic.to_owned(), key: key.to_owned(), stored_ms, max };
-        let mut found = self.broker().message_search.find(&query).map_err(problem_of)?;
+        let mut found = self.broker().message_search().find(&query).map_err(problem_of)?;
         if found.is_empty() {
-            ArchiveSearch::default().add_by_key(&self.broker().replica, &query, &mut found);
+            ArchiveSearch::default().add_by_key(self.broker().replica(), &query, &mut found);
         }
         Ok(found)
     }
@@ -355,17 +355,17 @@ impl LocalMember {
         let mut in_log = Vec::new();
         for topic in &topics {
             let query = KeyQuery { topic: topic.name.clone(), key: key.clone(), stored_ms, max: size + 1 };
-            in_log.push((self.broker().message_search.find(&query).map_err(problem_of)?, query));
+            in_log.push((self.broker().message_search().find(&query).map_err(problem_of)?, query));
         }
         let has_hit = !records.is_empty() || in_log.iter().any(|(found, _)| !found.is_empty());
         let mut archive = if search.topic.is_some() {
             ArchiveSearch::default()
         } else {
-            ArchiveSearch::of_all_topics(&self.broker().replica)
+            ArchiveSearch::of_all_topics(self.broker().replica())
         };
         for (mut found, query) in in_log {
             if search.id.is_none() || !has_hit {
-                archive.add_by_key(&self.broker().replica, &query, &mut found);
+                archive.add_by_key(self.broker().replica(), &query, &mut found);
             }
             // The search stops at the message that would exceed its limit of bytes.
             is_complete &= found.iter().map(|record| record.len()).sum::<usize>() < QUERY_BYTES_MAX / 3;
@@ -404,7 +404,7 @@ impl LocalMember {
     /// An offset message id names the member that stored the message, so no other broker mistakes it for one of its own.
     fn record_with_offset_id(&self, id: &str) -> Option<LogSlice> {
         let OffsetMessageId { store_host, physical_offset } = OffsetMessageId::parse(id).ok()?;
-        let slice = record_at(&self.broker().replica, physical_offset)?;
+        let slice = record_at(self.broker().replica(), physical_offset)?;
         let record = raftmq_message::RecordView::parse(&slice).ok()?;
         (record.store_host() == store_host).then_some(slice)
     }
@@ -417,7 +417,7 @@ impl LocalMember {
                 self.name()
             ))
         };
-        WholeQueue::new(&self.broker().replica, topic, queue)
+        WholeQueue::new(self.broker().replica(), topic, queue)
             .message_at(offset)
             .map_err(unreadable)?
             .ok_or_else(missing)

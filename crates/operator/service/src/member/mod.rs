@@ -56,14 +56,14 @@ impl LocalMember {
             Call::Operation(request) if request.effect().is_some() => Box::pin(self.act(*request)).await,
             // A report reads only memory, and must not wait for slow queries.
             Call::Report => Ok(json!(self.report())),
-            query => match self.broker().replica.other_leader().filter(|_| query.needs_leader()) {
+            query => match self.broker().replica().other_leader().filter(|_| query.needs_leader()) {
                 Some(leader) => {
                     Box::pin(self.ask(leader, query.to_command())).await.and_then(|answer| answer.result)
                 }
                 None => self.on_thread(move |member| member.query(query)).await,
             },
         };
-        Answer { result, applied_index: self.broker().replica.group().applied_index() }
+        Answer { result, applied_index: self.broker().replica().group().applied_index() }
     }
 
     /// Executes a query on the member of this broker group that runs on another node.

@@ -33,7 +33,7 @@ fn target_of(reset: &ResetOffsets) -> Result<OffsetTarget, Problem> {
 
 impl LocalMember {
     fn is_lite_reset(&self, reset: &ResetOffsets) -> bool {
-        reset.lite_topic.is_some() || is_bound(&self.broker().replica, &reset.group, &reset.topic)
+        reset.lite_topic.is_some() || is_bound(self.broker().replica(), &reset.group, &reset.topic)
     }
 
     fn preview_lite_reset(&self, reset: &ResetOffsets) -> Result<Reset, Problem> {
@@ -47,7 +47,7 @@ impl LocalMember {
             );
         }
         let position = ChildPosition::from(target_of(reset)?);
-        let replica = &self.broker().replica;
+        let replica = self.broker().replica();
         let named = reset.lite_topic.as_deref().map(|name| {
             replica.store().children().find(lite.parent, name).ok_or_else(|| not_found("lite topic", name))
         });
@@ -82,7 +82,7 @@ impl LocalMember {
         let position = ChildPosition::from(target_of(&reset)?);
         let names = reset.lite_topic.map(|name| vec![name]);
         tracing::info!(group = group.name, ?names, ?position, "offsets in lite topics reset");
-        self.broker().lite.seek(&group, names, position, true).await.map_err(problem_of)?;
+        self.broker().seek_in_lite_topics(&group, names, position, true).await.map_err(problem_of)?;
         Ok(effect)
     }
 
@@ -98,7 +98,7 @@ impl LocalMember {
         }
         let mut effect = Reset::default();
         let queues = (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue));
-        let targets = queues.clone().map(|id| self.broker().resets.target_offset(&topic.name, id, target));
+        let targets = queues.clone().map(|id| self.broker().resets().target_offset(&topic.name, id, target));
         for (queue, after) in queues.zip(read_all(targets).map_err(problem_of)?) {
             let backlog = self.backlog(&reset.group, &topic.name, queue);
             let skipped = backlog.lag_below(after);
@@ -115,10 +115,10 @@ impl LocalMember {
                 lag_after,
             });
         }
-        if reset.queue.is_none() && self.broker().resets.skips_retries(&topic, target) {
+        if reset.queue.is_none() && self.broker().resets().skips_retries(&topic, target) {
             effect.skipped += self.pop_retry_count(&reset.group, &topic.name);
             let pair = Pair { group: &reset.group, topic: &topic.name };
-            effect.skipped += self.broker().retries.count_sent_back(pair).map_err(problem_of)?;
+            effect.skipped += self.broker().count_sent_back(pair).map_err(problem_of)?;
         }
         match reset.queue.filter(|_| effect.queues.is_empty()) {
             Some(queue) => Err(not_found("queue", &format!("{}/{queue}", self.name()))),
@@ -127,7 +127,7 @@ impl LocalMember {
     }
 
     pub(super) async fn reset_offsets(&self, reset: ResetOffsets) -> Result<Reset, Problem> {
-        self.broker().replica.wait_until_visible().await;
+        self.broker().replica().wait_until_visible().await;
         if self.is_lite_reset(&reset) {
             return self.reset_lite_topics(reset).await;
         }
@@ -136,7 +136,7 @@ impl LocalMember {
         let mut effect = self.on_thread(move |member| member.preview_reset(&reset)).await?;
         let reached = self
             .broker()
-            .resets
+            .resets()
             .reset_group_offsets(&group, &topic, queue, target, true)
             .await
             .map_err(problem_of)?;
@@ -152,16 +152,16 @@ impl LocalMember {
         let term = self.leader_term()?;
         let source = self.existing_group(&copy.source)?;
         copy.topic.as_deref().map(|topic| self.existing_topic(topic)).transpose()?;
-        if let Some(reason) = self.broker().resets.copy_refusal(&copy.source, &copy.group) {
+        if let Some(reason) = self.broker().resets().copy_refusal(&copy.source, &copy.group) {
             return Err(ProblemKind::Refused.with(reason));
         }
         if !self.state().groups.has(&copy.group) {
             let creation = GroupChange::new(&copy.group);
-            self.broker().consumer_groups.change_group(&creation).await.map_err(problem_of)?;
+            self.broker().consumer_groups().change_group(&creation).await.map_err(problem_of)?;
         }
         let is_selected = |topic: &str| copy.topic.as_deref().is_none_or(|only| only == topic);
         self.broker()
-            .resets
+            .resets()
             .copy_offsets(term, &source.name, &copy.group, is_selected)
             .await
             .map_err(problem_of)

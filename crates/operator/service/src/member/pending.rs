@@ -37,14 +37,14 @@ impl LocalMember {
         let size = page_size(limit)?;
         let cursor =
             after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
-        let topics = self.broker().consume_progress.consumed_topics(&group);
+        let topics = self.broker().consume_progress().consumed_topics(&group);
         let mut pages = Vec::new();
         for topic in topics.iter().filter(|topic| is_retry_queue_of(&group, &topic.name)) {
             for backlog in self.backlogs(&group, topic) {
                 let first = cursor.map_or(Ok(0), |cursor| {
                     self.offset_of_cursor(&topic.name, backlog.queue_id, cursor, Direction::OldestFirst)
                 })?;
-                let queue = WholeQueue::new(&self.broker().replica, &topic.name, backlog.queue_id);
+                let queue = WholeQueue::new(self.broker().replica(), &topic.name, backlog.queue_id);
                 let units =
                     backlog.ready_offsets(first).take(size + 1).filter_map(|at| queue.unit_at(at).ok()?);
                 let due = units.filter_map(|unit| self.delayed_message(unit.physical_offset));
@@ -90,14 +90,14 @@ impl LocalMember {
             let cursor = cancel.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst));
             let page = member.next_timers(cursor.transpose()?, CANCELLED_MESSAGES_MAX)?;
             let recalls = page.items.iter().filter(|own| own.topic == cancel.topic).filter_map(|own| {
-                let slice = record_at(&member.broker().replica, own.physical_offset)?;
+                let slice = record_at(member.broker().replica(), own.physical_offset)?;
                 let offset = RecordView::parse(&slice).ok()?.queue_offset().cast_unsigned();
                 Some(Recall { due_ms: own.due_ms, offset })
             });
             Ok((Vec::from_iter(recalls), page.after))
         });
         let (recalls, after) = found.await?;
-        let outcomes = join_all(recalls.into_iter().map(|own| self.broker().delay.cancel(term, own))).await;
+        let outcomes = join_all(recalls.into_iter().map(|own| self.broker().delay().cancel(term, own))).await;
         let cancelled =
             outcomes.iter().filter(|own| matches!(own, Ok(RecallOutcome::Recalled))).count() as u64;
         match outcomes.into_iter().find_map(Result::err).map(problem_of) {
@@ -109,7 +109,7 @@ impl LocalMember {
 
     fn is_cancelled(&self, message: &DelayedMessage) -> bool {
         let cutoffs = &self.state().retry_cutoffs;
-        let read = || record_at(&self.broker().replica, message.physical_offset);
+        let read = || record_at(self.broker().replica(), message.physical_offset);
         let slice = (cutoffs.count() > 0 && is_retry_queue(&message.topic)).then(read).flatten();
         slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(|record| cutoffs.cancel(&record)))
     }
@@ -120,7 +120,7 @@ impl LocalMember {
         cursor: Option<Cursor<'_>>,
         count: usize,
     ) -> Result<Vec<DelayedMessage>, Problem> {
-        let queue = WholeQueue::new(&self.broker().replica, SCHEDULE_TOPIC, level - 1);
+        let queue = WholeQueue::new(self.broker().replica(), SCHEDULE_TOPIC, level - 1);
         let delay_ms = self.server.config().delay_levels.delay_ms(level);
         let of_store_time =
             cursor.map(|cursor| Cursor { time_ms: cursor.time_ms.saturating_sub(delay_ms), ..cursor });
@@ -139,7 +139,7 @@ impl LocalMember {
     }
 
     fn next_timers(&self, cursor: Option<Cursor<'_>>, count: usize) -> Result<Page<DelayedMessage>, Problem> {
-        let queue = WholeQueue::new(&self.broker().replica, TIMER_TOPIC, 0);
+        let queue = WholeQueue::new(self.broker().replica(), TIMER_TOPIC, 0);
         let delivered = self.state().delay.timer_progress();
         let mut after = (delivered.due_ms, delivered.offset);
         if let Some(cursor) = cursor {
@@ -156,7 +156,7 @@ impl LocalMember {
                     .map_or((cursor.time_ms - 1, u64::MAX), |last| (cursor.time_ms, last)),
             );
         }
-        let entries = self.broker().timers.read_due(after, i64::MAX, u64::MAX, count).map_err(unreadable)?;
+        let entries = self.broker().waiting_timers(after, count).map_err(unreadable)?;
         let messages = entries.iter().filter_map(|entry| {
             Some(DelayedMessage { due_ms: entry.due_ms, ..self.delayed_message(entry.physical_offset)? })
         });
@@ -179,7 +179,7 @@ impl LocalMember {
 
     /// Describes a waiting message as one that was due when it was stored.
     fn delayed_message(&self, physical_offset: u64) -> Option<DelayedMessage> {
-        let slice = record_at(&self.broker().replica, physical_offset)?;
+        let slice = record_at(self.broker().replica(), physical_offset)?;
         let record = RecordView::parse(&slice).ok()?;
         let offset_id =
             || OffsetMessageId { store_host: record.store_host(), physical_offset }.format().to_string();
@@ -198,13 +198,14 @@ impl LocalMember {
 
     pub(super) fn list_transactions(&self, list: &ListTransactions) -> Result<Page<Transaction>, Problem> {
         let (size, first) = (page_size(list.limit)?, first_offset_after(list.after.as_deref(), self.name())?);
-        let pending = self.broker().transactions.pending_transactions(list.group.as_deref(), first, size + 1);
+        let pending =
+            self.broker().transactions().pending_transactions(list.group.as_deref(), first, size + 1);
         let transactions = pending.into_iter().map(|half| Transaction {
             broker: self.name().to_owned(),
             offset: half.queue_offset,
             id: text::shortened(&half.unique_key, 256),
             topic: half.topic,
-            has_producer: self.broker().clients.producer_group(&half.group).is_some(),
+            has_producer: self.broker().clients().producer_group(&half.group).is_some(),
             producer_group: half.group,
             stored_ms: half.stored_ms,
             checks: half.checks,

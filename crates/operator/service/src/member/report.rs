@@ -37,7 +37,7 @@ impl LocalMember {
         let losses = retention.unconsumed_losses().into_iter().take(REPORTED_LOSSES_MAX);
         let member = self.node.members.iter().find(|member| member.broker_name() == self.name());
         let obstacle = member.and_then(|member| member.obstacle());
-        let disk_full = self.broker().replica.store().check_disk_space().err();
+        let disk_full = self.broker().replica().store().check_disk_space().err();
         MemberReport {
             node: status.node_id,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -48,7 +48,7 @@ impl LocalMember {
                 total_bytes: disk.total_bytes,
                 free_bytes: disk.free_bytes,
                 log_bytes: disk.log_bytes,
-                view_bytes: Some(self.broker().replica.store().view_bytes()),
+                view_bytes: Some(self.broker().replica().store().view_bytes()),
                 is_full: disk_full.is_some(),
                 lacks_inodes: disk_full.is_some_and(|full| full.lacks_inodes()),
             }),
@@ -58,7 +58,7 @@ impl LocalMember {
                 .collect(),
             retention_hold: retention.hold().map(|hold| hold.by.to_string()),
             losses: losses.map(|loss| (loss.group, loss.messages)).collect(),
-            stalls: self.broker().replica.tasks().stalls(),
+            stalls: self.broker().replica().tasks().stalls(),
             certificate_faults: (self.node.certificate_faults)(),
             archive: self.archive_report(),
             archive_settings: self.archive_settings(),
@@ -70,11 +70,11 @@ impl LocalMember {
     pub(crate) async fn sample(&self) {
         let interval_ms = SAMPLE_INTERVAL.as_millis() as i64;
         let time_ms = sample_time(self.node.world.clock.now_ms() + interval_ms / 2);
-        let stored = self.broker().traffic.totals().0[0].messages_per_second();
+        let stored = self.broker().traffic().totals().0[0].messages_per_second();
         let (delivered, rejected) = (self.server.stats().get_tps[1], self.server.refused_sends().0[1]);
         self.history.lock().add_throughput(Throughput { time_ms, stored, delivered, rejected });
         let offsets = &self.state().offsets;
-        let children = offsets.children.count().max(self.broker().replica.store().children().totals().0);
+        let children = offsets.children.count().max(self.broker().replica().store().children().totals().0);
         let ticks_per_sample =
             1 + (self.state().groups.count() + offsets.count() + children) / ENTRIES_PER_SAMPLE;
         if (time_ms / interval_ms).rem_euclid(ticks_per_sample as i64) != 0 {

@@ -29,7 +29,7 @@ fn changed_topic(before: &Topic, change: &PreviewSetting) -> Result<Topic, Probl
 impl LocalMember {
     /// Returns the time for which a topic's messages are kept.
     fn time_of(&self, topic: &Topic) -> Duration {
-        self.server.settings().retention.time_of(topic, self.broker().replica.archive().is_expected())
+        self.server.settings().retention.time_of(topic, self.broker().replica().archive().is_expected())
     }
 
     pub(super) fn preview_setting(&self, change: &PreviewSetting) -> Result<Expiry, Problem> {
@@ -58,7 +58,7 @@ impl LocalMember {
 
     /// Counts the messages that only the archive has.
     pub(super) fn archived_count(&self, topic: &Topic) -> u64 {
-        let replica = &self.broker().replica;
+        let replica = self.broker().replica();
         let of_queue = |id| {
             let first_local = replica.store().queue(&topic.name, id).map_or(0, |queue| queue.min_offset());
             first_local.saturating_sub(WholeQueue::new(replica, &topic.name, id).unexpired().start)

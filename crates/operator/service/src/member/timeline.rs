@@ -61,8 +61,8 @@ impl LocalMember {
         let mut archive = ArchiveSearch::default();
         let mut find = |topic: &str, count| {
             let query = KeyQuery::since(message, topic, key, count);
-            let mut found = self.broker().message_search.find(&query).unwrap_or_default();
-            archive.add_by_key(&self.broker().replica, &query, &mut found);
+            let mut found = self.broker().message_search().find(&query).unwrap_or_default();
+            archive.add_by_key(self.broker().replica(), &query, &mut found);
             found
         };
         let owner = |topic: &str| {
@@ -89,7 +89,7 @@ impl LocalMember {
             (SCHEDULE_TOPIC, _) => vec![stored, event(EventKind::Due, Some(self.level_due_ms(message)))],
             (TRANS_HALF_TOPIC, _) => {
                 let offset = message.queue_offset().cast_unsigned();
-                let open = self.broker().transactions.pending_transactions(None, offset, 1);
+                let open = self.broker().transactions().pending_transactions(None, offset, 1);
                 let is_open = open.iter().any(|own| own.queue_offset == offset);
                 let state = if is_open { EventKind::Undecided } else { EventKind::TransactionEnded };
                 vec![Event { kind: EventKind::Prepared, ..stored }, event(state, None)]
@@ -171,13 +171,12 @@ impl LocalMember {
             };
             is_for_group && other.property(names::ORIGIN_MESSAGE_ID).is_some_and(|id| origins.contains(&id))
         };
-        let store = self.broker().replica.store();
-        let index = &self.broker().views.index;
-        let since = (message.store_timestamp_ms(), i64::MAX);
+        let store = self.broker().replica().store();
+        let since_ms = message.store_timestamp_ms();
         let popped = Pair { group, topic: popped_topic(group, message.topic()) }.queues(self.state());
         let mut copies = BTreeMap::new();
         for topic in popped.chain([retry_topic(group), dlq_topic(group), SCHEDULE_TOPIC.to_owned()]) {
-            let found = index.query_with_repair(store, (&topic, key), since, COPY_CANDIDATES_MAX).ok();
+            let found = self.broker().candidates_for_key(&topic, key, since_ms, COPY_CANDIDATES_MAX).ok();
             for at in found.filter(|found| found.len() < COPY_CANDIDATES_MAX)? {
                 let Some(record) = store.record_at(at).filter(|_| at > physical_offset) else { continue };
                 if RecordView::parse(&record).is_ok_and(|other| other.topic() == topic && is_copy(&other)) {
@@ -185,7 +184,7 @@ impl LocalMember {
                 }
             }
             let query = KeyQuery::since(message, &topic, key, COPY_CANDIDATES_MAX);
-            let archived = optional(|| find_archived(&self.broker().replica, &query, is_copy));
+            let archived = optional(|| find_archived(self.broker().replica(), &query, is_copy));
             let (archived, _) = archived.ok().filter(|(_, is_partial)| !is_partial)?;
             let archived = archived.into_iter().map(|copy| (copy.physical_offset(), copy));
             copies.extend(archived.filter(|(at, _)| *at > physical_offset));
@@ -227,8 +226,8 @@ impl LocalMember {
     }
 
     fn lease_event(&self, group: &str, record: &RecordView<'_>) -> Option<Event> {
-        let (.., terms) = lease_of(&self.broker().replica, group, record).ok()??;
-        let consumers = self.broker().clients.consumer_ids(group);
+        let (.., terms) = lease_of(self.broker().replica(), group, record).ok()??;
+        let consumers = self.broker().clients().consumer_ids(group);
         Some(Event {
             attempt: Some(
                 attempts_of(record, is_retry_queue(record.topic()), terms.deliveries).unsigned_abs(),

@@ -2,7 +2,6 @@
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
-use raftmq_broker::consume::owed;
 use raftmq_broker::metadata::{PermissionChange, TopicChange, TopicDeletion, perm};
 use raftmq_broker::observe::traffic::TrafficKind;
 use raftmq_broker::state;
@@ -39,36 +38,26 @@ impl LocalMember {
         Ok(Page::first_of(listed.map(|topic| self.topic_summary(topic)), page_size(list.limit)?, Listed::key))
     }
 
-    /// Counts the messages that a topic keeps.
-    pub(super) fn message_count(&self, topic: &state::Topic) -> u64 {
-        let bounds = (0..topic.queues()).map(|queue| self.broker().queues.offset_bounds(&topic.name, queue));
-        bounds.map(|(min, max)| max.saturating_sub(min)).sum()
-    }
-
     fn topic_summary(&self, topic: &state::Topic) -> TopicSummary {
         TopicSummary {
             name: topic.name.clone(),
             brokers: vec![self.name().to_owned()],
             queues: topic.queues().into(),
-            messages: self.message_count(topic),
-            stored_per_second: self.broker().traffic.messages_per_second(&topic.name, TrafficKind::Put),
+            messages: self.broker().message_count(topic),
+            stored_per_second: self.broker().traffic().messages_per_second(&topic.name, TrafficKind::Put),
         }
     }
 
     /// Returns the first groups that have offsets in a topic or subscribe to it, by name.
     pub(super) fn groups_of_topic(&self, topic: &str) -> Vec<String> {
-        let mut groups = self.state().offsets.groups_with_offsets(topic);
-        groups.extend(self.broker().clients.groups_subscribing(topic));
-        groups.extend(owed::bound_groups(&self.broker().replica, topic));
-        groups.sort_unstable();
-        groups.dedup();
+        let mut groups = self.broker().groups_of_topic(topic);
         groups.truncate(LISTED_GROUPS_MAX);
         groups
     }
 
     pub(super) fn topic(&self, name: &str) -> Result<Topic, Problem> {
         let topic = self.existing_topic(name)?;
-        let lookup = &self.broker().queues;
+        let lookup = self.broker().queues();
         let queue = |queue| {
             let (min_offset, max_offset) = lookup.offset_bounds(name, queue);
             let last_stored_ms =
@@ -77,7 +66,7 @@ impl LocalMember {
         };
         let mut groups = Vec::new();
         for group in self.groups_of_topic(name) {
-            let lite = self.broker().consume_progress.lag_in_children(&group, name).map_err(unreadable)?;
+            let lite = self.broker().consume_progress().lag_in_children(&group, name).map_err(unreadable)?;
             let lag = self.backlogs(&group, &topic).iter().map(Backlog::lag).sum::<u64>()
                 + lite.map_or(0, |lag| lag.messages)
                 + self.pop_retry_count(&group, name);
@@ -161,7 +150,7 @@ impl LocalMember {
             self.existing_topic(name)?;
             return self.broker().empty_topic(name).await.map_err(problem_of);
         }
-        if self.broker().replica.store().children().get(name, 0).is_none() {
+        if self.broker().replica().store().children().get(name, 0).is_none() {
             self.existing_topic(name)?;
         }
         if self.server.is_system_topic(name) {

@@ -1,0 +1,108 @@
+//! The operations for consumers and their groups that concern several parts of the broker.
+
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
+
+use super::Broker;
+use crate::clients::Connection;
+use crate::consume::filter::{Filter, FilterError};
+use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
+use crate::consume::offsets::CommitOutcome;
+use crate::consume::owed::{Fate, bound_groups, fate_of};
+use crate::consume::retry_queues::Pair;
+use crate::error::Error;
+use crate::queue::queues::offset_to_commit;
+use crate::state::{Subscriber, SubscriptionGroup};
+
+impl<C: Connection> Broker<C> {
+    /// Returns the filter for a subscription's expression. Pulls and pops share one cache of filters.
+    ///
+    /// # Errors
+    /// The expression or its type is invalid.
+    pub fn parse_filter(
+        &self,
+        expression: &str,
+        expression_type: Option<&str>,
+    ) -> Result<Filter, FilterError> {
+        self.pull_service.filters().parse(expression, expression_type)
+    }
+
+    /// Commits the offset that a consumer asks for, in either protocol.
+    pub fn commit_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        offset: u64,
+    ) -> Result<CommitOutcome, Error> {
+        let offset = offset_to_commit(&self.replica, topic, queue_id, offset);
+        self.offsets.commit_offset(group, topic, queue_id, offset)
+    }
+
+    /// Writes the pending consumer offsets to the log.
+    pub async fn flush_offsets(&self) {
+        self.offsets.flush(&self.replica).await;
+    }
+
+    /// Changes a client's subscriptions to lite topics. Returns those that clients have lost or were denied,
+    /// of which they have to be told.
+    pub async fn subscribe_lite(
+        &self,
+        subscriber: &Subscriber,
+        change: SubscriptionChange,
+        names: &[String],
+    ) -> Result<Vec<Eviction>, Error> {
+        let members_of = |group: &str| self.clients.consumer_ids(group);
+        Box::pin(self.lite.subscribe(subscriber, change, names, &members_of)).await
+    }
+
+    /// Returns the error with which [`Self::subscribe_lite`] would refuse a request now.
+    pub fn check_lite_subscription(
+        &self,
+        subscriber: &Subscriber,
+        change: SubscriptionChange,
+        names: &[String],
+    ) -> Result<(), Error> {
+        let members_of = |group: &str| self.clients.consumer_ids(group);
+        self.lite.check_subscription(subscriber, change, names, &members_of)
+    }
+
+    /// Moves a consumer group in the lite topics with these names, or in all that it is owed, and ends its leases
+    /// there. Unless `is_force` is set, it moves only backwards. Returns the number of those in which it has moved.
+    ///
+    /// # Errors
+    /// A lite topic cannot be read, or the new offsets are not stored.
+    pub async fn seek_in_lite_topics(
+        &self,
+        group: &Arc<SubscriptionGroup>,
+        names: Option<Vec<String>>,
+        position: ChildPosition,
+        is_force: bool,
+    ) -> Result<usize, Error> {
+        self.lite.seek(group, names, position, is_force).await
+    }
+
+    /// Returns the sorted names of the consumer groups that have offsets in a topic, subscribe to it, or are bound to it.
+    pub fn groups_of_topic(&self, topic: &str) -> Vec<String> {
+        let mut groups = self.replica.state().offsets.groups_with_offsets(topic);
+        groups.extend(self.clients.groups_subscribing(topic));
+        groups.extend(bound_groups(&self.replica, topic));
+        groups.sort_unstable();
+        groups.dedup();
+        groups
+    }
+
+    /// Returns what has become of a message in a consumer group, or `None` if that is unknown. May block on the disk.
+    pub fn fate_of(&self, group: &str, message: &RecordView<'_>) -> Option<Fate> {
+        fate_of(&self.replica, &self.views.index, group, message)
+    }
+
+    /// Counts the messages of a topic that a consumer group has sent back and not got again. May block on the disk.
+    ///
+    /// # Errors
+    /// A message cannot be read.
+    pub fn count_sent_back(&self, pair: Pair<'_>) -> Result<u64, Error> {
+        self.retries.count_sent_back(pair)
+    }
+}
