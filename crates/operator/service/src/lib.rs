@@ -8,7 +8,7 @@
 //! | `node` | the parts of this process that operations use |
 //! | `session`, `permissions`, `turns` | the caller's permissions and share, and the audit log |
 //! | `cluster`, `fan_out` | execute an operation on all brokers that it concerns |
-//! | `sender` | sends a message |
+//! | `sender`, `outgoing_message` | send a message, and build it |
 //! | `brokers`, `polling` | find and call the members of brokers; answers that a silent peer cannot delay |
 //! | `routes` | the name servers that lack a broker |
 //! | `vanished` | the brokers that name servers no longer list |
@@ -35,6 +35,7 @@ mod history;
 mod member;
 mod merge;
 mod node;
+mod outgoing_message;
 mod overview;
 mod permissions;
 mod polling;

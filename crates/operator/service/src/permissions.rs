@@ -12,7 +12,7 @@ use raftmq_message::topic::dlq_topic;
 
 use crate::attributes::attribute_changes;
 use crate::node::NodeParts;
-use crate::sender::message_of;
+use crate::outgoing_message::message_of;
 
 /// The sender of an operation.
 #[derive(Clone, Debug)]
@@ -103,10 +103,13 @@ impl Caller {
             if servers.is_empty() {
                 return require(Need::topic(name, actions));
             }
-            servers.iter().try_for_each(|own| require_topic(own.state(), (name, None), actions, require))
+            servers
+                .iter()
+                .try_for_each(|server| require_topic(server.state(), (name, None), actions, require))
         };
         // A name that is missing stands for all topics or groups.
-        let (topic, group) = (named("topic").unwrap_or_default(), named("group").unwrap_or_default());
+        let topic = named("topic").unwrap_or_default();
+        let group = named("group").unwrap_or_default();
         let dead_letters = dlq_topic(group);
         match permission {
             Permission::ReadableTopics if !topic.is_empty() => {

@@ -1,20 +1,15 @@
 //! Sends operators' messages with the ordinary producer, so that they take the same path as all others.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
-use raftmq_api::text::quoted;
-use raftmq_api::time::parse_duration;
 use raftmq_api::{GetTopic, Problem, ProblemKind, SendMessage, Sent, Topic, TopicPermission};
 use raftmq_broker::state::{MESSAGE_TYPE, MessageType};
-use raftmq_client::{
-    Client, ClientConfig, ClientError, Message, MessageQueue, Producer, SendError, SendOutcome,
-};
+use raftmq_client::{Client, ClientConfig, ClientError, MessageQueue, Producer, SendError, SendOutcome};
 use raftmq_remoting::codes::response;
 
 use crate::call::Call;
 use crate::fan_out::FanOut;
 use crate::node::NodeParts;
+use crate::outgoing_message::message_of;
 
 const PRODUCER_GROUP: &str = "raftmq-admin";
 
@@ -38,7 +33,7 @@ impl Sender {
         let configs: Vec<_> = topics.iter().flat_map(|(_, topic)| &topic.configs).collect();
         let first_writable = configs
             .iter()
-            .filter(|own| matches!(own.permission, TopicPermission::Write | TopicPermission::Both))
+            .filter(|config| matches!(config.permission, TopicPermission::Write | TopicPermission::Both))
             .map(|config| config.broker.clone())
             .min();
         let Some(broker_name) = first_writable else {
@@ -48,7 +43,9 @@ impl Sender {
         };
         let has_type = |kind: MessageType| {
             let wanted = kind.name();
-            configs.iter().all(|own| own.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == wanted))
+            configs
+                .iter()
+                .all(|config| config.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == wanted))
         };
         if send.lite_topic.is_some() && !has_type(MessageType::Lite) {
             return Err(ProblemKind::Refused.with("a lite topic needs a topic with message.type=LITE"));
@@ -66,7 +63,8 @@ impl Sender {
             None => producer.send(&message).await,
         };
         let sent = sent.map_err(problem_of)?;
-        let (queue, offset) = (sent.queue.queue_id.cast_unsigned(), sent.queue_offset.cast_unsigned());
+        let queue = sent.queue.queue_id.cast_unsigned();
+        let offset = sent.queue_offset.cast_unsigned();
         Ok(Sent {
             id: sent.message_id,
             broker: sent.queue.broker_name,
@@ -74,34 +72,6 @@ impl Sender {
             offset: send.delay.is_none().then_some(offset),
         })
     }
-}
-
-pub(crate) fn message_of(send: &SendMessage) -> Result<Message, Problem> {
-    let body = match send.is_base64 {
-        true => STANDARD
-            .decode(&send.body)
-            .map_err(|error| ProblemKind::Invalid.with(format!("the body is not in Base64: {error}")))?,
-        false => send.body.clone().into_bytes(),
-    };
-    let mut message = Message::new(&send.topic, body);
-    for property in &send.properties {
-        let invalid = || {
-            ProblemKind::Invalid
-                .with(format!("the property {} is not of the form NAME=VALUE", quoted(property)))
-        };
-        let (name, value) = property.split_once('=').ok_or_else(invalid)?;
-        message = message.with_property(name, value);
-    }
-    if let Some(priority) = send.priority {
-        message = message.with_priority(priority);
-    }
-    if let Some(name) = &send.lite_topic {
-        message = message.with_lite_topic(name);
-    }
-    if let Some(delay) = &send.delay {
-        message = message.with_delay_time_ms(parse_duration(delay)?);
-    }
-    Ok(message.with_tags(send.tag.as_deref().unwrap_or_default()).with_keys(&send.keys.join(" ")))
 }
 
 fn problem_of(error: SendError) -> Problem {
