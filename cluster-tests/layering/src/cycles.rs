@@ -1,4 +1,4 @@
-//! Dependency cycles between the files of a crate.
+//! Dependency cycles between the files of a crate, and between its modules with all their files.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,7 +17,7 @@ pub struct Cycle {
 
 impl fmt::Display for Cycle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "a cycle of {} files:", self.files.len())?;
+        writeln!(f, "a cycle of {} modules:", self.files.len())?;
         for ((from, to), names) in &self.dependencies {
             let names: Vec<_> = names.iter().map(String::as_str).collect();
             writeln!(f, "  {} uses {} of {}", from.display(), names.join(", "), to.display())?;
@@ -47,6 +47,35 @@ pub fn find_cycles(dependencies: &FileDependencies) -> Vec<Cycle> {
     cycles
 }
 
+/// Returns the dependencies between sibling modules, each of which stands for all its files. A module is named by
+/// its path without `.rs`.
+///
+/// Cycles between files alone miss a circle through a folder. Callers import a type from one file of the folder,
+/// and call methods that its other files define. No path names those other files, so nothing leads to what they use.
+pub fn module_dependencies(files: &FileDependencies) -> FileDependencies {
+    let mut modules = FileDependencies::new();
+    for ((from, to), names) in files {
+        if let Some(siblings) = sibling_modules(&module_of(from), &module_of(to)) {
+            modules.entry(siblings).or_default().extend(names.iter().cloned());
+        }
+    }
+    modules
+}
+
+fn module_of(file: &Path) -> PathBuf {
+    let is_of_folder = ["mod.rs", "lib.rs", "main.rs"].iter().any(|name| file.ends_with(name));
+    match file.parent() {
+        Some(folder) if is_of_folder => folder.to_owned(),
+        _ => file.with_extension(""),
+    }
+}
+
+/// Returns the two siblings that contain these modules, or `None` if one module contains the other.
+fn sibling_modules(from: &Path, to: &Path) -> Option<(PathBuf, PathBuf)> {
+    let shared = from.iter().zip(to).position(|(from_part, to_part)| from_part != to_part)?;
+    Some((from.iter().take(shared + 1).collect(), to.iter().take(shared + 1).collect()))
+}
+
 /// Returns the files on which `from` depends, directly or through others.
 fn reachable_files<'a>(dependencies: &'a FileDependencies, from: &'a Path) -> BTreeSet<&'a Path> {
     let mut reachable = BTreeSet::new();
@@ -66,12 +95,16 @@ mod tests {
 
     /// Returns descriptions of the dependency cycles in a crate that consists of these files (name and source).
     fn cycles_in(files: &[(&str, &str)]) -> Vec<String> {
+        find_cycles(&dependencies_in(files)).iter().map(Cycle::to_string).collect()
+    }
+
+    fn dependencies_in(files: &[(&str, &str)]) -> FileDependencies {
         let read = |path: &Path| {
             let found = files.iter().find(|(name, _)| Path::new(name) == path);
             found.map(|(_, source)| (*source).to_owned())
         };
         let tree = ModuleTree::load(Path::new("lib.rs"), &read).unwrap();
-        find_cycles(&tree.file_dependencies()).iter().map(Cycle::to_string).collect()
+        tree.file_dependencies()
     }
 
     const NO_CYCLES: [&str; 0] = [];
@@ -84,7 +117,7 @@ mod tests {
             ("b.rs", "pub struct B; fn f() { super::a::A; }"),
             ("c.rs", "use crate::a::A; use crate::b::B;"),
         ];
-        let expected = "a cycle of 2 files:\n  a.rs uses B of b.rs\n  b.rs uses A of a.rs\n";
+        let expected = "a cycle of 2 modules:\n  a.rs uses B of b.rs\n  b.rs uses A of a.rs\n";
         assert_eq!(cycles_in(&files), [expected]);
     }
 
@@ -100,7 +133,9 @@ mod tests {
         ];
         let cycles = cycles_in(&files);
         assert_eq!(cycles.len(), 2);
-        assert!(cycles[0].starts_with("a cycle of 3 files") && cycles[1].starts_with("a cycle of 2 files"));
+        assert!(
+            cycles[0].starts_with("a cycle of 3 modules") && cycles[1].starts_with("a cycle of 2 modules")
+        );
     }
 
     #[test]
@@ -157,8 +192,24 @@ mod tests {
             ("a.rs", "pub struct A; impl A { pub fn f(&self) { self.g() } }"),
             ("b.rs", "use crate::a::A; impl A { pub fn g(&self) {} }"),
         ];
-        let expected = "a cycle of 2 files:\n  a.rs uses A::g of b.rs\n  b.rs uses A of a.rs\n";
+        let expected = "a cycle of 2 modules:\n  a.rs uses A::g of b.rs\n  b.rs uses A of a.rs\n";
         assert_eq!(cycles_in(&files), [expected]);
+    }
+
+    #[test]
+    fn circle_through_a_folder_is_a_cycle_of_modules() {
+        let files = [
+            ("lib.rs", "mod a; mod b; mod p;"),
+            ("a.rs", "use crate::p::Member; pub struct A; fn f(member: Member) { member.act() }"),
+            ("b.rs", "use crate::a::A; pub struct B(A);"),
+            ("p/mod.rs", "mod member; mod acting; pub use member::Member;"),
+            ("p/member.rs", "pub struct Member;"),
+            ("p/acting.rs", "use crate::b::B; impl super::Member { pub fn act(&self) { B; } }"),
+        ];
+        assert_eq!(cycles_in(&files), NO_CYCLES);
+        let cycles = find_cycles(&module_dependencies(&dependencies_in(&files)));
+        let expected = "a cycle of 3 modules:\n  a uses Member of p\n  b uses A of a\n  p uses B of b\n";
+        assert_eq!(cycles.iter().map(Cycle::to_string).collect::<Vec<_>>(), [expected]);
     }
 
     #[test]

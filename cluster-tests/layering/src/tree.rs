@@ -101,6 +101,21 @@ impl ModuleTree {
         dependencies
     }
 
+    /// Like [`Self::file_dependencies`], but a `pub use` counts too.
+    pub fn file_uses(&self) -> FileDependencies {
+        let mut uses = self.file_dependencies();
+        for (id, node) in self.nodes.iter().enumerate() {
+            for brought in node.module.uses.iter().filter(|brought| brought.is_public) {
+                for found in self.resolve_path(id, &brought.path, &mut FollowedUses::new()) {
+                    let (PathTarget::Item(owner, ..) | PathTarget::Module(owner)) = found else { continue };
+                    let files = (node.file.clone(), self.nodes[owner].file.clone());
+                    uses.entry(files).or_default().extend(brought.path.last().cloned());
+                }
+            }
+        }
+        uses
+    }
+
     /// Resolves every path that the crate's code uses, and returns each target with the file that uses it. A `pub use` alone does
     /// not count, because it only re-exports a name.
     fn resolved_names(&self) -> impl Iterator<Item = (&PathBuf, PathTarget)> {

@@ -5,7 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use raftmq_layering::{
-    CrateRule, Cycle, ModuleTree, Package, find_cycles, forbidden_uses, packages, rule_violations,
+    ClosedFolder, CrateRule, Cycle, ModuleTree, Package, find_cycles, forbidden_uses, module_dependencies,
+    packages, rule_violations,
 };
 
 /// The crates that each crate may use, from the lowest to the highest layer.
@@ -110,6 +111,36 @@ const FORBIDDEN_IN_BROKER: &[&str] = &[
     "tokio::net",
 ];
 
+/// No front imports another. Only the files that hand connections to a protocol know it, and the handlers of
+/// remoting requests serve nothing but that protocol, so the operators' service cannot reach them either.
+const FRONTS: &[ClosedFolder<'_>] = &[
+    ClosedFolder {
+        folder: "crates/front/src/grpc",
+        open_to: &[
+            "crates/front/src/broker_server.rs",
+            "crates/front/src/client_port.rs",
+            "crates/front/src/member_sync.rs",
+        ],
+    },
+    ClosedFolder {
+        folder: "crates/front/src/remoting",
+        open_to: &["crates/front/src/client_port.rs", "crates/front/src/member_sync.rs"],
+    },
+    ClosedFolder { folder: "crates/front/src/remoting/handlers", open_to: &["crates/front/src/remoting"] },
+];
+
+/// The operators' service changes topics and consumer groups with the broker's types, and not with these.
+const FORBIDDEN_IN_SERVICE: &[&str] = &[
+    "raftmq_remoting::body::MessageRequestMode",
+    "raftmq_remoting::body::SubscriptionGroupConfig",
+    "raftmq_remoting::body::TopicConfig",
+    "raftmq_remoting::header",
+];
+
+/// The modules directly in these folders are subjects rather than layers. They use each other in a circle,
+/// although their files do not. The list is sorted, and should only get shorter.
+const FOLDERS_WITH_CIRCLES: [&str; 5] = ["crates/broker/src", "raft/src", "src", "src/cli", "store/src"];
+
 fn workspace_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .ancestors()
@@ -128,6 +159,10 @@ fn module_trees(package: &Package) -> Vec<ModuleTree> {
     package.roots.iter().map(|root| ModuleTree::load(root, &read).expect("it compiles")).collect()
 }
 
+fn trees_of(name: &str) -> Vec<ModuleTree> {
+    module_trees(all_packages().iter().find(|package| package.name == name).expect("the crate exists"))
+}
+
 #[test]
 fn crates_depend_only_on_lower_crates() {
     let violations = rule_violations(&all_packages(), CRATE_RULES, EXCLUSIVE_DEPENDENCIES);
@@ -135,7 +170,7 @@ fn crates_depend_only_on_lower_crates() {
 }
 
 #[test]
-fn modules_of_a_crate_have_no_cycles() {
+fn files_of_a_crate_have_no_cycles() {
     let violations: Vec<String> = all_packages()
         .iter()
         .flat_map(module_trees)
@@ -146,11 +181,40 @@ fn modules_of_a_crate_have_no_cycles() {
 }
 
 #[test]
+fn modules_with_all_their_files_have_no_cycles() {
+    let mut unused_exemptions = Vec::from(FOLDERS_WITH_CIRCLES.map(Path::new));
+    let mut violations = Vec::new();
+    for tree in all_packages().iter().flat_map(module_trees) {
+        for cycle in find_cycles(&module_dependencies(&tree.file_dependencies())) {
+            let folder =
+                cycle.files.first().and_then(|module| module.parent()).expect("a module is in a folder");
+            unused_exemptions.retain(|exempt| *exempt != folder);
+            if !FOLDERS_WITH_CIRCLES.map(Path::new).contains(&folder) {
+                violations.push(cycle.to_string());
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+    assert!(unused_exemptions.is_empty(), "remove {unused_exemptions:?} from FOLDERS_WITH_CIRCLES");
+}
+
+#[test]
+fn no_front_imports_another() {
+    let mut violations = Vec::new();
+    for tree in trees_of("front") {
+        for front in FRONTS {
+            assert!(workspace_dir().join(front.folder).is_dir(), "{} has moved", front.folder);
+            violations.extend(front.violations(&tree));
+        }
+    }
+    violations.extend(trees_of("service").iter().flat_map(|tree| forbidden_uses(tree, FORBIDDEN_IN_SERVICE)));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
 fn broker_crate_uses_no_protocol_and_no_socket() {
-    let packages = all_packages();
-    let broker = packages.iter().find(|package| package.name == "broker").expect("the crate `broker`");
     let violations: Vec<_> =
-        module_trees(broker).iter().flat_map(|tree| forbidden_uses(tree, FORBIDDEN_IN_BROKER)).collect();
+        trees_of("broker").iter().flat_map(|tree| forbidden_uses(tree, FORBIDDEN_IN_BROKER)).collect();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
