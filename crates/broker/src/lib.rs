@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`broker`] | [`Broker`]: creates and runs all parts of one broker group's broker |
+//! | [`broker`] | [`Broker`]: creates and runs all parts of one broker group's broker, and offers the operations that span them |
 //! | [`metadata`] | topics, consumer groups, their attributes, and settings |
 //! | [`produce`] | sends, delays and transactions |
 //! | [`consume`] | pull, pop, offsets, resets, retries and locks |
