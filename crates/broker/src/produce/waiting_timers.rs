@@ -15,8 +15,8 @@ use raftmq_store::{Boundary, Store, StoreError, TimerEntry, TimerIndex};
 
 use crate::limits::INDEXED_DELAY_MAX;
 use crate::queue::parcel::{PARCEL_MESSAGES_MAX, Place};
-use crate::queue::whole_queue::WholeQueue;
-use crate::queue::whole_queue::store_time;
+use crate::queue::reader::QueueReader;
+use crate::queue::reader::store_time;
 use crate::state::{Parcel, Recall, State};
 
 /// A count reads at most this many new blocks, and as many that the delivery has reached.
@@ -89,8 +89,8 @@ impl WaitingTimers {
         Self { store, state, index, summaries: Mutex::default() }
     }
 
-    fn queue(&self) -> WholeQueue<'_> {
-        WholeQueue::of(&self.store, &self.state, TIMER_TOPIC, 0)
+    fn queue(&self) -> QueueReader<'_> {
+        QueueReader::of(&self.store, &self.state, TIMER_TOPIC, 0)
     }
 
     /// Returns the summaries, in which parcels have replaced the blocks of carried and expired messages.

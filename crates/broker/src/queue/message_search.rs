@@ -11,7 +11,7 @@ use raftmq_store::{Boundary, IndexFiles, LogSlice, StoreError};
 use crate::error::Error;
 use crate::limits::{QUERY_BYTES_MAX, QUERY_INDEX_ENTRIES_MAX, QUERY_QUEUE_UNITS_MAX};
 use crate::queue::queues::{read_all, units_in};
-use crate::queue::whole_queue::{WholeQueue, archived_slice, archived_topic, joined, store_time, unreadable};
+use crate::queue::reader::{QueueReader, archived_slice, archived_topic, joined, store_time, unreadable};
 use crate::replica::Replica;
 
 /// A search over many topics takes no further one once it has covered this many archived objects.
@@ -284,7 +284,7 @@ fn find_archived_by_tag(replica: &Replica, query: &KeyQuery) -> ArchivedHits {
     let mut is_partial = false;
     let mut hits = Vec::new();
     let scan = |queue_id: u32| -> Result<(), StoreError> {
-        let queue = WholeQueue::new(replica, &query.topic, queue_id);
+        let queue = QueueReader::new(replica, &query.topic, queue_id);
         let Some((_, end)) = queue.archived() else { return Ok(()) };
         let first = queue.offset_at_time(query.stored_ms.0, Boundary::Lower)?;
         let end = end.min(queue.offset_at_time(query.stored_ms.1.saturating_add(1), Boundary::Lower)?);

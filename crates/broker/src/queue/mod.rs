@@ -3,7 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`queues`] | first and last offsets, and offsets by time |
-//! | [`whole_queue`] | reads from the log, from parcels and from the archive |
+//! | [`reader`] | reads from the log, from parcels and from the archive |
 //! | `parcel` | the layout of carried messages |
 //! | [`message_search`] | search for messages by key or tag |
 //! | [`light_queues`] | topics and consumer groups that exist without an entry in a table |
@@ -13,5 +13,5 @@ pub mod light_queues;
 pub mod message_search;
 pub(crate) mod parcel;
 pub mod queues;
+pub mod reader;
 pub(crate) mod retry_names;
-pub mod whole_queue;

@@ -10,7 +10,7 @@ use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
 use crate::consume::offsets::NewGroupQueue;
 use crate::consume::retry_queues::is_retry_queue;
 use crate::error::Error;
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::state::OffsetCommit;
 
@@ -41,7 +41,7 @@ impl QueueLookup {
     /// Returns the offset of a queue's first message and the offset after its last. Both are 0 if the queue never had a
     /// message.
     pub fn offset_bounds(&self, topic: &str, queue_id: u32) -> (u64, u64) {
-        let offsets = self.whole(topic, queue_id).unexpired();
+        let offsets = self.reader(topic, queue_id).unexpired();
         (offsets.start, offsets.end)
     }
 
@@ -49,17 +49,17 @@ impl QueueLookup {
     /// if the search would need the disk and `may_block` is false.
     pub fn first_offset(&self, topic: &str, queue_id: u32, may_block: bool) -> u64 {
         let exact =
-            self.whole(topic, queue_id).child().and_then(|child| child.unexpired_from(0, may_block).ok());
+            self.reader(topic, queue_id).child().and_then(|child| child.unexpired_from(0, may_block).ok());
         exact.unwrap_or_else(|| self.offset_bounds(topic, queue_id).0)
     }
 
-    fn whole<'a>(&'a self, topic: &'a str, queue_id: u32) -> WholeQueue<'a> {
-        WholeQueue::new(&self.replica, topic, queue_id)
+    fn reader<'a>(&'a self, topic: &'a str, queue_id: u32) -> QueueReader<'a> {
+        QueueReader::new(&self.replica, topic, queue_id)
     }
 
-    /// Returns the store time of the message at an offset for a report; see [`WholeQueue::reported_ms`].
+    /// Returns the store time of the message at an offset for a report; see [`QueueReader::reported_ms`].
     pub fn store_time_at(&self, topic: &str, queue_id: u32, offset: u64) -> Option<i64> {
-        self.whole(topic, queue_id).reported_ms(offset)
+        self.reader(topic, queue_id).reported_ms(offset)
     }
 
     /// Returns the time at which the log's first message was stored, in ms since the epoch. May block on disk reads.
@@ -90,13 +90,13 @@ impl QueueLookup {
         timestamp_ms: i64,
         boundary: Boundary,
     ) -> Result<u64, Error> {
-        let found = self.whole(topic, queue_id).offset_at_time(timestamp_ms, boundary);
+        let found = self.reader(topic, queue_id).offset_at_time(timestamp_ms, boundary);
         found.map_err(|error| Error::Store(error.to_string()))
     }
 
     /// Returns the record at a physical offset, or `None` if no record starts there.
     pub fn record_at(&self, physical_offset: i64) -> Option<LogSlice> {
-        crate::queue::whole_queue::record_at(&self.replica, u64::try_from(physical_offset).ok()?)
+        crate::queue::reader::record_at(&self.replica, u64::try_from(physical_offset).ok()?)
     }
 
     /// Returns the facts about a queue that determine where a consumer group without a committed offset starts. The queue
@@ -104,7 +104,7 @@ impl QueueLookup {
     pub fn new_group_queue(&self, topic: &str, queue_id: i32) -> Option<NewGroupQueue> {
         let queue_id = self.existing_queue_id(topic, queue_id)?;
         let end = self.store().dispatched_physical_offset();
-        let queue = self.whole(topic, queue_id);
+        let queue = self.reader(topic, queue_id);
         let offsets = queue.unexpired();
         let first = match (self.store().queue(topic, queue_id), queue.archived()) {
             // A new group begins where it would without an archive.
@@ -136,7 +136,7 @@ impl QueueLookup {
         }
         let (mut consumed, mut unconsumed) = (0, u64::MAX);
         for OffsetCommit { queue_id, offset, .. } in commits {
-            let queue = self.whole(topic, queue_id);
+            let queue = self.reader(topic, queue_id);
             let last = offset.checked_sub(1).and_then(|last| queue.unit_at(last).ok()?);
             consumed = consumed.max(last.map_or(0, |unit| unit.physical_offset + 1));
             // If a queue cannot be read, none of its messages count as seen, so that no message is skipped.
@@ -144,7 +144,7 @@ impl QueueLookup {
             unconsumed =
                 unconsumed.min(next.map_or(0, |unit| unit.map_or(u64::MAX, |own| own.physical_offset)));
         }
-        let queue = self.whole(topic, queue_id);
+        let queue = self.reader(topic, queue_id);
         Some(queue.offset_from(consumed.min(unconsumed)).unwrap_or_else(|_| queue.unexpired().start))
     }
 }
@@ -155,12 +155,12 @@ pub(crate) fn offset_to_commit(replica: &Replica, topic: &str, queue_id: u32, of
     if !is_retry_queue(topic) || !replica.store().has_dispatched_all() {
         return offset;
     }
-    let stored = WholeQueue::new(replica, topic, queue_id).unexpired();
+    let stored = QueueReader::new(replica, topic, queue_id).unexpired();
     if offset > stored.end { stored.start } else { offset }
 }
 
 /// Returns the units of the unexpired messages in a range, each with its offset.
-pub fn units_in(queue: WholeQueue<'_>, mut offsets: Range<u64>) -> Result<Vec<(u64, Unit)>, StoreError> {
+pub fn units_in(queue: QueueReader<'_>, mut offsets: Range<u64>) -> Result<Vec<(u64, Unit)>, StoreError> {
     let mut found = Vec::new();
     while !offsets.is_empty() {
         let (first, units) = queue.units_from(offsets.start, (offsets.end - offsets.start) as usize)?;

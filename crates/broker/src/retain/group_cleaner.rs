@@ -29,7 +29,7 @@ use crate::env::BrokerEnv;
 use crate::error::Error;
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::tasks::{TIME_UNKNOWN, Task, TaskStep};
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::retain::claims::{BacklogClaim, Claim, Rules, Stored, decide};
 use crate::retain::retention::scan_interval;
@@ -205,8 +205,9 @@ fn queues_of(replica: &Replica, group: &str) -> BTreeSet<(String, u32)> {
 
 /// The second check before a deletion: a group without claims has no message in any of its queues.
 fn has_only_empty_queues(replica: &Replica, group: &str) -> bool {
-    let is_empty =
-        |(topic, queue_id): &(String, u32)| WholeQueue::new(replica, topic, *queue_id).unexpired().is_empty();
+    let is_empty = |(topic, queue_id): &(String, u32)| {
+        QueueReader::new(replica, topic, *queue_id).unexpired().is_empty()
+    };
     queues_of(replica, group).iter().all(is_empty)
 }
 
@@ -256,7 +257,7 @@ impl UnusedGroupSearch {
                 return Some(backlog(name, &topic));
             }
             // A new group of this name would get these messages again, or skip those that follow.
-            (!WholeQueue::new(replica, &topic, queue_id).unexpired().is_empty()).then_some(Claim::GroupState)
+            (!QueueReader::new(replica, &topic, queue_id).unexpired().is_empty()).then_some(Claim::GroupState)
         })
     }
 
@@ -267,7 +268,7 @@ impl UnusedGroupSearch {
         let mut topics = BTreeSet::new();
         let mut reads_left = WAITING_MESSAGES_READ_MAX;
         for queue_id in 0..state.topics.get(SCHEDULE_TOPIC).map_or(0, |levels| levels.queues()) {
-            let queue = WholeQueue::new(&self.replica, SCHEDULE_TOPIC, queue_id);
+            let queue = QueueReader::new(&self.replica, SCHEDULE_TOPIC, queue_id);
             for offset in state.delay.next_offset_of_level(queue_id + 1)..queue.unexpired().end {
                 reads_left = reads_left.checked_sub(1)?;
                 let Some(slice) = queue.message_at(offset).ok()? else { continue };

@@ -1,5 +1,5 @@
 //! The table of *parcels*: records that hold copies of pending messages whose own segments have expired.
-//! `whole_queue.rs` reads them, and `retention/carrier.rs` writes them.
+//! `queue/reader.rs` reads them, and `retention/carrier.rs` writes them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -8,7 +8,7 @@ use raftmq_broker::clients::{Client, Connection};
 use raftmq_broker::produce::transactions::{
     CheckMessage, PRODUCER_ID_PROPERTY, PendingTransaction, TransactionCheck,
 };
-use raftmq_broker::queue::whole_queue::WholeQueue;
+use raftmq_broker::queue::reader::QueueReader;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::RecordView;
 use raftmq_message::topic::TRANS_HALF_TOPIC;
@@ -40,7 +40,7 @@ fn select_producer(
     times: u32,
 ) -> Option<Client<ClientConnection>> {
     let mut producers = context.broker.clients().producer_group(group)?;
-    let record = WholeQueue::new(&context.replica, TRANS_HALF_TOPIC, 0).message_at(queue_offset).ok()??;
+    let record = QueueReader::new(&context.replica, TRANS_HALF_TOPIC, 0).message_at(queue_offset).ok()??;
     let check = Command::request(request::CHECK_TRANSACTION_STATE, Ext::new()).with_body(record);
     let half = RecordView::parse(&check.body).ok()?;
     // Another member checks its own clients when it passes the request on.

@@ -12,7 +12,7 @@ use raftmq_store::{ConsumeQueue, Unit};
 
 use super::children::is_bound;
 use crate::consume::retry_queues::{addressee, is_retry_queue_of, is_shared};
-use crate::queue::whole_queue::{WholeQueue, record_at};
+use crate::queue::reader::{QueueReader, record_at};
 use crate::replica::Replica;
 use crate::state::QueueLeases;
 
@@ -49,14 +49,14 @@ impl Backlog {
         committed: Option<u64>,
     ) -> Self {
         let queue = replica.store().queue(topic, queue_id);
-        let whole = WholeQueue::new(replica, topic, queue_id);
-        let min_offset = queue.as_ref().map_or(0, |queue| whole.first_offset(queue.min_offset()));
+        let reader = QueueReader::new(replica, topic, queue_id);
+        let min_offset = queue.as_ref().map_or(0, |queue| reader.first_offset(queue.min_offset()));
         let max_offset = queue.as_ref().map_or(0, |queue| queue.max_offset());
         let first = committed.unwrap_or(0).max(min_offset).min(max_offset);
         let leases = replica.state().pops.get(group, topic, queue_id);
         let next = leases.as_ref().map_or(first, |leases| leases.next.clamp(first, max_offset));
         let is_foreign = |offset: &u64| {
-            let Ok(Some(slice)) = optional(|| whole.unexpired_message(*offset)) else { return false };
+            let Ok(Some(slice)) = optional(|| reader.unexpired_message(*offset)) else { return false };
             RecordView::parse(&slice).is_ok_and(|record| addressee(&record) != Some(group))
         };
         let mut foreign = Vec::new();
@@ -67,7 +67,7 @@ impl Backlog {
         let mut leased_from = committed.filter(|_| is_carried).unwrap_or(first);
         let mut place = None;
         for (offset, _) in leases.iter().flat_map(|leases| leases.messages_from(0)) {
-            match (offset < min_offset && leased_from < min_offset).then(|| whole.place_at(offset)) {
+            match (offset < min_offset && leased_from < min_offset).then(|| reader.place_at(offset)) {
                 // This message has expired while its group was still orderly.
                 Some(Ok(None)) => leased_from = leased_from.max(offset + 1),
                 found => {
@@ -163,7 +163,7 @@ impl Backlog {
         let first = backlogs.iter().filter_map(Self::first_unit).map(|unit| unit.physical_offset).min();
         let record = first.and_then(|at| optional(|| record_at(replica, at)));
         let archived = backlogs.iter().filter_map(|own| {
-            let queue = WholeQueue::new(replica, own.archived_topic.as_deref()?, own.queue_id);
+            let queue = QueueReader::new(replica, own.archived_topic.as_deref()?, own.queue_id);
             let oldest = own.oldest_offset()?;
             // An operator may have given up the segment with that offset.
             queue.reported_ms(optional(|| queue.units_from(oldest, 1)).map_or(oldest, |(next, _)| next))

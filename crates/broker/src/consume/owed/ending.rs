@@ -11,7 +11,7 @@ use super::backlog::Backlog;
 use super::retries::{Destination, Retries, consumed_topic};
 use crate::consume::retry_queues::{Pair, is_shared, popped_topic, popping_owners, retry_queue_count};
 use crate::error::Error;
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::state::{
     Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, RetryCutoff,
     RetryCutoffs,
@@ -163,7 +163,7 @@ impl Retries {
         for queue_id in 0..state.topics.get(SCHEDULE_TOPIC).map_or(0, |levels| levels.queues()) {
             let end = store.queue(SCHEDULE_TOPIC, queue_id).map_or(0, |queue| queue.max_offset());
             for offset in (state.delay.next_offset_of_level(queue_id + 1)..end).take(COUNTED_PER_LEVEL_MAX) {
-                let slice = WholeQueue::new(&self.replica, SCHEDULE_TOPIC, queue_id)
+                let slice = QueueReader::new(&self.replica, SCHEDULE_TOPIC, queue_id)
                     .message_at(offset)
                     .map_err(|error| Error::Store(error.to_string()))?;
                 count += u64::from(slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_own)));
@@ -198,7 +198,7 @@ impl Retries {
     fn first_waiting(&self) -> Option<u64> {
         let state = self.replica.state();
         let first_of = |queue_id: u32| {
-            let queue = WholeQueue::new(&self.replica, SCHEDULE_TOPIC, queue_id);
+            let queue = QueueReader::new(&self.replica, SCHEDULE_TOPIC, queue_id);
             let first = queue.places_from(state.delay.next_offset_of_level(queue_id + 1), 1);
             first.map_or(Some(0), |places| places.first().map(|place| place.physical_offset))
         };

@@ -15,7 +15,7 @@ use crate::consume::retry_queues::{Pair, addressee, popped_topic};
 use crate::produce::send::origin_message_id;
 use crate::queue::message_search::{KeyQuery, find_archived};
 use crate::queue::queues::read_all;
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::state::{LeaseTerms, PopQueue};
 
@@ -183,7 +183,7 @@ impl CopySearch<'_> {
         }
         let mut later = Vec::new();
         for queue_id in 0..self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues()) {
-            let queue = WholeQueue::new(self.replica, topic, queue_id);
+            let queue = QueueReader::new(self.replica, topic, queue_id);
             let Some((_, end)) = queue.archived() else { continue };
             let first = queue.offset_from(self.message.physical_offset().cast_unsigned()).ok()?;
             if first + ARCHIVED_CANDIDATES_MAX < end {

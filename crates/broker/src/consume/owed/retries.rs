@@ -18,7 +18,7 @@ use crate::limits::LEASE_END_BYTES_MAX;
 use crate::metadata::TopicRegistry;
 use crate::produce::send::{FailedDelivery, SendEncoder};
 use crate::queue::queues::read_all;
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::{Replica, TermEntry};
 use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
 
@@ -131,7 +131,7 @@ impl Retries {
     /// `copying`, so that a store which is away holds up no other group.
     pub(super) async fn load_unread(self: &Arc<Self>, queue: &PopQueue) -> Result<(), Error> {
         let unread = self.unread(queue);
-        if self.whole(queue).is_archived(unread.start) {
+        if self.reader(queue).is_archived(unread.start) {
             let queue = queue.clone();
             let load = move |own: &Self| {
                 let offsets = unread.take(ARCHIVED_PER_ENTRY_MAX);
@@ -142,13 +142,13 @@ impl Retries {
         Ok(())
     }
 
-    fn whole<'a>(&'a self, queue: &'a PopQueue) -> WholeQueue<'a> {
-        WholeQueue::new(&self.replica, &queue.topic, queue.queue_id)
+    fn reader<'a>(&'a self, queue: &'a PopQueue) -> QueueReader<'a> {
+        QueueReader::new(&self.replica, &queue.topic, queue.queue_id)
     }
 
     /// Limits the messages that one read takes from an offset on, as each archived one may need a block.
     pub(super) fn read_max(&self, queue: &PopQueue, from: u64, local_max: usize) -> usize {
-        if self.whole(queue).is_archived(from) { ARCHIVED_PER_ENTRY_MAX } else { local_max }
+        if self.reader(queue).is_archived(from) { ARCHIVED_PER_ENTRY_MAX } else { local_max }
     }
 
     /// Runs work that does not wait for the archive.
@@ -169,7 +169,7 @@ impl Retries {
         read: impl FnOnce(&RecordView<'_>) -> Option<T>,
     ) -> Result<Option<T>, Error> {
         let slice =
-            self.whole(queue).unexpired_message(offset).map_err(|error| Error::Store(error.to_string()))?;
+            self.reader(queue).unexpired_message(offset).map_err(|error| Error::Store(error.to_string()))?;
         let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
         Ok(record.filter(|record| addressee(record) == Some(&queue.group)).as_ref().and_then(read))
     }
@@ -239,7 +239,7 @@ impl Retries {
 
     /// Returns the offsets in a queue that its group has neither consumed nor popped.
     pub(super) fn unread(&self, queue: &PopQueue) -> Range<u64> {
-        let stored = self.whole(queue).unexpired();
+        let stored = self.reader(queue).unexpired();
         if stored.end == 0 {
             return stored;
         }

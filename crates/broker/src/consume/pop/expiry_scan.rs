@@ -13,7 +13,7 @@ use super::request::FREE_INTERRUPTIONS_MAX;
 use crate::consume::owed::Retries;
 use crate::consume::retry_queues::{Pair, popped_topic};
 use crate::produce::send::{FailedDelivery, MessageCopy};
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::state::{LeaseTerms, PopQueue, QueueLeases, SubscriptionGroup};
 
@@ -102,7 +102,7 @@ impl Scan {
         }
         if let Some((offset, head)) = leases.messages_from(0).next().filter(|_| is_orderly && have_all_ended)
         {
-            let is_deleted = WholeQueue::new(replica, &queue.topic, queue.queue_id).has_lost(offset);
+            let is_deleted = QueueReader::new(replica, &queue.topic, queue.queue_id).has_lost(offset);
             let is_exhausted = i64::from(head.deliveries) > retries_max(replica, &queue.group);
             if is_deleted || is_exhausted && !confirmations.may_pardon(&queue, (offset, head)) {
                 self.ended.push(ended(offset, head));
@@ -126,7 +126,7 @@ impl Ended {
             return Ok(None);
         };
         let leases = replica.state().pops.get(group, topic, *queue_id);
-        let queue = WholeQueue::new(replica, topic, *queue_id);
+        let queue = QueueReader::new(replica, topic, *queue_id);
         // An orderly queue's message is reported when it expires, even if it is carried for another group.
         let slice = if leases.is_some_and(|leases| leases.is_orderly) {
             queue.unexpired_message(self.offset)?

@@ -21,7 +21,7 @@ use crate::consume::retry_queues::is_retry_queue;
 use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, RECEIVES_PER_LINE_MAX};
 use crate::observe::tasks::Task;
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
@@ -419,7 +419,7 @@ impl RoundParts {
         // No receive waits after the end of the term.
         let report =
             move |is_loaded: bool| drop(inbox.send(Input::Loaded(subscription, is_loaded.then_some(source))));
-        if WholeQueue::new(&replica, &cold.topic, source.1).is_archived(cold.offset) {
+        if QueueReader::new(&replica, &cold.topic, source.1).is_archived(cold.offset) {
             let replica = Arc::downgrade(&replica);
             raftmq_world::spawn(async move { report(load_archived(&replica, &cold.search()).await.is_ok()) });
             return true;

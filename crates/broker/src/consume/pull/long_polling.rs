@@ -39,7 +39,7 @@ use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::tasks::Task;
 use crate::observe::traffic::Traffic;
 use crate::queue::queues::offset_to_commit;
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::{ReadRole, Replica};
 use crate::state::SubscriptionGroup;
 
@@ -262,7 +262,7 @@ impl PullService {
         let (offset, deadline_ms) = (u64::MAX, u64::MAX);
         let (connection, extra_capacity) = (held.waiter.connection(), DISK_READS_OVER_HOLD_LIMIT);
         let key = HoldKey { topic: &topic.name, queue_id, offset, connection, deadline_ms, extra_capacity };
-        let queue = WholeQueue::new(&self.validator.replica, &topic.name, queue_id);
+        let queue = QueueReader::new(&self.validator.replica, &topic.name, queue_id);
         let archived =
             queue.is_archived(held.valid_pull.offset.cast_unsigned()).then(|| held.valid_pull.clone());
         match (self.hold(&key, held), archived) {
@@ -388,7 +388,7 @@ impl PullService {
                 pending.map(|reset| reset.offset)
             }
         }?;
-        let stored = WholeQueue::new(replica, &topic.name, *queue_id).unexpired();
+        let stored = QueueReader::new(replica, &topic.name, *queue_id).unexpired();
         Some(ScanResult::empty(
             PullStatus::OffsetReset,
             offset as i64,
@@ -444,7 +444,7 @@ impl PullService {
             // `messages_arrived` locks `hold_table` after the queue has grown, so either it finds the pull, or the new max offset
             // is visible here. The same reasoning applies to offset resets, changes of this member's role and closed connections.
             let replica = &self.validator.replica;
-            let max_offset = WholeQueue::new(replica, &topic.name, queue_id).unexpired().end;
+            let max_offset = QueueReader::new(replica, &topic.name, queue_id).unexpired().end;
             let is_reset = self.offsets.is_reset(&group.name, &topic.name, queue_id);
             let is_gone = || self.hold_table.lock().get(id).is_some_and(|held| held.waiter.is_client_gone());
             if max_offset <= offset && !is_reset && replica.read_role(&group).is_ok() && !is_gone() {

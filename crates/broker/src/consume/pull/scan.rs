@@ -15,7 +15,7 @@ use raftmq_store::{ChildQueue, LogSlice, RecordRun, Store, StoreError, Unit};
 
 use crate::consume::filter::{Filter, TagsCodeMatch};
 use crate::limits::{ARCHIVE_PULL_WAIT_MAX, PULL_COST_MAX};
-use crate::queue::whole_queue::{WholeQueue, archived_slice, joined, unreadable};
+use crate::queue::reader::{QueueReader, archived_slice, joined, unreadable};
 use crate::replica::{ReadRole, Replica};
 
 /// The estimated CPU cost of reading one ConsumeQueue unit, in multiples of about 4 ns.
@@ -375,16 +375,16 @@ pub(crate) fn find(
     may_block: bool,
 ) -> Result<ScanResult, UnreadableReason> {
     let local = find_in_log(replica.store(), search, may_block);
-    let whole = WholeQueue::new(replica, search.topic, search.queue_id);
+    let reader = QueueReader::new(replica, search.topic, search.queue_id);
     // The bounds are read after the search, which passes over messages that leave the log meanwhile.
-    let Some(archived) = replica.archive().is_expected().then(|| whole.archived()).flatten() else {
+    let Some(archived) = replica.archive().is_expected().then(|| reader.archived()).flatten() else {
         return local;
     };
     let first = archived.0.first_offset().min(archived.1);
     if search.offset >= archived.1.cast_signed() {
         return local.map(|found| ScanResult { min_offset: first.cast_signed(), ..found });
     }
-    scan_offsets(search.offset, first..whole.unexpired().end, |found| {
+    scan_offsets(search.offset, first..reader.unexpired().end, |found| {
         let mut records = Vec::new();
         let collected = collect_archived(&archived, search, found, &mut records);
         if found.next_offset > search.offset && search.max_bytes > 1 {

@@ -13,7 +13,7 @@ use raftmq_world::Mutation;
 use super::driver::DeliveryDriver;
 use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::RECALLS_MAX;
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::{PROPOSE_TIMEOUT, Replica};
 use crate::state::{Recall, RecallOutcome, Recalls};
 
@@ -29,7 +29,7 @@ pub struct TimerMessage {
 impl TimerMessage {
     /// Returns the command that recalls this message, if the log has it. May block on the disk.
     fn find(&self, replica: &Replica) -> Result<Option<Recall>, StoreError> {
-        let Some(slice) = WholeQueue::new(replica, TIMER_TOPIC, 0).message_at(self.offset)? else {
+        let Some(slice) = QueueReader::new(replica, TIMER_TOPIC, 0).message_at(self.offset)? else {
             return Ok(None);
         };
         let is_named = |record: &RecordView<'_>| {

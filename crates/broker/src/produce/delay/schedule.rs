@@ -7,7 +7,7 @@
 
 use crate::consume::retry_queues::is_for_pops_only;
 use crate::produce::waiting_timers::WaitingTimers;
-use crate::queue::whole_queue::{Place, WholeQueue};
+use crate::queue::reader::{Place, QueueReader};
 use crate::state::{DelayProgress, Recall, State};
 use bytes::BytesMut;
 use raftmq_message::RecordView;
@@ -74,7 +74,7 @@ pub(super) trait DelayedMessageSource {
 
     /// Returns the offset after the last message of a queue.
     fn queue_end(&self, topic: &str, queue_id: u32) -> u64;
-    /// Returns the next places from an offset on; see [`WholeQueue::places_from`].
+    /// Returns the next places from an offset on; see [`QueueReader::places_from`].
     fn places_from(
         &self,
         topic: &str,
@@ -132,7 +132,7 @@ impl DelayedMessageSource for StoreSource<'_> {
         from: u64,
         max: usize,
     ) -> Result<Vec<Place>, StoreError> {
-        WholeQueue::of(self.store, self.state, topic, queue_id).places_from(from, max)
+        QueueReader::of(self.store, self.state, topic, queue_id).places_from(from, max)
     }
 
     fn read_message(
@@ -142,7 +142,7 @@ impl DelayedMessageSource for StoreSource<'_> {
         offset: u64,
         physical_offset: u64,
     ) -> Result<Option<LogSlice>, StoreError> {
-        let queue = WholeQueue::of(self.store, self.state, topic, queue_id);
+        let queue = QueueReader::of(self.store, self.state, topic, queue_id);
         // An expired message may still be in the log, but its recall may be forgotten.
         if offset >= queue.unexpired().start
             && let Some(found) = self.store.read_message(topic, queue_id, offset, physical_offset)?
@@ -168,7 +168,7 @@ impl DelayedMessageSource for StoreSource<'_> {
 
     /// A recall is forgotten once its message has expired without being carried.
     fn is_recalled(&self, message: Recall) -> bool {
-        let queue = WholeQueue::of(self.store, self.state, TIMER_TOPIC, 0);
+        let queue = QueueReader::of(self.store, self.state, TIMER_TOPIC, 0);
         self.state.recalls.has(message)
             || message.offset < queue.unexpired().start && matches!(queue.place_at(message.offset), Ok(None))
     }

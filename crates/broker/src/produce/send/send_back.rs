@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::limits::COPY_GROWTH_BYTES_MAX;
 use crate::metadata::perm;
 use crate::observe::traffic::{TrafficCounts, TrafficKind};
-use crate::queue::whole_queue::record_at;
+use crate::queue::reader::record_at;
 use crate::replica::Replica;
 use crate::state::{State, SubscriptionGroup};
 

@@ -21,7 +21,7 @@ use super::replay::TransactionState;
 use crate::error::Error;
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::group_clock::ClockReading;
-use crate::queue::whole_queue::{WholeQueue, record_at};
+use crate::queue::reader::{QueueReader, record_at};
 use crate::replica::{Replica, TermEntry};
 
 /// A half message whose producers have to be asked for a decision.
@@ -272,7 +272,7 @@ impl PlanBuilder<'_> {
             named.collect::<Vec<_>>()
         };
         for (offset, half, group) in due {
-            let record = match WholeQueue::new(self.replica, TRANS_HALF_TOPIC, 0).message_at(offset) {
+            let record = match QueueReader::new(self.replica, TRANS_HALF_TOPIC, 0).message_at(offset) {
                 Ok(record) => record,
                 Err(error) => {
                     tracing::warn!(%error, offset, "a half message cannot be read; its check is postponed");

@@ -11,7 +11,7 @@ use raftmq_world::Clock as _;
 use super::records::HalfMessage;
 use super::replay::TransactionState;
 use super::service::Transactions;
-use crate::queue::whole_queue::record_at;
+use crate::queue::reader::record_at;
 use crate::replica::Replica;
 
 /// A pending half message, as reported to operators.

@@ -20,7 +20,7 @@ use super::pending::{CheckDelay, NewHalfMessage, PendingHalfMessages};
 use crate::limits::CHECK_IMMUNITY_MAX;
 use crate::metadata::dynamic_config::{DynamicConfigStore, TransactionCheckTimes};
 use crate::produce::group_clock::ClockReading;
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 
 /// This many ConsumeQueue units are read at a time.
@@ -52,7 +52,7 @@ pub(super) struct TransactionState {
 }
 
 /// Reads one of the two queues in batches.
-struct QueueReader<'a> {
+struct ReplayedQueue<'a> {
     store: &'a Store,
     topic: &'static str,
     next: u64,
@@ -63,7 +63,7 @@ struct QueueReader<'a> {
     units: VecDeque<Unit>,
 }
 
-impl<'a> QueueReader<'a> {
+impl<'a> ReplayedQueue<'a> {
     fn new(store: &'a Store, topic: &'static str, horizon: u64) -> Self {
         Self { store, topic, next: 0, end: 0, horizon, units: VecDeque::new() }
     }
@@ -150,7 +150,7 @@ impl TransactionState {
         };
         let start = self.find_replay_start(replica.store(), &(unexpired.op_offset..op_end))?;
         let carried = start.half_offset..unexpired.half_offset;
-        let queue = WholeQueue::new(replica, TRANS_HALF_TOPIC, 0);
+        let queue = QueueReader::new(replica, TRANS_HALF_TOPIC, 0);
         for parcel in replica.state().carried.of_queue(TRANS_HALF_TOPIC, 0).iter() {
             if !queue.is_dispatched(parcel) {
                 return Ok(None);
@@ -210,7 +210,7 @@ impl TransactionState {
         // Read both queues only as far as the log is completely dispatched. ConsumeQueues are written one after the other, so
         // beyond that point one queue can be ahead of the other.
         let horizon = store.dispatched_physical_offset();
-        let queue = |topic| QueueReader::new(store, topic, horizon);
+        let queue = |topic| ReplayedQueue::new(store, topic, horizon);
         let (mut half_queue, mut op_queue) = (queue(TRANS_HALF_TOPIC), queue(TRANS_OP_HALF_TOPIC));
         let (op_range, stored) = (op_queue.range(), half_queue.range());
         let unexpired = ReplayStart { half_offset: stored.start, op_offset: op_range.start };

@@ -15,7 +15,7 @@ use raftmq_store::{ConsumeQueue, Store, Unit};
 
 use super::deleted::DeletedRun;
 use crate::error::Error;
-use crate::queue::whole_queue::local_units;
+use crate::queue::reader::local_units;
 use crate::replica::Replica;
 
 const UNITS_PER_READ: u64 = 1024;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use raftmq_archive::{Claimant, Claimants, Object, ObjectId, ReadError, TopicInObject};
 
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::retain::claims::{Claim, Rules, Stored, decide};
 
@@ -44,10 +44,9 @@ fn is_still_readable(replica: &Replica, id: ObjectId, stored: &TopicInObject) ->
     // The object may have the messages of an earlier topic with this name.
     let topic = replica.archive().topic(&stored.name, u64::MAX);
     topic.is_some_and(|topic| topic.joined() <= id.attempt && !id.class.is_for_rescues())
-        && stored
-            .ends
-            .iter()
-            .any(|(queue_id, end)| WholeQueue::new(replica, &stored.name, *queue_id).unexpired().start < *end)
+        && stored.ends.iter().any(|(queue_id, end)| {
+            QueueReader::new(replica, &stored.name, *queue_id).unexpired().start < *end
+        })
 }
 
 impl ObjectReview {

@@ -21,7 +21,7 @@ use super::{DEAD_LETTERS, DISPATCHED, GROUP, PARENT, QUEUES, RETRIES, Step, TOPI
 use crate::clients::Connection;
 use crate::env::BrokerEnv;
 use crate::metadata::dynamic_config::{DynamicConfig, RetentionSettings};
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::retain::retention::{ExpiryPreview, ScanHistory};
 use crate::state::*;
 use crate::{Broker, BrokerSettings, Limits, Replica};
@@ -214,7 +214,7 @@ impl Subject {
     pub(super) async fn consume(&self, topic: &str) {
         self.catch_up().await;
         let commit = |queue_id| {
-            let offset = WholeQueue::new(self.replica(), topic, queue_id).unexpired().end;
+            let offset = QueueReader::new(self.replica(), topic, queue_id).unexpired().end;
             OffsetCommit { group: GROUP.to_owned(), topic: topic.to_owned(), queue_id, offset }
         };
         let commits = (0..if topic == RETRIES { 1 } else { QUEUES }).map(commit).collect();
@@ -333,7 +333,7 @@ impl Subject {
         let places: Vec<_> = messages.iter().map(|one| (one.topic, one.queue_id, one.offset)).collect();
         let read_topics = move |replica: &Replica| {
             let read = |&(topic, queue_id, offset)| {
-                WholeQueue::new(replica, topic, queue_id).unexpired_message(offset)
+                QueueReader::new(replica, topic, queue_id).unexpired_message(offset)
             };
             raftmq_archive::read_all(places.iter().map(read))
         };

@@ -129,13 +129,13 @@ impl Carrier {
 
     /// Appends the record of a parcel to `out`.
     fn pack(&self, queue: &PendingQueue, run: PendingRun, out: &mut BytesMut) -> Result<Parcel, Error> {
-        let whole = queue.whole(&self.replica);
-        let old = run.parcel.as_ref().map_or(Ok(Vec::new()), |old| whole.open(old)).map_err(unreadable)?;
+        let reader = queue.reader(&self.replica);
+        let old = run.parcel.as_ref().map_or(Ok(Vec::new()), |old| reader.open(old)).map_err(unreadable)?;
         let mut messages = Vec::new();
         for place in &run.places {
             let record = match old.binary_search_by_key(&place.offset, |(place, _)| place.offset) {
                 Ok(at) => Some(old[at].1.clone()),
-                Err(_) => whole.message_at(place.offset).map_err(unreadable)?,
+                Err(_) => reader.message_at(place.offset).map_err(unreadable)?,
             };
             let missing = || unreadable(format!("offset {} of {:?} is missing", place.offset, queue.name));
             messages.push((*place, record.ok_or_else(missing)?));

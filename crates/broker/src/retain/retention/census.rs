@@ -8,7 +8,7 @@ use super::full_disks::VoterDisks;
 use crate::produce::transactions::OpenTransactions;
 use crate::produce::waiting_room::WaitingRoom;
 use crate::produce::waiting_timers::WaitingTimers;
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 
 /// The sizes of this many messages stand for those of a delay level, of half messages or of all in flight.
@@ -26,7 +26,7 @@ pub(super) struct Census {
 
 /// Returns the size of all messages, given one in every `step`.
 fn estimate<'a>(
-    messages: impl Iterator<Item = (WholeQueue<'a>, u64)>,
+    messages: impl Iterator<Item = (QueueReader<'a>, u64)>,
     step: usize,
 ) -> Result<u64, StoreError> {
     let sizes = messages.map(|(queue, offset)| Ok(queue.place_at(offset)?.map_or(0, |place| place.size)));
@@ -47,18 +47,18 @@ impl Census {
         let state = replica.state();
         let mut delayed = timers.count_bytes()?;
         for level in 1..=state.topics.get(SCHEDULE_TOPIC).map_or(0, |topic| topic.queues()) {
-            let queue = WholeQueue::new(replica, SCHEDULE_TOPIC, level - 1);
+            let queue = QueueReader::new(replica, SCHEDULE_TOPIC, level - 1);
             let waiting = state.delay.next_offset_of_level(level)..queue.unexpired().end;
             let step = step_for(waiting.end.saturating_sub(waiting.start) as usize);
             delayed += estimate(waiting.step_by(step).map(|offset| (queue, offset)), step)?;
         }
-        let queue = WholeQueue::new(replica, TRANS_HALF_TOPIC, 0);
+        let queue = QueueReader::new(replica, TRANS_HALF_TOPIC, 0);
         let step = step_for(transactions.count());
         let halves = estimate(transactions.offsets(step).into_iter().map(|offset| (queue, offset)), step)?;
         let step = step_for(state.pops.count());
         let queues = state.pops.queues();
         let leased = queues.all().flat_map(|(_, topic, queue_id, leases)| {
-            let queue = WholeQueue::new(replica, topic, queue_id);
+            let queue = QueueReader::new(replica, topic, queue_id);
             leases.leases().flat_map(|lease| lease.offsets()).map(move |offset| (queue, offset))
         });
         Ok(Self { delayed, halves, in_flight: estimate(leased.step_by(step), step)? })

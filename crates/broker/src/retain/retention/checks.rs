@@ -6,7 +6,7 @@
 
 use raftmq_store::StoreError;
 
-use crate::queue::whole_queue::{local_units, store_time};
+use crate::queue::reader::{local_units, store_time};
 use crate::replica::Replica;
 use crate::retain::claims::{Rules, Stretch};
 

@@ -10,7 +10,7 @@ use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_store::{ConsumeQueue, NO_PARENT, Store, StoreError};
 
 use crate::consume::owed::{self, Backlog, ChildBacklog, LiteLag};
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::retain::claims::{BacklogClaim, Claim};
 
@@ -175,7 +175,7 @@ pub(super) fn first_in_flight(replica: &Replica) -> Result<BTreeMap<String, u64>
     for (_, topic, queue_id, leases) in replica.state().pops.queues().all() {
         let queue = replica.store().queue(topic, queue_id).filter(|_| !leases.is_orderly);
         let Some(queue) = queue else { continue };
-        let unexpired = WholeQueue::new(replica, topic, queue_id).unexpired();
+        let unexpired = QueueReader::new(replica, topic, queue_id).unexpired();
         let Some((first, _)) = leases.messages_from(unexpired.start).next() else { continue };
         let of_topic = firsts.entry(topic.to_owned()).or_insert(u64::MAX);
         let own = if first < queue.min_offset() { Some(0) } else { queue.physical_offset_from(first)? };

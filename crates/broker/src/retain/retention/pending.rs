@@ -13,7 +13,7 @@ use super::needed_messages::physical_offset_of;
 use crate::produce::transactions::OpenTransactions;
 use crate::produce::waiting_timers::{is_waiting, recall_of};
 use crate::queue::parcel::{PARCEL_MESSAGES_MAX, Place};
-use crate::queue::whole_queue::WholeQueue;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::state::{Parcel, QueueName, Recall};
 
@@ -107,8 +107,8 @@ impl PendingQueue {
         Ok(Self { name, by, as_of, recalled: Vec::new(), rule, parcels, offsets })
     }
 
-    pub(super) fn whole<'a>(&'a self, replica: &'a Replica) -> WholeQueue<'a> {
-        WholeQueue::new(replica, &self.name.0, self.name.1)
+    pub(super) fn reader<'a>(&'a self, replica: &'a Replica) -> QueueReader<'a> {
+        QueueReader::new(replica, &self.name.0, self.name.1)
     }
 
     /// Returns the latest physical offset with which a new parcel may expire. With an earlier one, the
@@ -148,7 +148,7 @@ impl PendingQueue {
         bytes_max: usize,
     ) -> Result<Option<PendingRun>, StoreError> {
         while let Some(parcel) = self.parcels.pop() {
-            let messages = self.whole(replica).open(&parcel)?.into_iter();
+            let messages = self.reader(replica).open(&parcel)?.into_iter();
             let places: Vec<_> = messages.filter_map(|(place, _)| self.confirm(replica, place)).collect();
             if !places.is_empty() {
                 return Ok(Some(PendingRun { places, parcel: Some(parcel) }));
@@ -183,7 +183,7 @@ impl PendingQueue {
             return Ok(None);
         }
         self.offsets.start = end.min(first + count as u64);
-        let queue = self.whole(replica);
+        let queue = self.reader(replica);
         // Another group may have popped the messages between those that an earlier pass has carried.
         if count == 1 && queue.carried_message(first)?.is_some() {
             return Ok(Some(Vec::new()));

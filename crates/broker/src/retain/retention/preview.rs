@@ -10,7 +10,7 @@ use raftmq_store::{Boundary, ChildQueue, NO_PARENT, StoreError};
 
 use super::needed_messages::AssumedExpiry;
 use super::survey::Survey;
-use crate::queue::whole_queue::{WholeQueue, unreadable};
+use crate::queue::reader::{QueueReader, unreadable};
 use crate::replica::Replica;
 use crate::retain::claims::{Claim, DiskNeed, Rules, Stored, Stretch, decide};
 
@@ -62,7 +62,7 @@ impl Bound {
     }
 
     /// Returns the offset of a queue's first message beyond this bound.
-    fn offset_in(self, queue: &WholeQueue<'_>) -> Result<u64, StoreError> {
+    fn offset_in(self, queue: &QueueReader<'_>) -> Result<u64, StoreError> {
         let by_time =
             (self.stored_ms > i64::MIN).then(|| queue.offset_at_time(self.stored_ms + 1, Boundary::Lower));
         let by_position = (self.position > 0).then(|| queue.offset_from(self.position));
@@ -206,7 +206,7 @@ impl Losses {
         let mut count = Count::default();
         // The queues come from the store, because a topic that has shrunk still has its lost queues.
         for queue_id in replica.store().queues_of(topic).into_keys() {
-            let queue = WholeQueue::new(replica, topic, queue_id);
+            let queue = QueueReader::new(replica, topic, queue_id);
             count.in_topics += loss.count(loss.bound, |bound| bound.offset_in(&queue))?;
         }
         if replica.archive().is_expected() {

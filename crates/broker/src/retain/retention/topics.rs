@@ -7,7 +7,7 @@ use raftmq_store::{ConsumeQueue, StoreError};
 
 use super::needed_messages::{first_in_flight, physical_offset_of};
 use super::survey::{Backlogs, Survey};
-use crate::queue::whole_queue::{local_units, store_time};
+use crate::queue::reader::{local_units, store_time};
 use crate::retain::claims::{Claim, Stored, Stretch, decide};
 
 impl Survey {

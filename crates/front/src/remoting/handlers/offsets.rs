@@ -16,7 +16,7 @@ use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::consume::offsets::{CommitOutcome, initial_offset};
 use raftmq_broker::consume::owed::is_bound;
 use raftmq_broker::metadata::names::check_group_name;
-use raftmq_broker::queue::whole_queue::WholeQueue;
+use raftmq_broker::queue::reader::QueueReader;
 
 /// No connection has this id.
 const NO_CONNECTION: u64 = u64::MAX;
@@ -146,7 +146,7 @@ pub(crate) async fn earliest_store_time(context: Arc<GroupContext>, command: Com
     let first = move |context: &GroupContext| {
         let queues = context.broker.queues();
         let id = queues.existing_queue_id(&topic, queue_id)?;
-        let queue = WholeQueue::new(&context.replica, &topic, id);
+        let queue = QueueReader::new(&context.replica, &topic, id);
         // The lookup fails as a whole if the archive cannot be read.
         let (offset, _) = queue.units_from(queues.first_offset(&topic, id, true), 1).ok()?;
         queue.stored_ms(offset).ok()?

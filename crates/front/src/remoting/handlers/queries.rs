@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use raftmq_broker::limits::PULL_BYTES_MAX;
 use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery};
 use raftmq_broker::queue::queues::units_in;
-use raftmq_broker::queue::whole_queue::WholeQueue;
+use raftmq_broker::queue::reader::QueueReader;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::{ConsumeQueueData, QueryConsumeQueueResponse};
 use raftmq_remoting::codes::response;
@@ -136,7 +136,7 @@ pub(crate) async fn query_consume_queue(context: &Arc<GroupContext>, command: &C
 fn read_consume_queue(context: &GroupContext, header: &QueryConsumeQueueHeader) -> HandlerResult {
     let (topic, queue_id) = (&header.topic, header.queue_id);
     let id = u32::try_from(queue_id).ok().filter(|id| context.replica.store().queue(topic, *id).is_some());
-    let Some(queue) = id.map(|id| WholeQueue::new(&context.replica, topic, id)) else {
+    let Some(queue) = id.map(|id| QueueReader::new(&context.replica, topic, id)) else {
         return Err(Refusal::error(format!("{queue_id}@{topic} is not exist!")));
     };
     let offsets = queue.unexpired();

@@ -9,7 +9,7 @@ use raftmq_api::*;
 use raftmq_broker::archive::optional;
 use raftmq_broker::produce::send::{RecordBuffer, SendError};
 use raftmq_broker::queue::message_search::{KeyQuery, find_archived};
-use raftmq_broker::queue::whole_queue::WholeQueue;
+use raftmq_broker::queue::reader::QueueReader;
 use raftmq_message::RecordView;
 use raftmq_message::child::light_queues_in;
 use raftmq_message::id::OffsetMessageId;
@@ -110,7 +110,7 @@ impl LocalMember {
     fn read_resends(&self, group: &str, mut reads_max: usize) -> Option<u64> {
         let replica = self.broker().replica();
         let dead_topic = dlq_topic(group);
-        let dead_letters = WholeQueue::new(replica, &dead_topic, 0);
+        let dead_letters = QueueReader::new(replica, &dead_topic, 0);
         let Some(oldest) = dead_letters.units_from(0, 1).ok()?.1.pop().map(|unit| unit.physical_offset)
         else {
             self.history.lock().resends.remove(group);
@@ -121,7 +121,7 @@ impl LocalMember {
         resends.dead_letters = resends.dead_letters.split_off(&oldest);
         let topic = retry_topic(group);
         for queue_id in 0..self.state().topics.get(&topic).map_or(0, |topic| topic.queues()) {
-            let queue = WholeQueue::new(replica, &topic, queue_id);
+            let queue = QueueReader::new(replica, &topic, queue_id);
             let from = resends.unread_from.get(&queue_id).map_or(oldest, |from| oldest.max(*from));
             let mut next = queue.offset_from(from).ok()?;
             loop {
@@ -143,7 +143,7 @@ impl LocalMember {
     /// Returns the store time of a group's newest dead letter, unless it was resent.
     pub(super) fn last_dead_letter_ms(&self, group: &str) -> Option<i64> {
         let topic = dlq_topic(group);
-        let queue = WholeQueue::new(self.broker().replica(), &topic, 0);
+        let queue = QueueReader::new(self.broker().replica(), &topic, 0);
         let last = queue.unexpired().end.checked_sub(1)?;
         if queue.is_archived(last) {
             // A list of groups must not search the archive for each, so it uses the work of `count_resent`.
@@ -216,7 +216,7 @@ impl LocalMember {
                 });
             }
             copies.report.after = (offset + 1 < max).then(|| offset_key(self.name(), offset));
-            if let Ok(Some(unit)) = WholeQueue::new(replica, &topic, 0).unit_at(offset) {
+            if let Ok(Some(unit)) = QueueReader::new(replica, &topic, 0).unit_at(offset) {
                 blocks.add(replica, 0, unit.physical_offset, unit.size);
             }
             if copies.bytes > BATCH_BYTES_MAX || blocks.are_too_many() {

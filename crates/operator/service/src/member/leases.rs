@@ -7,7 +7,7 @@ use raftmq_api::*;
 use raftmq_broker::consume::owed::lease_of;
 use raftmq_broker::consume::pop::attempts_of;
 use raftmq_broker::metadata::RequestModeChange;
-use raftmq_broker::queue::whole_queue::{WholeQueue, record_at};
+use raftmq_broker::queue::reader::{QueueReader, record_at};
 use raftmq_broker::state::{LeaseTerms, PopQueue, Receipt, short_id};
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
@@ -52,7 +52,7 @@ impl LocalMember {
                 }
                 continue;
             }
-            let queue = WholeQueue::new(self.broker().replica(), topic, *queue_id);
+            let queue = QueueReader::new(self.broker().replica(), topic, *queue_id);
             let mut first = self.pending_after(queue, cursor)?;
             let start = queue.unexpired().start;
             if let Some(cursor) = cursor.filter(|_| queue.is_archived(start)) {
@@ -100,7 +100,7 @@ impl LocalMember {
         }
         let replica = self.broker().replica();
         let slice =
-            WholeQueue::new(replica, &queue.topic, queue.queue_id).message_at(offset).map_err(unreadable)?;
+            QueueReader::new(replica, &queue.topic, queue.queue_id).message_at(offset).map_err(unreadable)?;
         let Some(record) = slice.as_ref().and_then(|own| RecordView::parse(own).ok()) else {
             return Ok(None);
         };

@@ -12,7 +12,7 @@ use raftmq_broker::consume::filter::Filter;
 use raftmq_broker::limits::QUERY_BYTES_MAX;
 use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery};
 use raftmq_broker::queue::queues::read_all;
-use raftmq_broker::queue::whole_queue::{WholeQueue, record_at};
+use raftmq_broker::queue::reader::{QueueReader, record_at};
 use raftmq_broker::{Error, Replica};
 use raftmq_client::MessageExt;
 use raftmq_message::id::OffsetMessageId;
@@ -83,7 +83,7 @@ impl NeededBlocks {
 
 /// The offsets of a queue that a list has not reached yet.
 struct QueueScan<'a> {
-    queue: WholeQueue<'a>,
+    queue: QueueReader<'a>,
     offsets: Range<u64>,
 }
 
@@ -147,7 +147,7 @@ impl LocalMember {
         cursor: Cursor<'_>,
         direction: Direction,
     ) -> Result<u64, Problem> {
-        let queue = WholeQueue::new(self.broker().replica(), topic, queue_id);
+        let queue = QueueReader::new(self.broker().replica(), topic, queue_id);
         let (first, end) = (
             self.offset_at(topic, queue_id, cursor.time_ms)?,
             self.offset_at(topic, queue_id, cursor.time_ms.saturating_add(1))?,
@@ -168,7 +168,7 @@ impl LocalMember {
     /// Returns the first offset after a cursor, in a list of pending messages with the oldest first.
     pub(super) fn pending_after(
         &self,
-        queue: WholeQueue<'_>,
+        queue: QueueReader<'_>,
         cursor: Option<Cursor<'_>>,
     ) -> Result<u64, Problem> {
         let Some(cursor) = cursor else { return Ok(0) };
@@ -202,7 +202,7 @@ impl LocalMember {
             (Some(offset), Direction::NewestFirst) => end = end.min(offset),
             (None, _) => {}
         }
-        let queue = WholeQueue::new(self.broker().replica(), topic, queue_id);
+        let queue = QueueReader::new(self.broker().replica(), topic, queue_id);
         let stored = queue.unexpired();
         Ok(QueueScan { queue, offsets: start.max(stored.start)..end.min(stored.end) })
     }
@@ -417,7 +417,7 @@ impl LocalMember {
                 self.name()
             ))
         };
-        WholeQueue::new(self.broker().replica(), topic, queue)
+        QueueReader::new(self.broker().replica(), topic, queue)
             .message_at(offset)
             .map_err(unreadable)?
             .ok_or_else(missing)

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use raftmq_api::*;
 use raftmq_broker::consume::retry_queues::{is_retry_queue, is_retry_queue_of};
-use raftmq_broker::queue::whole_queue::{WholeQueue, record_at};
+use raftmq_broker::queue::reader::{QueueReader, record_at};
 use raftmq_broker::state::{Recall, RecallOutcome};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
@@ -44,7 +44,7 @@ impl LocalMember {
                 let first = cursor.map_or(Ok(0), |cursor| {
                     self.offset_of_cursor(&topic.name, backlog.queue_id, cursor, Direction::OldestFirst)
                 })?;
-                let queue = WholeQueue::new(self.broker().replica(), &topic.name, backlog.queue_id);
+                let queue = QueueReader::new(self.broker().replica(), &topic.name, backlog.queue_id);
                 let units =
                     backlog.ready_offsets(first).take(size + 1).filter_map(|at| queue.unit_at(at).ok()?);
                 let due = units.filter_map(|unit| self.delayed_message(unit.physical_offset));
@@ -120,7 +120,7 @@ impl LocalMember {
         cursor: Option<Cursor<'_>>,
         count: usize,
     ) -> Result<Vec<DelayedMessage>, Problem> {
-        let queue = WholeQueue::new(self.broker().replica(), SCHEDULE_TOPIC, level - 1);
+        let queue = QueueReader::new(self.broker().replica(), SCHEDULE_TOPIC, level - 1);
         let delay_ms = self.server.config().delay_levels.delay_ms(level);
         let of_store_time =
             cursor.map(|cursor| Cursor { time_ms: cursor.time_ms.saturating_sub(delay_ms), ..cursor });
@@ -139,7 +139,7 @@ impl LocalMember {
     }
 
     fn next_timers(&self, cursor: Option<Cursor<'_>>, count: usize) -> Result<Page<DelayedMessage>, Problem> {
-        let queue = WholeQueue::new(self.broker().replica(), TIMER_TOPIC, 0);
+        let queue = QueueReader::new(self.broker().replica(), TIMER_TOPIC, 0);
         let delivered = self.state().delay.timer_progress();
         let mut after = (delivered.due_ms, delivered.offset);
         if let Some(cursor) = cursor {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raftmq_api::time::format_duration;
 use raftmq_api::{Expiry, PreviewSetting, Problem, ProblemKind, REMOVED_ATTRIBUTE};
-use raftmq_broker::queue::whole_queue::WholeQueue;
+use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{RESERVE_TIME, RETENTION_MS, Topic};
 
 use super::local::{LocalMember, problem_of};
@@ -61,7 +61,7 @@ impl LocalMember {
         let replica = self.broker().replica();
         let of_queue = |id| {
             let first_local = replica.store().queue(&topic.name, id).map_or(0, |queue| queue.min_offset());
-            first_local.saturating_sub(WholeQueue::new(replica, &topic.name, id).unexpired().start)
+            first_local.saturating_sub(QueueReader::new(replica, &topic.name, id).unexpired().start)
         };
         (0..topic.queues()).map(of_queue).sum()
     }

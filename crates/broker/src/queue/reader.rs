@@ -22,7 +22,7 @@ use crate::state::{Parcel, State, is_child};
 const SHARED_RECORD_BYTES_MIN: usize = 256 << 10;
 
 #[derive(Clone, Copy)]
-pub struct WholeQueue<'a> {
+pub struct QueueReader<'a> {
     store: &'a Store,
     state: &'a State,
     archive: Option<&'a Archive>,
@@ -30,7 +30,7 @@ pub struct WholeQueue<'a> {
     queue_id: u32,
 }
 
-impl<'a> WholeQueue<'a> {
+impl<'a> QueueReader<'a> {
     pub fn new(replica: &'a Replica, topic: &'a str, queue_id: u32) -> Self {
         Self {
             archive: Some(replica.archive()),
@@ -404,7 +404,7 @@ fn archived_record_at(replica: &Replica, physical_offset: u64) -> Option<LogSlic
 
 fn carried_record_at(replica: &Replica, physical_offset: u64) -> Option<LogSlice> {
     replica.state().carried.all().iter().find_map(|((topic, queue_id), parcels)| {
-        let queue = WholeQueue::new(replica, topic, *queue_id);
+        let queue = QueueReader::new(replica, topic, *queue_id);
         let later = queue.not_before(parcels, |parcel| parcel.physical_offsets.end <= physical_offset);
         let covering = later.take_while(|parcel| parcel.physical_offsets.start <= physical_offset);
         let mut messages = covering.flat_map(|parcel| queue.open(parcel).unwrap_or_default());
