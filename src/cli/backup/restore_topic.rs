@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 use raftmq_api::text::counted;
 use raftmq_api::{ChangeTopic, CreateTopic, ProblemKind, Service, TopicPermission};
 use raftmq_broker::metadata::perm;
+use raftmq_broker::queue::copies::resent_properties;
 use raftmq_broker::state::Topic;
 use raftmq_client::{
     Client, ClientConfig, Message, MessageExt, MessageQueue, Producer, PullConsumer, PullOptions,
 };
-use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
 use raftmq_message::topic::{RETRY_PREFIX, is_system_topic};
 use raftmq_world::World;
@@ -35,16 +35,6 @@ const QUEUES_AT_ONCE: usize = 64;
 /// The name servers have this long to learn of the topic.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(30);
 const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// These properties would make a message wait again, or enter light queues that have had it.
-const SPENT_PROPERTIES: [&str; 7] = [
-    names::MULTI_DISPATCH,
-    names::DELAY,
-    names::TRAN_MSG,
-    names::TIMER_DELAY_SEC,
-    names::TIMER_DELAY_MS,
-    names::TIMER_DELIVER_MS,
-    names::TIMER_DEL_UNIQKEY,
-];
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct TopicArgs {
@@ -294,11 +284,7 @@ impl Target {
     fn copy_of(&self, old: &MessageExt) -> Message {
         let mut copy = Message::new(self.topic.as_str(), old.body.clone());
         copy.flag = old.flag;
-        // The property had no effect if the topic became a parent only later.
-        let was_in_child = old.sys_flag & sys_flag::IN_LITE_TOPIC != 0;
-        let kept = properties::iter(&old.properties)
-            .filter(|(name, _)| !SPENT_PROPERTIES.contains(name))
-            .filter(|(name, _)| was_in_child || *name != names::LITE_TOPIC);
+        let kept = resent_properties(&old.properties, old.sys_flag);
         kept.fold(copy, |copy, (name, value)| copy.with_property(name, value))
     }
 }

@@ -8,9 +8,10 @@
 //! The retries of a topic with priorities have one queue id for each priority. Queue 0 decides who owns all.
 
 use raftmq_access::{Action, Actions, Need};
-use raftmq_message::topic::{group_of_retry_topic, pop_retry_origins};
 
+use crate::queue::kind::QueueKind;
 use crate::queue::retry_names::may_be_spare_stem;
+use crate::queue::retry_names::possible_pairs;
 pub use crate::queue::retry_names::{Pair, addressee, is_retry_queue, is_retry_queue_of, popped_topic};
 use crate::state::State;
 
@@ -49,7 +50,7 @@ pub(crate) fn queues_for_priorities(state: &State, name: &str) -> Option<u32> {
 /// Returns the groups whose pairs own a queue.
 pub fn popping_owners(state: &State, name: &str) -> Vec<String> {
     let mut groups = Vec::new();
-    for (stem, _) in pop_retry_origins(name) {
+    for Pair { group: stem, .. } in possible_pairs(name) {
         if may_be_spare_stem(stem) {
             groups = state.offsets.groups_with_offsets(name);
             groups.retain(|group| Pair::of_queue(group, name).is_some());
@@ -65,7 +66,7 @@ pub fn popping_owners(state: &State, name: &str) -> Vec<String> {
 /// Returns the group that pulls its retries from a topic, if it exists or has left its offset there.
 pub(crate) fn pulling_owner<'a>(state: &State, name: &'a str) -> Option<&'a str> {
     let exists = |group: &&str| state.groups.has(group) || state.offsets.get(group, name, 0).is_some();
-    group_of_retry_topic(name).filter(exists)
+    QueueKind::of_topic(name).retrying_group().filter(exists)
 }
 
 /// Returns true if a retry queue belongs to pairs alone, so that it must get no message for a group's pulls.
@@ -93,7 +94,8 @@ pub fn require_topic<E>(
     let mut owners = popping_owners(state, name);
     let is_pulled = pulling_owner(state, name).is_some();
     // A request that producers may make shows no message.
-    let is_for_puller = reader == group_of_retry_topic(name) || is_pulled && actions.contains(Action::Pub);
+    let is_for_puller =
+        reader == QueueKind::of_topic(name).retrying_group() || is_pulled && actions.contains(Action::Pub);
     if owners.is_empty() || is_for_puller {
         return require(Need::topic(name, actions));
     }

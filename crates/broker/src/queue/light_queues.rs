@@ -1,27 +1,31 @@
 //! Light queues and the groups of their devices count as existing, although no table has them. A topic or
 //! group of the same name in a table comes first.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use raftmq_message::RecordView;
 use raftmq_message::child::{
     LIGHT_QUEUE_NAME_LEN_MAX, LIGHT_QUEUE_PREFIX, is_light_queue, light_queues_in, reserved_part,
 };
 use raftmq_message::properties::{self, names};
+use raftmq_store::{ChildQueue, NO_PARENT, Store};
 
 use crate::error::Error;
 use crate::metadata::names::check_group_name;
 use crate::metadata::perm;
+use crate::queue::kind::QueueKind;
 use crate::replica::Replica;
 use crate::state::{CHILDREN_FEATURE_LEVEL, SubscriptionGroup, Topic, may_enter_children};
 
 impl Replica {
     /// Members of earlier releases would drop the offsets in a light queue, so this needs the feature level.
     pub fn is_light_queue(&self, name: &str) -> bool {
-        is_light_queue(name) && self.allows_light_name(name) && !self.state().topics.has(name)
+        QueueKind::of(self.state(), name, 0) == QueueKind::LightQueue && self.allows_light_name(name)
     }
 
     pub fn is_device_group(&self, name: &str) -> bool {
-        name.starts_with(LIGHT_QUEUE_PREFIX) && self.allows_light_name(name) && !self.state().groups.has(name)
+        has_device_name(name) && self.allows_light_name(name) && !self.state().groups.has(name)
     }
 
     /// Returns the names of the devices' groups that have offsets, in no particular order.
@@ -65,6 +69,21 @@ impl Replica {
             if self.is_light_queue(topic) { LIGHT_QUEUE_PREFIX } else { topic },
         )
     }
+}
+
+/// Returns true if a consumer group is named like those of devices, whether or not a table has it.
+pub(crate) fn has_device_name(group: &str) -> bool {
+    group.starts_with(LIGHT_QUEUE_PREFIX)
+}
+
+/// Returns the light queue with this name, if a message has created it.
+pub(crate) fn light_queue<'a>(store: &'a Store, name: &str) -> Option<ChildQueue<'a>> {
+    is_light_queue(name).then(|| store.children().find(NO_PARENT, name))?
+}
+
+/// Returns the light queues that a stored message names.
+pub(crate) fn light_queues_of<'a>(message: &RecordView<'a>) -> BTreeSet<&'a str> {
+    light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default())
 }
 
 /// Returns the light queues that a message to `topic` names in its properties. Its sender needs Pub on each.

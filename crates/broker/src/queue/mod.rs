@@ -2,16 +2,24 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`kind`] | [`QueueKind`], which the rest of the broker matches on |
 //! | [`queues`] | first and last offsets, and offsets by time |
 //! | [`reader`] | reads from the log, from parcels and from the archive |
+//! | `sources` | the places from which a scan takes messages |
+//! | [`copies`] | what a copy of a message keeps |
 //! | `parcel` | the layout of carried messages |
 //! | [`message_search`] | search for messages by key or tag |
 //! | [`light_queues`] | topics and consumer groups that exist without an entry in a table |
 //! | `retry_names` | the names of retry queues |
 
+pub mod copies;
+pub mod kind;
 pub mod light_queues;
 pub mod message_search;
 pub(crate) mod parcel;
 pub mod queues;
 pub mod reader;
 pub(crate) mod retry_names;
+pub(crate) mod sources;
+
+pub use kind::QueueKind;

@@ -13,10 +13,12 @@ use raftmq_message::record::store_timestamp_ms;
 use raftmq_message::topic::{PARCEL_TOPIC, WAITING_TOPICS};
 use raftmq_store::{Boundary, ChildQueue, ConsumeQueue, LogSlice, Store, StoreError, Unit};
 
+use crate::queue::kind::QueueKind;
 pub use crate::queue::parcel::Place;
 use crate::queue::parcel::{self, PARCEL_MESSAGES_MAX};
+use crate::queue::sources::unit_of;
 use crate::replica::Replica;
-use crate::state::{Parcel, State, is_child};
+use crate::state::{Parcel, State};
 
 /// A smaller archived record is copied, so that it does not keep its block in memory.
 const SHARED_RECORD_BYTES_MIN: usize = 256 << 10;
@@ -41,6 +43,10 @@ impl<'a> QueueReader<'a> {
     /// Opens a queue of waiting messages, which are never archived.
     pub(crate) fn of(store: &'a Store, state: &'a State, topic: &'a str, queue_id: u32) -> Self {
         Self { store, state, archive: None, topic, queue_id }
+    }
+
+    pub fn kind(&self) -> QueueKind<'a> {
+        QueueKind::of(self.state, self.topic, self.queue_id)
     }
 
     /// Returns the offsets of the messages that have not expired. In a child, the first ones may have.
@@ -85,12 +91,7 @@ impl<'a> QueueReader<'a> {
             if let Some((archived, _)) = self.archived()
                 && let Some(found) = archived.units(from, max).map_err(unreadable)?
             {
-                let units = found.units.iter().map(|own| Unit {
-                    physical_offset: own.physical_offset,
-                    size: own.size,
-                    tags_code: own.tags_code.into(),
-                });
-                return Ok((found.first_offset, units.collect()));
+                return Ok((found.first_offset, found.units.iter().map(unit_of).collect()));
             }
             from = first_local;
         }
@@ -116,7 +117,8 @@ impl<'a> QueueReader<'a> {
         let Some((archived, _)) = self.archived().filter(|_| self.is_archived(offset)) else {
             return Ok(None);
         };
-        let found = archived.units(offset, 1).map_err(unreadable)?.filter(|own| own.first_offset == offset);
+        let found =
+            archived.units(offset, 1).map_err(unreadable)?.filter(|batch| batch.first_offset == offset);
         Ok(found.and_then(|found| Some(found.units.first()?.stored_ms)))
     }
 
@@ -173,12 +175,14 @@ impl<'a> QueueReader<'a> {
     /// Returns true if the message at an offset is known to have expired, or to be deleted.
     pub(crate) fn has_lost(&self, offset: u64) -> bool {
         match self.child() {
-            Some(child) if is_child(self.queue_id) => {
-                child.unexpired_from(offset, true).is_ok_and(|own| own != offset)
+            Some(child) if self.kind() == QueueKind::LiteTopic => {
+                child.unexpired_from(offset, true).is_ok_and(|first| first != offset)
             }
             Some(_) => matches!(self.unexpired_message(offset), Ok(None)),
             None if self.is_archived(offset) => matches!(self.unit_at(offset), Ok(None)),
-            None => self.store.queue(self.topic, self.queue_id).is_none_or(|own| offset < own.min_offset()),
+            None => {
+                self.store.queue(self.topic, self.queue_id).is_none_or(|queue| offset < queue.min_offset())
+            }
         }
     }
 
@@ -198,7 +202,8 @@ impl<'a> QueueReader<'a> {
         let Some((archived, _)) = self.archived().filter(|_| self.is_archived(offset)) else {
             return Ok(None);
         };
-        let found = archived.units(offset, 1).map_err(unreadable)?.filter(|own| own.first_offset == offset);
+        let found =
+            archived.units(offset, 1).map_err(unreadable)?.filter(|batch| batch.first_offset == offset);
         let record = found.and_then(|found| Some(found.record(found.units.first()?)));
         Ok(record.transpose().map_err(unreadable)?.map(|record| archived_slice(joined(&[record]))))
     }

@@ -6,6 +6,8 @@ use raftmq_message::topic::{
     CONSUMER_GROUP_LEN_MAX, group_of_retry_topic, pop_retry_origins, pop_retry_topic,
 };
 
+use crate::queue::kind::QueueKind;
+
 /// A spare name has a `%` and eight hexadecimal digits after the group.
 const SPARE_MARK_LEN: usize = 9;
 
@@ -17,7 +19,7 @@ pub struct Pair<'a> {
 }
 
 pub fn is_retry_queue(name: &str) -> bool {
-    group_of_retry_topic(name).is_some()
+    QueueKind::of_topic(name).is_retries()
 }
 
 /// Returns true if a group's retries of either kind can be in the topic `name`.
@@ -43,6 +45,11 @@ fn spare_stem(group: &str) -> String {
 
 pub(crate) fn may_be_spare_stem(stem: &str) -> bool {
     stem.bytes().nth_back(SPARE_MARK_LEN - 1) == Some(b'%')
+}
+
+/// Returns each way to read a name as that of a pair's queue. The group of such a pair may be a spare stem.
+pub(crate) fn possible_pairs(name: &str) -> impl Iterator<Item = Pair<'_>> {
+    pop_retry_origins(name).map(|(group, topic)| Pair { group, topic })
 }
 
 impl<'a> Pair<'a> {

@@ -4,12 +4,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use raftmq_message::topic::pop_retry_origins;
-
 use super::retries::Retries;
 use crate::consume::retry_queues::is_shared;
 use crate::error::Error;
 use crate::observe::tasks::TaskStep;
+use crate::queue::retry_names::{Pair, possible_pairs};
 use crate::state::PopQueue;
 
 /// One step reads at most this many messages of a queue.
@@ -75,7 +74,7 @@ impl Retries {
         let mut orphans = Vec::new();
         for stored in state.topics.all() {
             let name = &stored.name;
-            for (group, topic) in pop_retry_origins(name) {
+            for Pair { group, topic } in possible_pairs(name) {
                 let is_owed = state.offsets.has_begun(group, topic);
                 if state.offsets.has_begun(group, name) || !is_owed && is_shared(state, group, name) {
                     continue;

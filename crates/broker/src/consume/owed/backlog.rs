@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use raftmq_archive::optional;
 use raftmq_message::RecordView;
-use raftmq_message::child::is_light_queue;
 use raftmq_message::record::store_timestamp_ms;
 use raftmq_message::topic::retry_topic;
 use raftmq_store::{ConsumeQueue, Unit};
 
 use super::children::is_bound;
 use crate::consume::retry_queues::{addressee, is_retry_queue_of, is_shared};
+use crate::queue::kind::QueueKind;
 use crate::queue::reader::{QueueReader, record_at};
 use crate::replica::Replica;
 use crate::state::QueueLeases;
@@ -191,7 +191,7 @@ pub(crate) fn topics_of(replica: &Replica, group: &str) -> BTreeSet<String> {
 pub(crate) fn for_each_topic(replica: &Replica, mut visit: impl FnMut(&str, &str, Vec<Backlog>)) {
     let state = replica.state();
     let mut visit_offsets = |group: &str, topic: &str, offsets: &BTreeMap<u32, u64>| {
-        if is_light_queue(topic) && !state.topics.has(topic) || is_bound(replica, group, topic) {
+        if QueueKind::of(state, topic, 0) == QueueKind::LightQueue || is_bound(replica, group, topic) {
             return;
         }
         let readable = state.topics.get(topic).map_or(0, |topic| topic.read_queues);

@@ -3,16 +3,16 @@
 
 use raftmq_archive::optional;
 use raftmq_message::RecordView;
-use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic, retry_topic};
-use raftmq_store::{ChildQueue, IndexFiles, LogSlice, NO_PARENT, StoreError};
+use raftmq_store::{ChildQueue, IndexFiles, LogSlice, StoreError};
 
 use super::backlog::Backlog;
 use super::children::{ChildBacklog, is_bound, is_owed};
 use super::light::light_backlog;
 use crate::consume::retry_queues::{Pair, addressee, popped_topic};
 use crate::produce::send::origin_message_id;
+use crate::queue::light_queues::{light_queue, light_queues_of};
 use crate::queue::message_search::{KeyQuery, find_archived};
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
@@ -83,7 +83,7 @@ fn fate_in_light_queues(
         return Ok(None);
     }
     let mut fate = None;
-    let named = light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default());
+    let named = light_queues_of(message);
     for name in named.into_iter().filter(|name| offsets.get(group, name, 0).is_some()) {
         let Some(backlog) = light_backlog(replica, group, name).transpose()? else { continue };
         match offset_in(&backlog.child, message)? {
@@ -125,8 +125,8 @@ pub fn lease_of(
     if let Some((backlog, offset)) = lite_place(replica, group, message)? {
         places.push((topic, backlog.child.queue_id, offset));
     }
-    for name in light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default()) {
-        if let Some(child) = replica.store().children().find(NO_PARENT, name) {
+    for name in light_queues_of(message) {
+        if let Some(child) = light_queue(replica.store(), name) {
             places.extend(offset_in(&child, message)?.map(|offset| (name, 0, offset)));
         }
     }

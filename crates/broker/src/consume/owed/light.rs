@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_message::child::{LIGHT_QUEUE_PREFIX, is_light_queue};
-use raftmq_store::{NO_PARENT, StoreError};
+use raftmq_message::child::LIGHT_QUEUE_PREFIX;
+use raftmq_store::StoreError;
 
 use super::children::{ChildBacklog, LiteLag};
+use crate::queue::light_queues::{has_device_name, light_queue};
 use crate::replica::Replica;
 
 /// Returns `None` if there is no light queue of this name.
@@ -15,7 +16,7 @@ pub fn light_backlog<'a>(
     group: &str,
     name: &str,
 ) -> Option<Result<ChildBacklog<'a>, StoreError>> {
-    let child = is_light_queue(name).then(|| replica.store().children().find(NO_PARENT, name))??;
+    let child = light_queue(replica.store(), name)?;
     Some(ChildBacklog::of_queue(replica, (group, name, 0), child))
 }
 
@@ -43,7 +44,7 @@ pub(crate) fn for_each_light_backlog(
 ) -> Result<(), StoreError> {
     let mut outcome = Ok(());
     replica.state().offsets.for_each_topic(|group, topic, _| {
-        let is_device = group.starts_with(LIGHT_QUEUE_PREFIX);
+        let is_device = has_device_name(group);
         if outcome.is_ok()
             && let Some(backlog) = light_backlog(replica, group, topic)
             && (is_device || replica.state().groups.has(group))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{DLQ_PREFIX, dlq_topic, retry_topic};
+use raftmq_message::topic::{dlq_topic, retry_topic};
 use raftmq_raft::Purpose;
 use raftmq_world::Threads;
 use tokio::sync::Mutex;
@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::limits::LEASE_END_BYTES_MAX;
 use crate::metadata::TopicRegistry;
 use crate::produce::send::{FailedDelivery, SendEncoder};
+use crate::queue::kind::QueueKind;
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
 use crate::replica::{Replica, TermEntry};
@@ -258,8 +259,8 @@ pub(super) fn consumed_topic(state: &State, group: &str, retry: &RecordView<'_>)
         if state.offsets.has_begun(group, named) { Vec::new() } else { state.offsets.of_group(group) };
     let dead_letters = others
         .into_iter()
-        .map(|own| own.topic)
-        .find(|topic| topic.starts_with(DLQ_PREFIX) && *topic != dlq_topic(group));
+        .map(|commit| commit.topic)
+        .find(|topic| matches!(QueueKind::of_topic(topic), QueueKind::DeadLetters { group: owner } if owner != group));
     Some(dead_letters.unwrap_or_else(|| named.to_owned()))
 }
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use raftmq_world::Threads;
-use tokio::sync::Semaphore;
 
 use super::inbox::Inbox;
 use super::plan::PlanSources;
 use crate::consume::owed::Retries;
+use crate::consume::pull::ColdReader;
 use crate::produce::group_clock::GroupClock;
 
 pub(super) struct RoundParts {
@@ -16,8 +16,7 @@ pub(super) struct RoundParts {
     pub(super) retries: Arc<Retries>,
     pub(super) clock: GroupClock,
     pub(super) threads: Arc<dyn Threads>,
-    /// Limits the threads that load messages from the disk.
-    pub(super) loaders: Arc<Semaphore>,
+    pub(super) cold_reader: ColdReader,
     /// A round takes no more requests once its commands have about this many bytes.
     pub(super) bytes_max: usize,
 }

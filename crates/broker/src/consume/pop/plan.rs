@@ -21,7 +21,7 @@ use super::waiting::Subscription;
 use crate::consume::filter::Filter;
 use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::{PendingOffsets, initial_offset};
-use crate::consume::pull::{PullStatus, QueueSearch, ScanResult, UnreadableReason, find, readable_topic};
+use crate::consume::pull::{ColdRead, PullStatus, QueueSearch, Reach, ScanResult, find, readable_topic};
 use crate::consume::readers::Protocol;
 use crate::consume::retry_queues::{Pair, retry_queue_count};
 use crate::error::{ChildError, Error, LimitReached};
@@ -31,6 +31,7 @@ use crate::limits::{
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::send::FailedDelivery;
 use crate::queue::queues::QueueLookup;
+use crate::queue::sources::Obstacle;
 use crate::replica::Replica;
 use crate::state::{
     LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt, SubscriptionGroup, Topic, short_id,
@@ -101,22 +102,7 @@ impl RoundPlan {
 /// A search that has to read from the disk or the archive.
 pub(super) struct ColdSearch {
     pub(super) source: Source,
-    pub(super) topic: String,
-    pub(super) offset: u64,
-    pub(super) filter: Filter,
-}
-
-impl ColdSearch {
-    pub(super) fn search(&self) -> QueueSearch<'_> {
-        QueueSearch {
-            topic: &self.topic,
-            queue_id: self.source.1,
-            offset: self.offset.cast_signed(),
-            max_messages: POP_MESSAGES_MAX,
-            max_bytes: PULL_BYTES_MAX,
-            filter: &self.filter,
-        }
-    }
+    pub(super) read: ColdRead,
 }
 
 /// The messages that a receive gets if the round is committed, and the index of the command for each batch.
@@ -332,7 +318,7 @@ impl<'a> SubscriptionPlan<'a> {
         }
         let from =
             cursor.unwrap_or(0).max(self.sources.queues.offset_bounds(self.topic_of(source), source.1).0);
-        let found = self.search(source, from, (1, 1), &self.filter_of(collection.receive, source));
+        let found = self.search(source, from, 1, 1, &self.filter_of(collection.receive, source));
         found.is_some_and(|(found, _)| found.messages > 0 || found.next_offset < found.max_offset)
     }
 
@@ -384,8 +370,8 @@ impl<'a> SubscriptionPlan<'a> {
             return Ok(());
         }
         let filter = self.filter_of(receive, source);
-        let limits = (collection.messages_left, collection.bytes_left);
-        let mut searched = self.search(source, from.max(min), limits, &filter);
+        let bytes_left = collection.bytes_left;
+        let mut searched = self.search(source, from.max(min), collection.messages_left, bytes_left, &filter);
         let found = searched.as_ref().filter(|_| source.0 && collection.terms.ends_with_owner);
         if let Some(count) =
             found.and_then(|(_, runs)| collection.isolate(runs, |owner| self.has_retry(owner)))
@@ -394,12 +380,13 @@ impl<'a> SubscriptionPlan<'a> {
             // The search has just read these messages.
             self.loaded = (count > 0).then_some(source);
             searched =
-                self.loaded.and_then(|_| self.search(source, from.max(min), (count, limits.1), &filter));
+                self.loaded.and_then(|_| self.search(source, from.max(min), count, bytes_left, &filter));
         }
         let Some((found, records)) = searched else { return Ok(()) };
         let parsed = records.iter().flat_map(|run| RecordIter::new(run).flatten());
         let of_records = || parsed.map(|record| record.queue_offset().cast_unsigned()).collect();
-        let offsets = Some(found.child_offsets).filter(|own| !own.is_empty()).unwrap_or_else(of_records);
+        let offsets =
+            Some(found.taken.child_offsets).filter(|offsets| !offsets.is_empty()).unwrap_or_else(of_records);
         let message_bytes = records.iter().map(|run| run.len()).sum::<usize>() / offsets.len().max(1);
         if leases.is_some_and(|leases| !self.may_hold_more(topic, &leases, message_bytes)) {
             self.looks_again = true;
@@ -495,7 +482,7 @@ impl<'a> SubscriptionPlan<'a> {
         let mut by_increase = [Vec::new(), Vec::new()];
         for (offset, terms) in leases.messages_from(0).take(count) {
             let found = self
-                .search(source, offset, (1, 1), &Filter::All)
+                .search(source, offset, 1, 1, &Filter::All)
                 .filter(|(found, _)| found.messages == 1 && found.next_offset.cast_unsigned() == offset + 1);
             let Some((_, records)) = found.filter(|_| batch.bytes() < collection.bytes_left) else { break };
             let earlier = terms.deliveries.saturating_sub((is_free || offset != first).into());
@@ -531,11 +518,12 @@ impl<'a> SubscriptionPlan<'a> {
         &mut self,
         source: Source,
         offset: u64,
-        (max_messages, max_bytes): (usize, usize),
+        max_messages: usize,
+        max_bytes: usize,
         filter: &Filter,
     ) -> Option<(ScanResult, Vec<LogSlice>)> {
-        let (store, is_loaded) =
-            (self.sources.replica.store(), self.loaded.take_if(|loaded| *loaded == source).is_some());
+        let store = self.sources.replica.store();
+        let is_loaded = self.loaded.take_if(|loaded| *loaded == source).is_some();
         let topic = self.topic_of(source);
         let search = QueueSearch {
             topic,
@@ -546,16 +534,22 @@ impl<'a> SubscriptionPlan<'a> {
             filter,
         };
         let replica = &self.sources.replica;
-        let look = || find(replica, &search, is_loaded);
+        let look = || find(replica, &search, if is_loaded { Reach::Disk } else { Reach::Memory });
         // Loads for all queues at once would push each other out of the cache.
         let found = match if replica.archive().is_expected() { cached_only(look) } else { look() } {
             Ok(found) => found,
-            Err(reason) => {
-                if matches!(reason, UnreadableReason::NotInMemory) && self.cold.is_none() {
-                    self.cold =
-                        Some(ColdSearch { source, topic: topic.to_owned(), offset, filter: filter.clone() });
-                } else if matches!(reason, UnreadableReason::Corrupt(StoreError::Archive(_))) {
-                    self.unreadable = Some(reason.into());
+            Err(obstacle) => {
+                match obstacle {
+                    Obstacle::OnDisk | Obstacle::InArchive if self.cold.is_none() => {
+                        let full = QueueSearch {
+                            max_messages: POP_MESSAGES_MAX,
+                            max_bytes: PULL_BYTES_MAX,
+                            ..search
+                        };
+                        self.cold = Some(ColdSearch { source, read: ColdRead::of(&full) });
+                    }
+                    Obstacle::Unreadable(StoreError::Archive(_)) => self.unreadable = Some(obstacle.into()),
+                    _ => {}
                 }
                 self.looks_again = true;
                 return None;

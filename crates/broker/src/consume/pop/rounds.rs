@@ -2,7 +2,6 @@
 //! when it is applied. The next round begins after that, so rounds grow with the load and need no timer.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_raft::{Change, ProposeError, Purpose, Role};
@@ -16,12 +15,10 @@ use super::parts::RoundParts;
 use super::plan::{ColdSearch, Planned, ROUND_COST_MAX, RoundPlan, SubscriptionPlan};
 use super::request::Receive;
 use super::waiting::{OVERTAKING_MAX, Receivers, Subscription, Waiter, Waiting};
-use crate::consume::pull::{find, load_archived};
 use crate::consume::retry_queues::is_retry_queue;
 use crate::error::{Error, LimitReached, NotServing};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, RECEIVES_PER_LINE_MAX};
 use crate::observe::tasks::Task;
-use crate::queue::reader::QueueReader;
 use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
@@ -301,7 +298,8 @@ impl<'a> Rounds<'a> {
         receivers.looks_again |= looks_again;
         receivers.is_costly = round.cost - cost_before >= ROUND_COST_MAX / OVERTAKING_MAX;
         if let Some(search) = cold.filter(|_| !receivers.is_loading) {
-            receivers.is_loading = self.parts.start_loading(subscription.clone(), search);
+            receivers.is_loading = true;
+            self.parts.start_loading(subscription.clone(), search);
         }
         if round.commands.len() > commands_before {
             participants.subscriptions.push(subscription.clone());
@@ -410,26 +408,14 @@ fn visible_ms(command: &PopCommand) -> Option<i64> {
 }
 
 impl RoundParts {
-    /// Repeats a search beside the rounds, which brings its messages into memory. Returns false if too many
-    /// threads are busy.
-    fn start_loading(&self, subscription: Subscription, cold: ColdSearch) -> bool {
-        let replica = self.sources.replica.clone();
+    /// Repeats a search beside the rounds, which brings its messages into memory.
+    fn start_loading(&self, subscription: Subscription, cold: ColdSearch) {
+        let cold_reader = self.cold_reader.clone();
         let inbox = self.inbox.clone();
-        let source = cold.source;
-        // No receive waits after the end of the term.
-        let report =
-            move |is_loaded: bool| drop(inbox.send(Input::Loaded(subscription, is_loaded.then_some(source))));
-        if QueueReader::new(&replica, &cold.topic, source.1).is_archived(cold.offset) {
-            let replica = Arc::downgrade(&replica);
-            raftmq_world::spawn(async move { report(load_archived(&replica, &cold.search()).await.is_ok()) });
-            return true;
-        }
-        let Ok(permit) = self.loaders.clone().try_acquire_owned() else { return false };
-        self.threads.block(Box::new(move || {
-            let is_loaded = find(&replica, &cold.search(), true).is_ok();
-            drop(permit);
-            report(is_loaded);
-        }));
-        true
+        raftmq_world::spawn(async move {
+            let is_loaded = cold_reader.load(cold.read).await.is_ok();
+            // No receive waits after the end of the term.
+            drop(inbox.send(Input::Loaded(subscription, is_loaded.then_some(cold.source))));
+        });
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raftmq_raft::Role;
 use raftmq_store::{Arrival, LogSlice};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::confirmations::{AnswerReport, AnswerState};
@@ -22,7 +22,7 @@ use crate::consume::filter::Filter;
 use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::Retries;
-use crate::consume::pull::{QueueSearch, find, readable_topic};
+use crate::consume::pull::{ColdReader, QueueSearch, Reach, find, readable_topic};
 use crate::consume::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
 use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
@@ -59,6 +59,7 @@ impl PopService {
     ) -> Self {
         let parts = RoundParts {
             clock: GroupClock::new(replica.group().clone()),
+            cold_reader: ColdReader::new(&replica, env.threads.clone(), PULL_DISK_THREADS_MAX),
             sources: PlanSources {
                 replica,
                 dynamic_config,
@@ -70,7 +71,6 @@ impl PopService {
             inbox: Arc::default(),
             retries,
             threads: env.threads.clone(),
-            loaders: Arc::new(Semaphore::new(PULL_DISK_THREADS_MAX)),
             // The last request of a round may add tens of KiB.
             bytes_max: OFFSETS_COMMAND_BYTES.min(entry_bytes / 4),
         };
@@ -331,7 +331,7 @@ impl PopService {
                     max_bytes,
                     filter: &filter,
                 };
-                let found = find(&sources.replica, &search, true)?;
+                let found = find(&sources.replica, &search, Reach::Disk)?;
                 let found_records = found.records(store).unwrap_or_default();
                 max_bytes = max_bytes.saturating_sub(found_records.iter().map(|slice| slice.len()).sum());
                 max_messages -= found.messages as usize;

@@ -9,8 +9,9 @@ use super::ready_children::ReadyChildren;
 use super::request::{Popped, Receive};
 use crate::consume::retry_queues::{popped_topic, popping_owners};
 use crate::error::Error;
+use crate::queue::kind::QueueKind;
 use crate::replica::Replica;
-use crate::state::{PopQueue, State, Subscriber, is_child};
+use crate::state::{PopQueue, State, Subscriber};
 
 /// The fields are in this order so that the groups of a topic are neighbours.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -193,7 +194,7 @@ impl Waiting {
     /// Marks the subscriptions of one group that read a queue whose leases or offset have changed.
     pub(super) fn mark_queue_due(&mut self, replica: &Replica, queue: &PopQueue, is_unblocked: bool) {
         let (group, topic, queue_id) = queue.key();
-        if !is_child(queue_id) {
+        if QueueKind::of(replica.state(), topic, queue_id) != QueueKind::LiteTopic {
             return self.mark_due(&Subscription::new(Scope::Queues, popped_topic(group, topic), group));
         }
         // A child whose leases have ended goes first, as a group at its limit of leases can get no other.

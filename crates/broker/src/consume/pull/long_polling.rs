@@ -24,13 +24,14 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::cold_read::{ColdRead, ColdReader};
 use super::disk_reads::{DiskReadQueue, tolerable_wait};
 use super::holds::{HoldKey, HoldTable, HoldTableFull};
 use super::request::{PullRequest, PullResult, PullValidator, SubscriptionLookup, ValidPull};
-use super::scan::{PullAction, PullStatus, ScanResult, UnreadableReason, find, load_archived};
+use super::scan::{PullAction, PullStatus, Reach, ScanResult, find};
 use crate::consume::filter_cache::FilterCache;
 use crate::consume::offsets::PendingOffsets;
-use crate::error::{Error, NotServing};
+use crate::error::Error;
 use crate::limits::{
     HELD_PULL_CHECK_INTERVAL, HELD_PULLS_PER_BATCH_MAX, Limits, PULL_COST_PER_TASK_TURN,
     PULL_DISK_THREADS_MAX, PULL_HOLD_MAX, PULL_REDIRECT_DELAY_MAX,
@@ -40,6 +41,7 @@ use crate::observe::tasks::Task;
 use crate::observe::traffic::Traffic;
 use crate::queue::queues::offset_to_commit;
 use crate::queue::reader::QueueReader;
+use crate::queue::sources::Obstacle;
 use crate::replica::{ReadRole, Replica};
 use crate::state::SubscriptionGroup;
 
@@ -97,6 +99,8 @@ pub struct PullService {
     disk_reads_paused: Notify,
     /// Limits the number of threads that read from the disk.
     disk_readers: Semaphore,
+    /// Loads the messages that are in the archive.
+    cold_reader: ColdReader,
     threads: Arc<dyn Threads>,
     started: Instant,
 }
@@ -112,6 +116,7 @@ impl PullService {
     ) -> Self {
         let disk_reads = DiskReadQueue::new(Instant::now(), replica.store().log().end());
         Self {
+            cold_reader: ColdReader::new(&replica, threads.clone(), PULL_DISK_THREADS_MAX),
             validator: PullValidator {
                 replica,
                 subscriptions,
@@ -181,22 +186,30 @@ impl PullService {
         }
         let deadline_ms = || self.now_ms() + hold.as_millis() as u64;
         let wait_max = self.backlog_wait(&valid_pull);
-        let mut found = if wait_max.is_zero() { self.find_messages(&valid_pull, false)? } else { None };
+        let mut found = if wait_max.is_zero() {
+            self.find_messages(&valid_pull, Reach::Memory)
+        } else {
+            Err(Obstacle::OnDisk)
+        };
         if reader == ReadRole::Leader
             && found
                 .as_ref()
-                .is_some_and(|found| found.client_action(valid_pull.offset) == PullAction::OffsetMoved)
+                .is_ok_and(|found| found.client_action(valid_pull.offset) == PullAction::OffsetMoved)
         {
             // The offset may only appear to be out of range: the client can know it from an acknowledged send that has not been
             // dispatched to the ConsumeQueue yet. Wait for the dispatch and search again.
             before_waiting();
             replica.wait_until_visible().await;
             replica.leader_term()?;
-            found = self.find_messages(&valid_pull, false)?;
+            found = self.find_messages(&valid_pull, Reach::Memory);
         }
-        let Some(found) = found else {
-            self.read_from_disk(HeldPull::new(waiter(), valid_pull, deadline_ms()), wait_max);
-            return Ok((PullOutcome::Held, 0));
+        let found = match found {
+            Ok(found) => found,
+            Err(obstacle) if obstacle.is_cold() => {
+                self.read_cold(HeldPull::new(waiter(), valid_pull, deadline_ms()), &obstacle, wait_max);
+                return Ok((PullOutcome::Held, 0));
+            }
+            Err(obstacle) => return Err(obstacle.into()),
         };
         let work = found.work;
         if may_hold && found.should_hold(valid_pull.offset, reader) {
@@ -255,18 +268,23 @@ impl PullService {
         }
     }
 
-    /// Holds a pull until a thread that may block on the disk has answered it. Pauses delay the pull by `wait_max` at most.
-    fn read_from_disk(self: &Arc<Self>, held: HeldPull, wait_max: Duration) {
-        let (topic, queue_id) = (held.valid_pull.topic.clone(), held.valid_pull.queue_id);
-        // With these values, neither a new message nor a timeout makes the pull due.
-        let (offset, deadline_ms) = (u64::MAX, u64::MAX);
-        let (connection, extra_capacity) = (held.waiter.connection(), DISK_READS_OVER_HOLD_LIMIT);
-        let key = HoldKey { topic: &topic.name, queue_id, offset, connection, deadline_ms, extra_capacity };
-        let queue = QueueReader::new(&self.validator.replica, &topic.name, queue_id);
+    /// Holds a pull until its messages are read from the disk or the archive. Pauses delay a read from the disk by
+    /// `wait_max` at most.
+    fn read_cold(self: &Arc<Self>, held: HeldPull, obstacle: &Obstacle, wait_max: Duration) {
+        let topic = held.valid_pull.topic.clone();
+        let key = HoldKey {
+            topic: &topic.name,
+            queue_id: held.valid_pull.queue_id,
+            // With these values, neither a new message nor a timeout makes the pull due.
+            offset: u64::MAX,
+            deadline_ms: u64::MAX,
+            connection: held.waiter.connection(),
+            extra_capacity: DISK_READS_OVER_HOLD_LIMIT,
+        };
         let archived =
-            queue.is_archived(held.valid_pull.offset.cast_unsigned()).then(|| held.valid_pull.clone());
+            matches!(obstacle, Obstacle::InArchive).then(|| ColdRead::of(&held.valid_pull.search()));
         match (self.hold(&key, held), archived) {
-            (Ok(id), Some(pull)) => return self.read_from_archive(id, pull),
+            (Ok(id), Some(read)) => return self.read_from_archive(id, read),
             (Ok(id), None) => self.disk_reads.lock().push(id, Instant::now() + wait_max),
             (Err((_, held)), _) => {
                 let found = ScanResult::repeat_pull(held.valid_pull.offset);
@@ -278,16 +296,16 @@ impl PullService {
     }
 
     /// Answers the held pull `id` once the archive has its first message in memory, or has failed.
-    fn read_from_archive(self: &Arc<Self>, id: u64, pull: ValidPull) {
+    fn read_from_archive(self: &Arc<Self>, id: u64, read: ColdRead) {
         let pulls = Arc::downgrade(self);
-        let replica = Arc::downgrade(&self.validator.replica);
+        let cold_reader = self.cold_reader.clone();
         raftmq_world::spawn(async move {
-            let loaded = load_archived(&replica, &pull.search()).await;
+            let loaded = cold_reader.load(read).await;
             let Some(pulls) = pulls.upgrade() else { return };
             let Some(held) = pulls.hold_table.lock().take(id) else { return };
             if let Err(error) = loaded {
-                held.refuse(error.into()).flush();
-            } else if let Some(waiting) = pulls.recheck_and_flush(held, &mut 0, false) {
+                held.refuse(error).flush();
+            } else if let Some(waiting) = pulls.recheck_and_flush(held, &mut 0, Reach::Memory) {
                 pulls.hold_or_answer(waiting);
             }
         });
@@ -329,7 +347,7 @@ impl PullService {
             while let Some(id) = next() {
                 let Some(held) = self.hold_table.lock().take(id) else { continue };
                 let began = Instant::now();
-                if let Some(waiting) = self.recheck_and_flush(held, &mut 0, true) {
+                if let Some(waiting) = self.recheck_and_flush(held, &mut 0, Reach::Disk) {
                     self.hold_or_answer(waiting);
                 }
                 let percent = self.validator.dynamic_config.current().backlog_read_percent;
@@ -397,14 +415,10 @@ impl PullService {
         ))
     }
 
-    /// Searches for the messages of a pull. Returns `None` if they have to be read from the disk and `may_block` is false.
-    fn find_messages(&self, valid_pull: &ValidPull, may_block: bool) -> Result<Option<ScanResult>, Error> {
+    fn find_messages(&self, valid_pull: &ValidPull, reach: Reach) -> Result<ScanResult, Obstacle> {
         let started = Instant::now();
-        match find(&self.validator.replica, &valid_pull.search(), may_block) {
-            Ok(found) => Ok(Some(ScanResult { elapsed: started.elapsed(), ..found })),
-            Err(UnreadableReason::NotInMemory) => Ok(None),
-            Err(UnreadableReason::Corrupt(error)) => Err(NotServing::Corrupt(error.to_string()).into()),
-        }
+        let found = find(&self.validator.replica, &valid_pull.search(), reach)?;
+        Ok(ScanResult { elapsed: started.elapsed(), ..found })
     }
 
     /// Returns the monotonic time since `self.started`, which is the time base of the deadlines.
@@ -451,7 +465,7 @@ impl PullService {
                 return work;
             }
             let taken = self.hold_table.lock().take(id);
-            match taken.and_then(|taken| self.recheck_and_flush(taken, &mut work, false)) {
+            match taken.and_then(|taken| self.recheck_and_flush(taken, &mut work, Reach::Memory)) {
                 Some(waiting) => held = waiting,
                 None => return work,
             }
@@ -507,7 +521,7 @@ impl PullService {
         };
         let held = self.hold_table.lock().take_where(is_selected);
         for held in held {
-            if let Some(waiting) = self.recheck_and_flush(held, &mut 0, false) {
+            if let Some(waiting) = self.recheck_and_flush(held, &mut 0, Reach::Memory) {
                 self.hold_or_answer(waiting);
             }
         }
@@ -591,7 +605,7 @@ impl PullService {
                 work += cost;
                 unflushed.0.push(waiter);
             } else {
-                match self.recheck(held, &mut work, false) {
+                match self.recheck(held, &mut work, Reach::Memory) {
                     RecheckResult::NoMessages(waiting) => work += self.hold_or_answer(waiting),
                     RecheckResult::Answered(waiter) => unflushed.0.push(waiter),
                     RecheckResult::Released => {}
@@ -610,9 +624,9 @@ impl PullService {
         self: &Arc<Self>,
         held: HeldPull,
         work: &mut usize,
-        may_block: bool,
+        reach: Reach,
     ) -> Option<HeldPull> {
-        match self.recheck(held, work, may_block) {
+        match self.recheck(held, work, reach) {
             RecheckResult::NoMessages(held) => Some(held),
             RecheckResult::Answered(waiter) => {
                 waiter.flush();
@@ -623,7 +637,7 @@ impl PullService {
     }
 
     /// Validates a held pull and searches for its messages again. Writes the answer, if there is one, without flushing it.
-    fn recheck(self: &Arc<Self>, mut held: HeldPull, work: &mut usize, may_block: bool) -> RecheckResult {
+    fn recheck(self: &Arc<Self>, mut held: HeldPull, work: &mut usize, reach: Reach) -> RecheckResult {
         if held.waiter.is_client_gone() {
             return RecheckResult::Released;
         }
@@ -635,13 +649,13 @@ impl PullService {
             let result = self.validator.answer(&held.valid_pull, &found, reader);
             return RecheckResult::Answered(held.answer(result));
         }
-        let found = match self.find_messages(&held.valid_pull, may_block) {
-            Ok(Some(found)) => found,
-            Ok(None) => {
-                self.read_from_disk(held, Duration::ZERO);
+        let found = match self.find_messages(&held.valid_pull, reach) {
+            Ok(found) => found,
+            Err(obstacle) if obstacle.is_cold() => {
+                self.read_cold(held, &obstacle, Duration::ZERO);
                 return RecheckResult::Released;
             }
-            Err(error) => return RecheckResult::Answered(held.refuse(error)),
+            Err(obstacle) => return RecheckResult::Answered(held.refuse(obstacle.into())),
         };
         *work += found.work;
         // If the filter rejected everything up to the end of the queue, the pull keeps waiting from there. If the search stopped
@@ -697,9 +711,10 @@ impl PullService {
         let reader = self.revalidate(held)?;
         let found = match self.find_reset(held.waiter.connection(), &held.valid_pull, reader) {
             Some(found) => found,
-            None => self
-                .find_messages(&held.valid_pull, false)?
-                .unwrap_or_else(|| ScanResult::repeat_pull(held.valid_pull.offset)),
+            None => match self.find_messages(&held.valid_pull, Reach::Memory) {
+                Err(obstacle) if obstacle.is_cold() => ScanResult::repeat_pull(held.valid_pull.offset),
+                other => other?,
+            },
         };
         Ok((self.validator.answer(&held.valid_pull, &found, reader), found.work))
     }

@@ -286,8 +286,9 @@ impl PullValidator {
                         self.traffic.record_delivery(queue.0, first);
                     }
                     result.records = records;
-                    if !found.child_offsets.is_empty() {
-                        result.light_queue = Some((valid_pull.topic.clone(), found.child_offsets.clone()));
+                    if !found.taken.child_offsets.is_empty() {
+                        result.light_queue =
+                            Some((valid_pull.topic.clone(), found.taken.child_offsets.clone()));
                     }
                 }
                 None => {

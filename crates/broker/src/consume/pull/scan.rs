@@ -1,31 +1,30 @@
-//! The search for the messages of a pull in its queue.
+//! The search for the messages of a pull or a pop in its queue. One loop serves every [`MessageSource`].
 
-use std::cell::Cell;
-use std::ops::{Deref, Range};
-use std::sync::Weak;
+use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
-use raftmq_archive::{ArchivedQueue, ReadError, with_loads};
-use raftmq_message::RecordView;
-use raftmq_message::hash::tags_code;
-use raftmq_message::properties::names::TAGS;
-pub(crate) use raftmq_store::UnreadableReason;
-use raftmq_store::{ChildQueue, LogSlice, RecordRun, Store, StoreError, Unit};
+use raftmq_store::{LogSlice, Store};
 
 use crate::consume::filter::{Filter, TagsCodeMatch};
-use crate::limits::{ARCHIVE_PULL_WAIT_MAX, PULL_COST_MAX};
-use crate::queue::reader::{QueueReader, archived_slice, joined, unreadable};
+use crate::limits::PULL_COST_MAX;
+use crate::queue::reader::{QueueReader, archived_slice, joined};
+use crate::queue::sources::{
+    ArchiveSource, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
+};
 use crate::replica::{ReadRole, Replica};
 
-/// The estimated CPU cost of reading one ConsumeQueue unit, in multiples of about 4 ns.
-const UNIT_READ_COST: usize = 4;
-/// The same for a message of a child, with its unit and its record.
-const CHILD_MESSAGE_COST: usize = 512;
-/// A search checks this many bytes of the log at a time for being in the page cache, so most pulls need only one check.
-const RESIDENT_CHECK_BYTES: u64 = 64 << 10;
-/// Each read from the disk loads this many bytes of the log, so that the next pulls find their messages in memory.
-const READ_AHEAD_BYTES: u64 = 1 << 20;
+/// A scan makes room for this many runs of records at once, which is enough for most pulls.
+const RESERVED_RUNS_MAX: usize = 64;
+
+/// Says what a search may wait for. It never waits for the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    Memory,
+    Disk,
+    /// The search may wait for the disk, and only prepares another one. So it asks the archive for no more than
+    /// the first message, which any cache can hold.
+    Loading,
+}
 
 /// The parameters of a search in one queue.
 #[derive(Clone, Debug)]
@@ -101,13 +100,8 @@ pub(crate) struct ScanResult {
     pub(crate) next_offset: i64,
     pub(crate) min_offset: i64,
     pub(crate) max_offset: i64,
-    /// The locations of the messages in the commit log. Adjacent records are merged into one run.
-    pub(crate) runs: Vec<RecordRun>,
-    /// The records themselves, if they are from the archive.
-    pub(super) archived: Bytes,
+    pub(crate) taken: Taken,
     pub(crate) messages: u64,
-    /// The offsets of the messages in a child. Those in other queues are in their records.
-    pub(crate) child_offsets: Vec<u64>,
     /// The estimated CPU cost of the search, in multiples of about 4 ns.
     pub(crate) work: usize,
     /// The duration of the search; zero until the caller sets it.
@@ -122,9 +116,7 @@ impl ScanResult {
             next_offset,
             min_offset,
             max_offset,
-            runs: Vec::new(),
-            archived: Bytes::new(),
-            child_offsets: Vec::new(),
+            taken: Taken::default(),
             messages: 0,
             work: 0,
             elapsed: Duration::ZERO,
@@ -133,10 +125,10 @@ impl ScanResult {
 
     /// Returns the messages; `None` if they have left the log since the search.
     pub(crate) fn records(&self, store: &Store) -> Option<Vec<LogSlice>> {
-        if self.archived.is_empty() {
-            store.records(&self.runs)
+        if self.taken.archived.is_empty() {
+            store.records(&self.taken.runs)
         } else {
-            Some(vec![archived_slice(self.archived.clone())])
+            Some(vec![archived_slice(joined(&self.taken.archived))])
         }
     }
 
@@ -168,33 +160,16 @@ impl ScanResult {
     }
 }
 
-/// Searches a queue whose offsets are `min_offset..max_offset`. `units(from, max)` returns up to `max` ConsumeQueue units,
-/// starting at the offset `from`. `record` reads the record that a unit points to; `check` only verifies that the record is
-/// readable.
+/// Searches the messages of a queue that has these offsets.
 ///
 /// # Errors
 /// The first message of the search cannot be read now.
-pub(super) fn scan_queue<R: Deref<Target = [u8]>>(
+fn scan(
     search: &QueueSearch<'_>,
-    min_offset: u64,
-    max_offset: u64,
-    units: impl Fn(u64, usize) -> Result<Vec<Unit>, UnreadableReason>,
-    (record, check): (
-        impl Fn(&Unit) -> Result<Option<R>, UnreadableReason>,
-        impl Fn(&Unit) -> Result<(), UnreadableReason>,
-    ),
-) -> Result<ScanResult, UnreadableReason> {
-    scan_offsets(search.offset, min_offset..max_offset, |found| {
-        collect_messages(search, found, units, (record, check))
-    })
-}
-
-/// Checks an offset against those of its queue, and lets `collect` add the messages from there on.
-fn scan_offsets(
-    requested_offset: i64,
     offsets: Range<u64>,
-    collect: impl FnOnce(&mut ScanResult) -> Result<(), UnreadableReason>,
-) -> Result<ScanResult, UnreadableReason> {
+    source: &mut impl MessageSource,
+) -> Result<ScanResult, Obstacle> {
+    let requested_offset = search.offset;
     // The casts cannot overflow, because queue offsets have at most 63 bits.
     let min = offsets.start as i64;
     let max = offsets.end as i64;
@@ -212,266 +187,122 @@ fn scan_offsets(
         return Ok(empty(PullStatus::OffsetOverflowBadly, max));
     }
     let mut found = empty(PullStatus::NoMatchedMessage, requested_offset);
-    if let Err(e) = collect(&mut found)
+    if let Err(obstacle) = collect_messages(search, source, &mut found)
         && found.next_offset == requested_offset
     {
-        return Err(e);
+        return Err(obstacle);
     }
     if found.messages > 0 {
         found.status = PullStatus::Found;
     } else if found.next_offset == requested_offset {
-        // Messages at the start of the queue expired after `min_offset` was read.
+        // Messages at the start of the queue expired after its offsets were read.
         found.status = PullStatus::MessageWasRemoving;
         found.next_offset = requested_offset + 1;
     }
     Ok(found)
 }
 
-/// Adds messages to `found` until the answer is full, the cost of the search reaches [`PULL_COST_MAX`], or the queue ends.
+/// Adds messages to `found` until the answer is full, the cost of the search reaches [`PULL_COST_MAX`], or the source ends.
 ///
 /// # Errors
 /// A message cannot be read now. `found` has the messages before it.
-fn collect_messages<R: Deref<Target = [u8]>>(
+fn collect_messages(
     search: &QueueSearch<'_>,
+    source: &mut impl MessageSource,
     found: &mut ScanResult,
-    units: impl Fn(u64, usize) -> Result<Vec<Unit>, UnreadableReason>,
-    (record, check): (
-        impl Fn(&Unit) -> Result<Option<R>, UnreadableReason>,
-        impl Fn(&Unit) -> Result<(), UnreadableReason>,
-    ),
-) -> Result<(), UnreadableReason> {
-    /// This many ConsumeQueue units are read at a time, which is enough for most pulls.
-    const UNITS_PER_READ: usize = 64;
+) -> Result<(), Obstacle> {
+    let is_all_wanted = matches!(search.filter, Filter::All);
     let mut bytes = 0;
-    found.runs.reserve(search.max_messages.min(UNITS_PER_READ));
-    while (found.messages as usize) < search.max_messages {
-        let left = search.max_messages - found.messages as usize;
-        let is_all_wanted = matches!(search.filter, Filter::All);
-        let chunk = units(
-            found.next_offset as u64,
-            if is_all_wanted { left.min(UNITS_PER_READ) } else { UNITS_PER_READ },
-        )?;
-        if chunk.is_empty() {
+    found.taken.runs.reserve(search.max_messages.min(RESERVED_RUNS_MAX));
+    while (found.messages as usize) < search.max_messages && found.next_offset < found.max_offset {
+        let wanted = is_all_wanted.then(|| search.max_messages - found.messages as usize);
+        let batch = source.next_batch(found.next_offset.cast_unsigned(), wanted)?;
+        found.next_offset = batch.first_offset.cast_signed();
+        if batch.units.is_empty() {
             return Ok(());
         }
-        for unit in &chunk {
+        for unit in &batch.units {
             let size = unit.size as usize;
             let is_full = found.messages as usize >= search.max_messages
                 || found.messages > 0 && bytes + size > search.max_bytes;
             if is_full || found.work >= PULL_COST_MAX {
                 return Ok(());
             }
-            let wanted = match search.filter.match_tags_code(unit.tags_code) {
-                // The tags code is enough, so `record` is not called. `check` still has to verify the record's checksum.
-                TagsCodeMatch::Yes => check(unit).map(|()| true)?,
-                TagsCodeMatch::No => false,
-                TagsCodeMatch::Maybe => {
-                    record(unit)?.is_some_and(|record| search.filter.matches(&record, &mut found.work))
-                }
-            };
-            found.next_offset += 1;
-            found.work += UNIT_READ_COST;
-            if !wanted {
-                continue;
-            }
-            bytes += size;
-            found.messages += 1;
-            if !found.runs.last_mut().is_some_and(|run| run.try_extend(unit)) {
-                found.runs.push(RecordRun::of(unit));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Searches a child. It passes over messages that have expired, or whose topic was deleted.
-fn scan_child(
-    store: &Store,
-    search: &QueueSearch<'_>,
-    child: &ChildQueue<'_>,
-    may_block: bool,
-    make_resident: impl Fn(&Unit) -> Result<(), UnreadableReason>,
-) -> Result<ScanResult, UnreadableReason> {
-    let is_wanted = |unit: &Unit, work: &mut usize| {
-        make_resident(unit)?;
-        let slice = store.record(unit.physical_offset, unit.size)?;
-        let Some(slice) = slice else { return Ok(false) };
-        let Ok(record) = RecordView::parse(&slice) else { return Ok(false) };
-        let queue = store.queue(record.topic(), record.queue_id().cast_unsigned());
-        if !may_block && queue.is_some_and(|own| !own.is_in_memory(record.queue_offset().cast_unsigned(), 1))
-        {
-            return Err(UnreadableReason::NotInMemory);
-        }
-        let matches = match search.filter.match_tags_code(record.property(TAGS).map_or(0, tags_code)) {
-            TagsCodeMatch::Yes => true,
-            TagsCodeMatch::No => false,
-            TagsCodeMatch::Maybe => search.filter.matches(&slice, work),
-        };
-        Ok(matches && store.is_in_queue(&record)?)
-    };
-    scan_offsets(search.offset, child.offsets(), |found| {
-        let from = child.unexpired_from(search.offset.cast_unsigned(), may_block)?;
-        found.next_offset = from.cast_signed();
-        let mut bytes = 0;
-        for own in child.units(from..from + search.max_messages as u64, may_block)? {
-            let unit = Unit { physical_offset: own.physical_offset, size: own.size, tags_code: 0 };
-            if found.work >= PULL_COST_MAX || bytes > 0 && bytes + own.size as usize > search.max_bytes {
-                break;
-            }
-            if is_wanted(&unit, &mut found.work)? {
-                bytes += own.size as usize;
+            let offset = found.next_offset.cast_unsigned();
+            let is_wanted =
+                match source.tags_code(offset, unit)?.map(|code| search.filter.match_tags_code(code)) {
+                    Some(TagsCodeMatch::Yes) => true,
+                    Some(TagsCodeMatch::No) | None => false,
+                    Some(TagsCodeMatch::Maybe) => source
+                        .record(offset, unit)?
+                        .is_some_and(|record| search.filter.matches(&record, &mut found.work)),
+                };
+            if is_wanted && source.take(offset, unit, &mut found.taken)? {
+                bytes += size;
                 found.messages += 1;
-                found.child_offsets.push(own.offset);
-                found.runs.push(RecordRun::of(&unit));
             }
-            found.next_offset = own.offset.cast_signed() + 1;
-            found.work += CHILD_MESSAGE_COST;
-        }
-        Ok(())
-    })
-}
-
-/// Adds archived messages to `found`, up to the offset `end` at which the log begins.
-fn collect_archived(
-    (queue, end): &(ArchivedQueue<'_>, u64),
-    search: &QueueSearch<'_>,
-    found: &mut ScanResult,
-    records: &mut Vec<Bytes>,
-) -> Result<(), ReadError> {
-    const UNITS_PER_READ_MIN: usize = 256;
-    let mut bytes = 0;
-    while found.next_offset.cast_unsigned() < *end && records.len() < search.max_messages {
-        let next =
-            queue.units(found.next_offset.cast_unsigned(), search.max_messages.max(UNITS_PER_READ_MIN))?;
-        // The messages in between have just expired, or an operator has given them up.
-        found.next_offset = next.as_ref().map_or(*end, |next| next.first_offset).cast_signed();
-        let Some(next) = next else { break };
-        for unit in &next.units {
-            let is_full = records.len() == search.max_messages
-                || bytes > 0 && bytes + unit.size as usize > search.max_bytes;
-            if is_full || found.work >= PULL_COST_MAX {
-                return Ok(());
-            }
-            let wanted = match search.filter.match_tags_code(unit.tags_code.into()) {
-                TagsCodeMatch::Yes => Some(next.record(unit)?),
-                TagsCodeMatch::No => None,
-                TagsCodeMatch::Maybe => {
-                    Some(next.record(unit)?).filter(|record| search.filter.matches(record, &mut found.work))
-                }
-            };
-            bytes += wanted.as_ref().map_or(0, Bytes::len);
-            records.extend(wanted);
             found.next_offset += 1;
-            found.work += UNIT_READ_COST;
+            found.work += source.message_cost();
         }
     }
     Ok(())
 }
 
-/// Searches for messages. Blocks on the disk only if `may_block` is true, and never on the archive.
+/// Searches for messages, wherever the queue has them.
 pub(crate) fn find(
     replica: &Replica,
     search: &QueueSearch<'_>,
-    may_block: bool,
-) -> Result<ScanResult, UnreadableReason> {
-    let local = find_in_log(replica.store(), search, may_block);
+    reach: Reach,
+) -> Result<ScanResult, Obstacle> {
+    let local = find_in_log(replica.store(), search, reach);
     let reader = QueueReader::new(replica, search.topic, search.queue_id);
     // The bounds are read after the search, which passes over messages that leave the log meanwhile.
-    let Some(archived) = replica.archive().is_expected().then(|| reader.archived()).flatten() else {
+    let Some((archived, end)) = replica.archive().is_expected().then(|| reader.archived()).flatten() else {
         return local;
     };
-    let first = archived.0.first_offset().min(archived.1);
-    if search.offset >= archived.1.cast_signed() {
+    let first = archived.first_offset().min(end);
+    if search.offset >= end.cast_signed() {
         return local.map(|found| ScanResult { min_offset: first.cast_signed(), ..found });
     }
-    scan_offsets(search.offset, first..reader.unexpired().end, |found| {
-        let mut records = Vec::new();
-        let collected = collect_archived(&archived, search, found, &mut records);
-        if found.next_offset > search.offset && search.max_bytes > 1 {
-            archived.0.load_ahead(found.next_offset.cast_unsigned());
-        }
-        found.messages = records.len() as u64;
-        found.archived = joined(&records);
-        collected.map_err(|error| match error {
-            ReadError::Loading => UnreadableReason::NotInMemory,
-            error => unreadable(error).into(),
-        })
-    })
+    find_in_archive(search, first..reader.unexpired().end, ArchiveSource::new(&archived, end), reach)
 }
 
-/// Waits until a search in the archive can make progress. It keeps no member alive that stops meanwhile.
-pub(crate) async fn load_archived(
-    replica: &Weak<Replica>,
-    search: &QueueSearch<'_>,
-) -> Result<(), ReadError> {
-    let search = QueueSearch { max_messages: 1, max_bytes: 1, filter: &Filter::All, ..*search };
-    let look = || drop(replica.upgrade().map(|replica| find(&replica, &search, false)));
-    with_loads(ARCHIVE_PULL_WAIT_MAX, |reading| async { reading.run(look) }).await
+fn find_in_log(store: &Store, search: &QueueSearch<'_>, reach: Reach) -> Result<ScanResult, Obstacle> {
+    let pages = LogPages::new(store, reach != Reach::Memory);
+    if let Some(queue) = store.queue(search.topic, search.queue_id) {
+        scan(search, queue.min_offset()..queue.max_offset(), &mut QueueSource { pages, queue: &queue })
+    } else if let Some(child) = store.children().get(search.topic, search.queue_id) {
+        scan(search, child.offsets(), &mut ChildSource::new(pages, &child))
+    } else {
+        Ok(ScanResult::empty(PullStatus::NoMatchedLogicQueue, 0, 0, 0))
+    }
 }
 
-fn find_in_log(
-    store: &Store,
+fn find_in_archive(
     search: &QueueSearch<'_>,
-    may_block: bool,
-) -> Result<ScanResult, UnreadableReason> {
-    // The range of the commit log that is known to be in the page cache.
-    let resident = Cell::new((0, 0));
-    let make_resident = |unit: &Unit| -> Result<(), UnreadableReason> {
-        let (start, size) = (unit.physical_offset, u64::from(unit.size));
-        let (from, until) = resident.get();
-        if from <= start && start + size <= until {
-            return Ok(());
-        }
-        let mut len = store.log().bytes_in_memory(start, size.max(RESIDENT_CHECK_BYTES));
-        if len < size {
-            if !may_block {
-                return Err(UnreadableReason::NotInMemory);
-            }
-            len = size.max(READ_AHEAD_BYTES);
-            store.log().load_pages(start..start + len)?;
-        }
-        resident.set((start, start + len));
-        Ok(())
-    };
-    let Some(queue) = store.queue(search.topic, search.queue_id) else {
-        return match store.children().get(search.topic, search.queue_id) {
-            Some(child) => scan_child(store, search, &child, may_block, make_resident),
-            None => Ok(ScanResult::empty(PullStatus::NoMatchedLogicQueue, 0, 0, 0)),
-        };
-    };
-    let units = |from, max| {
-        if !may_block {
-            return queue.read_if_in_memory(from, max).ok_or(UnreadableReason::NotInMemory);
-        }
-        match queue.try_read(from, max) {
-            // The ConsumeQueue units have expired.
-            Err(StoreError::Illegal(_)) => Ok(Vec::new()),
-            other => Ok(other?),
-        }
-    };
-    scan_queue(
-        search,
-        queue.min_offset(),
-        queue.max_offset(),
-        units,
-        (
-            |unit: &Unit| {
-                make_resident(unit)?;
-                Ok(store.record(unit.physical_offset, unit.size)?)
-            },
-            |unit: &Unit| {
-                make_resident(unit)?;
-                Ok(store.check_record(unit.physical_offset, unit.size)?)
-            },
-        ),
-    )
+    offsets: Range<u64>,
+    mut source: ArchiveSource<'_>,
+    reach: Reach,
+) -> Result<ScanResult, Obstacle> {
+    if reach == Reach::Loading {
+        return scan(&QueueSearch { max_messages: 1, filter: &Filter::All, ..*search }, offsets, &mut source);
+    }
+    let found = scan(search, offsets, &mut source)?;
+    let has_scanned = matches!(found.status, PullStatus::Found | PullStatus::NoMatchedMessage);
+    // A search for one byte only asks whether there is a message.
+    if has_scanned && search.max_bytes > 1 {
+        source.load_ahead(found.next_offset.cast_unsigned());
+    }
+    Ok(found)
 }
 
 #[cfg(test)]
 mod tests {
     use raftmq_message::hash::tags_code;
+    use raftmq_store::{RecordRun, StoreError, Unit};
 
     use super::*;
+    use crate::queue::sources::UnitBatch;
     use crate::tests::record_with_properties;
 
     /// Returns the parameters of an unfiltered search that starts at `offset`.
@@ -487,7 +318,7 @@ mod tests {
 
     /// Reads the ConsumeQueue of a fake queue with ten records of 100 bytes. In the log, records 0 and 1 are adjacent, as are 2
     /// and 3 and so on, with gaps between the pairs.
-    fn units(from: u64, max: usize) -> Result<Vec<Unit>, UnreadableReason> {
+    fn units(from: u64, max: usize) -> Result<Vec<Unit>, Obstacle> {
         let unit = |at| Unit {
             physical_offset: at / 2 * 1000 + at % 2 * 100,
             size: 100,
@@ -497,18 +328,36 @@ mod tests {
     }
 
     /// Returns the record that a unit of the fake queue points to.
-    fn record(unit: &Unit) -> Result<Option<Vec<u8>>, UnreadableReason> {
+    fn record(unit: &Unit) -> Result<Option<Vec<u8>>, Obstacle> {
         let at = unit.physical_offset / 1000 * 2 + unit.physical_offset % 1000 / 100;
         Ok(Some(record_with_properties(&format!("TAGS\u{1}{}\u{2}", tag(at)))))
     }
 
-    /// A record check for `scan_queue` that treats every record as readable.
-    fn check(_: &Unit) -> Result<(), UnreadableReason> {
-        Ok(())
+    struct FakeQueue {
+        units: fn(u64, usize) -> Result<Vec<Unit>, Obstacle>,
+        record: fn(&Unit) -> Result<Option<Vec<u8>>, Obstacle>,
+    }
+
+    impl MessageSource for FakeQueue {
+        type Record = Vec<u8>;
+
+        fn next_batch(&mut self, from: u64, wanted: Option<usize>) -> Result<UnitBatch, Obstacle> {
+            Ok(UnitBatch { first_offset: from, units: (self.units)(from, wanted.unwrap_or(64))? })
+        }
+
+        fn record(&mut self, _: u64, unit: &Unit) -> Result<Option<Vec<u8>>, Obstacle> {
+            (self.record)(unit)
+        }
+
+        fn take(&mut self, _: u64, unit: &Unit, taken: &mut Taken) -> Result<bool, Obstacle> {
+            (self.record)(unit)?;
+            taken.add_to_runs(unit);
+            Ok(true)
+        }
     }
 
     fn scan_test_queue(search: &QueueSearch<'_>) -> ScanResult {
-        scan_queue(search, 2, 10, units, (record, check)).unwrap()
+        scan(search, 2..10, &mut FakeQueue { units, record }).unwrap()
     }
 
     /// Returns the messages at these offsets as one run of adjacent records.
@@ -543,7 +392,7 @@ mod tests {
             );
         }
         for (asked, outcome) in [(0, NotFound), (5, OffsetMoved)] {
-            let found = scan_queue(&search(asked), 0, 0, units, (record, check)).unwrap();
+            let found = scan(&search(asked), 0..0, &mut FakeQueue { units, record }).unwrap();
             assert_eq!(
                 (found.status, found.client_action(asked), found.next_offset),
                 (NoMessageInQueue, outcome, 0)
@@ -564,7 +413,7 @@ mod tests {
     fn adjacent_records_form_one_run() {
         let found = scan_test_queue(&QueueSearch { max_messages: 3, ..search(2) });
         assert_eq!((found.status, found.next_offset, found.messages), (PullStatus::Found, 5, 3));
-        assert_eq!(found.runs, [run_of(&[2, 3]), run_of(&[4])]);
+        assert_eq!(found.taken.runs, [run_of(&[2, 3]), run_of(&[4])]);
     }
 
     #[test]
@@ -580,7 +429,7 @@ mod tests {
         let found =
             scan_test_queue(&QueueSearch { filter: &tag_filter("C || D"), max_messages: 2, ..search(2) });
         assert_eq!((found.messages, found.next_offset), (2, 6));
-        assert_eq!(found.runs, [run_of(&[3]), run_of(&[5])]);
+        assert_eq!(found.taken.runs, [run_of(&[3]), run_of(&[5])]);
         let found = scan_test_queue(&QueueSearch { filter: &tag_filter("E"), ..search(2) });
         assert_eq!(
             (found.status, found.client_action(2), found.next_offset),
@@ -591,14 +440,9 @@ mod tests {
     #[test]
     fn records_distinguish_tags_with_equal_codes() {
         let found = scan_test_queue(&QueueSearch { filter: &tag_filter("BB"), ..search(2) });
-        assert_eq!((found.runs, found.next_offset), (vec![run_of(&[2]), run_of(&[6])], 10));
-        let gone = scan_queue(
-            &QueueSearch { filter: &tag_filter("BB"), ..search(2) },
-            2,
-            10,
-            units,
-            (|_: &Unit| Ok(None::<Vec<u8>>), check),
-        );
+        assert_eq!((found.taken.runs, found.next_offset), (vec![run_of(&[2]), run_of(&[6])], 10));
+        let mut expired = FakeQueue { units, record: |_| Ok(None) };
+        let gone = scan(&QueueSearch { filter: &tag_filter("BB"), ..search(2) }, 2..10, &mut expired);
         let gone = gone.unwrap();
         assert_eq!((gone.status, gone.next_offset), (PullStatus::NoMatchedMessage, 10));
     }
@@ -606,22 +450,13 @@ mod tests {
     #[test]
     fn unreadable_message_is_neither_returned_nor_skipped() {
         let broken = |unit: &Unit| match unit.physical_offset {
-            3000.. => Err(UnreadableReason::Corrupt(StoreError::Illegal("broken".to_owned()))),
+            3000.. => Err(Obstacle::Unreadable(StoreError::Illegal("broken".to_owned()))),
             _ => record(unit),
         };
         let pull = |offset, filter: &Filter| {
-            scan_queue(
-                &QueueSearch { filter, ..search(offset) },
-                2,
-                10,
-                units,
-                (broken, |unit: &Unit| broken(unit).map(drop)),
-            )
-            .map(|found| (found.messages, found.next_offset))
-            .map_err(|error| match error {
-                UnreadableReason::Corrupt(error) => error.to_string(),
-                UnreadableReason::NotInMemory => "not in memory".to_owned(),
-            })
+            scan(&QueueSearch { filter, ..search(offset) }, 2..10, &mut FakeQueue { units, record: broken })
+                .map(|found| (found.messages, found.next_offset))
+                .map_err(|obstacle| obstacle.to_string())
         };
         for filter in [Filter::All, tag_filter("BB")] {
             let messages = if filter == Filter::All { 4 } else { 1 };
@@ -648,7 +483,8 @@ mod tests {
             let mut offset = 0;
             for _ in 0..3 {
                 let search = QueueSearch { filter: &filter, ..search(offset) };
-                let found = scan_queue(&search, 0, u64::MAX / 2, endless, (record, check)).unwrap();
+                let found =
+                    scan(&search, 0..u64::MAX / 2, &mut FakeQueue { units: endless, record }).unwrap();
                 let looked = found.next_offset - offset;
                 assert!(found.work >= PULL_COST_MAX && (least..most).contains(&looked), "{looked}");
                 offset = found.next_offset;
@@ -658,7 +494,7 @@ mod tests {
 
     #[test]
     fn expired_units_are_skipped() {
-        let found = scan_queue(&search(3), 2, 10, |_, _| Ok(Vec::new()), (record, check)).unwrap();
+        let found = scan(&search(3), 2..10, &mut FakeQueue { units: |_, _| Ok(Vec::new()), record }).unwrap();
         assert_eq!(
             (found.status, found.client_action(3), found.next_offset),
             (PullStatus::MessageWasRemoving, PullAction::RetryImmediately, 4)

@@ -12,6 +12,7 @@ use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_message::{BuildError, RecordError, RecordParts, RecordView};
 use raftmq_store::{QUEUE_ID_MAX, check_topic};
 
+use crate::queue::copies::copied_parts;
 use crate::state::Topics;
 
 /// The reasons for which a message cannot be delivered.
@@ -52,15 +53,8 @@ impl Redelivery {
         let parts = RecordParts {
             topic,
             queue_id: self.topics.as_ref().map_or(named, |topics| topics.remaining_queue(topic, named)),
-            flag: delayed.flag(),
-            sys_flag: delayed.sys_flag(),
-            born_timestamp_ms: delayed.born_timestamp_ms(),
-            born_host: delayed.born_host(),
-            store_host: self.store_host,
-            reconsume_times: delayed.reconsume_times(),
-            prepared_transaction_offset: 0,
-            body: delayed.body(),
             properties: &[delayed.properties()],
+            ..copied_parts(delayed, self.store_host)
         };
         if parts.encoded_len() > bytes_max {
             return Ok(false);

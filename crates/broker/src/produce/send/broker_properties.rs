@@ -3,7 +3,8 @@
 //! A sent message loses them. It is not refused, because applications send messages that they have received.
 
 use raftmq_message::properties::{self, names};
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX};
+
+use crate::queue::kind::QueueKind;
 
 /// Returns true if a client cannot set this property in a message to `topic`.
 #[inline]
@@ -26,7 +27,7 @@ pub(super) fn is_broker_property(name: &str, topic: &str) -> bool {
         // A consumer takes a retry or dead letter for a message of the topic that these name. It sets them
         // itself when it sends a failed message to its group's topics.
         names::RETRY_TOPIC | names::DLQ_ORIGIN_TOPIC | names::DLQ_ORIGIN_MESSAGE_ID => {
-            !topic.starts_with(RETRY_PREFIX) && !topic.starts_with(DLQ_PREFIX)
+            QueueKind::of_topic(topic) == QueueKind::Ordinary
         }
         _ => false,
     }

@@ -21,7 +21,7 @@ mod topic_cache;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftmq_message::topic::{group_of_retry_topic, is_forbidden_to_send, validate_topic};
+use raftmq_message::topic::{is_forbidden_to_send, validate_topic};
 
 use super::dead_letter::{ReconsumeCount, dead_letter_group};
 use super::records::{
@@ -30,6 +30,7 @@ use super::records::{
 use crate::error::Error;
 use crate::metadata::dynamic_config::DynamicConfig;
 use crate::metadata::perm;
+use crate::queue::kind::QueueKind;
 use crate::state::{ProducerKeys, State, Topic};
 use encoder::MessageEncoder;
 
@@ -61,13 +62,13 @@ pub(super) fn encode_send(
     check_body(settings, config, body)?;
     let by_priority =
         priority::queue_by_priority(topic, send).map_err(|reason| illegal_message(settings, reason))?;
-    if config.checks_message_types && by_priority.is_none() && group_of_retry_topic(name).is_none() {
+    if config.checks_message_types && by_priority.is_none() && !QueueKind::of_topic(name).is_retries() {
         topic.check_message_type(property_scan::PropertyScan::new(send.properties, name)?.message_type())?;
     }
     let own_queue =
         by_priority.or_else(|| children::queue_of_lite_topic(topic, send.queue_id, send.properties));
     let queue_id = choose_queue(settings, topic, own_queue.unwrap_or(send.queue_id))?;
-    let dead_letter_group = match group_of_retry_topic(name) {
+    let dead_letter_group = match QueueKind::of_topic(name).retrying_group() {
         Some(group) => {
             let reconsume_count =
                 ReconsumeCount { times: send.reconsume_times, max: send.max_reconsume_times };
@@ -95,7 +96,7 @@ fn missing_topic(name: &str) -> SendError {
     if is_forbidden_to_send(name) {
         return Error::SendForbidden(name.to_owned()).into();
     }
-    SendError::Missing(match group_of_retry_topic(name) {
+    SendError::Missing(match QueueKind::of_topic(name).retrying_group() {
         Some(group) => MissingTarget::Retry(group.to_owned()),
         None => MissingTarget::Topic,
     })

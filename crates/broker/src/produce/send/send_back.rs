@@ -22,6 +22,7 @@ use crate::error::Error;
 use crate::limits::COPY_GROWTH_BYTES_MAX;
 use crate::metadata::perm;
 use crate::observe::traffic::{TrafficCounts, TrafficKind};
+use crate::queue::copies::copied_parts;
 use crate::queue::reader::record_at;
 use crate::replica::Replica;
 use crate::state::{State, SubscriptionGroup};
@@ -192,15 +193,9 @@ pub(super) fn append_message_copy(
     let parts = RecordParts {
         topic: &redirect.topic,
         queue_id: redirect.queue_id,
-        flag: record.flag(),
-        sys_flag: record.sys_flag(),
-        born_timestamp_ms: record.born_timestamp_ms(),
-        born_host: record.born_host(),
-        store_host: settings.store_host,
         reconsume_times,
-        prepared_transaction_offset: 0,
-        body: record.body(),
         properties: &[&redirect.properties],
+        ..copied_parts(record, settings.store_host)
     };
     let bytes = parts.encoded_len() + redirect.delivery_growth_bytes();
     check_entry_size(settings, bytes.saturating_sub(COPY_GROWTH_BYTES_MAX))?;

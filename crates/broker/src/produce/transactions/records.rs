@@ -10,6 +10,7 @@ use raftmq_message::topic::{TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC};
 use raftmq_message::{BuildError, RecordParts, RecordView};
 
 use crate::error::Error;
+use crate::queue::copies::copied_parts;
 use crate::state::Topics;
 
 /// The log entry that commits or discards a half message is at most this many bytes larger than the half message. This
@@ -80,19 +81,7 @@ impl<'a> HalfMessage<'a> {
 
     /// Returns the fields for a copy of the message in its real topic and queue, without properties.
     fn parts(&self, store_host: SocketAddr) -> RecordParts<'a> {
-        RecordParts {
-            topic: self.topic,
-            queue_id: self.queue_id,
-            flag: self.record.flag(),
-            sys_flag: self.record.sys_flag(),
-            born_timestamp_ms: self.record.born_timestamp_ms(),
-            born_host: self.record.born_host(),
-            store_host,
-            reconsume_times: self.record.reconsume_times(),
-            prepared_transaction_offset: 0,
-            body: self.record.body(),
-            properties: &[],
-        }
+        RecordParts { topic: self.topic, queue_id: self.queue_id, ..copied_parts(&self.record, store_host) }
     }
 
     /// Appends to `out` the record that consumers receive after a commit, in the form that a RocketMQ 5.x broker writes.

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftmq_archive::{Class, FirstOffsets, Object, ObjectBuilder, ObjectId};
-use raftmq_message::topic::{PARCEL_TOPIC, RETRY_PREFIX, TRANS_OP_HALF_TOPIC, WAITING_TOPICS};
+use raftmq_message::topic::{PARCEL_TOPIC, TRANS_OP_HALF_TOPIC, WAITING_TOPICS};
 use raftmq_store::{ConsumeQueue, Store, Unit};
 
 use super::deleted::DeletedRun;
 use crate::error::Error;
+use crate::queue::kind::QueueKind;
 use crate::queue::reader::local_units;
 use crate::replica::Replica;
 
@@ -67,7 +68,7 @@ impl Segment {
     pub(super) fn plan(self, replica: &Replica, term: u64, attempt: u64) -> Result<SegmentPlan, Error> {
         self.plan_by(replica, term, attempt, |topic| {
             let retention = replica.state().topics.get(topic).and_then(|topic| topic.retention());
-            Some(if topic.starts_with(RETRY_PREFIX) { Class::RETRIES } else { Class::of(retention) })
+            Some(if QueueKind::of_topic(topic).is_retries() { Class::RETRIES } else { Class::of(retention) })
         })
     }
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use raftmq_message::topic::RETRY_PREFIX;
 use raftmq_store::{ConsumeQueue, StoreError};
 
 use super::needed_messages::{first_in_flight, physical_offset_of};
 use super::survey::{Backlogs, Survey};
+use crate::queue::kind::QueueKind;
 use crate::queue::reader::{local_units, store_time};
 use crate::retain::claims::{Claim, Stored, Stretch, decide};
 
@@ -23,7 +23,7 @@ impl Survey {
         topics.retain(|topic| self.own_time(&topic.name).is_some_and(|time| time < Duration::MAX));
         let names = || topics.iter().map(|topic| topic.name.as_str());
         let in_flight = first_in_flight(&self.replica)?;
-        let retries = self.backlogs_in(names().filter(|name| name.starts_with(RETRY_PREFIX)));
+        let retries = self.backlogs_in(names().filter(|name| QueueKind::of_topic(name).is_retries()));
         for name in names() {
             let mut claims = self.standing_claims(name);
             let by = || format!("messages of {name} that are in flight");

@@ -7,7 +7,7 @@ use raftmq_message::RecordParts;
 use raftmq_message::batch::BatchIter;
 use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
-use raftmq_message::topic::{RETRY_PREFIX, TIMER_TOPIC};
+use raftmq_message::topic::TIMER_TOPIC;
 
 use super::children::ChildCheck;
 use super::property_scan::PropertyScan;
@@ -178,7 +178,7 @@ impl MessageEncoder<'_> {
     /// Encodes one record for each message of a batch. As in RocketMQ 5.4, the properties in the request header are not added to
     /// the messages. EMQX's connector puts the first message's properties there, and the other messages must not inherit them.
     fn encode_batch(&self, out: &mut BytesMut) -> Result<EncodedRecords, Error> {
-        if self.send.topic.starts_with(RETRY_PREFIX) {
+        if is_retry_queue(self.send.topic) {
             return Err(illegal_message(self.settings, "a batch cannot be sent to a retry topic"));
         }
         self.scan_batched_properties(self.send.properties)?;

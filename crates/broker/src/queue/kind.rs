@@ -1,0 +1,84 @@
+//! [`QueueKind`]: what a queue is for. The rest of the broker matches on it, and takes no name apart.
+
+use raftmq_message::child::is_light_queue;
+use raftmq_message::topic::{DLQ_PREFIX, group_of_retry_topic};
+
+use crate::state::{State, is_child};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueKind<'a> {
+    /// A queue of a topic that producers or the broker itself send to.
+    Ordinary,
+    /// Holds messages that consumers get again. `group` is the consumer group that would pull them. The name may
+    /// also belong to consumer groups that pop, and `retry_queues.rs` finds those.
+    Retries { group: &'a str },
+    /// Holds the messages that a consumer group has given up.
+    DeadLetters { group: &'a str },
+    /// A child over the messages of its parent topic.
+    LiteTopic,
+    /// A child over the messages of any topics. It is queue 0 under its own name.
+    LightQueue,
+}
+
+impl<'a> QueueKind<'a> {
+    /// Returns the kind of the queue that a consumer names. A topic hides a light queue with the same name.
+    pub fn of(state: &State, topic: &'a str, queue_id: u32) -> Self {
+        if is_child(queue_id) {
+            Self::LiteTopic
+        } else if is_light_queue(topic) && !state.topics.has(topic) {
+            Self::LightQueue
+        } else {
+            Self::of_topic(topic)
+        }
+    }
+
+    /// Returns the kind of the queues in which a topic stores its messages. That is never a child.
+    #[inline]
+    pub fn of_topic(topic: &'a str) -> Self {
+        if let Some(group) = group_of_retry_topic(topic) {
+            Self::Retries { group }
+        } else if let Some(group) = topic.strip_prefix(DLQ_PREFIX) {
+            Self::DeadLetters { group }
+        } else {
+            Self::Ordinary
+        }
+    }
+
+    /// Returns the consumer group whose pulls read these retries.
+    pub fn retrying_group(self) -> Option<&'a str> {
+        match self {
+            Self::Retries { group } => Some(group),
+            Self::Ordinary | Self::DeadLetters { .. } | Self::LiteTopic | Self::LightQueue => None,
+        }
+    }
+
+    pub fn is_retries(self) -> bool {
+        self.retrying_group().is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_raft::Table;
+    use raftmq_store::FIRST_CHILD_ID;
+
+    use super::*;
+    use crate::state::{Topic, TopicCommand};
+
+    #[test]
+    fn name_and_queue_id_give_the_kind_and_a_topic_hides_a_light_queue() {
+        let state = State::default();
+        state.topics.apply(TopicCommand::Put(Topic::new("%LMQ%topic", 1, 6))).unwrap();
+        for (topic, queue_id, kind) in [
+            ("T", 3, QueueKind::Ordinary),
+            ("T", FIRST_CHILD_ID, QueueKind::LiteTopic),
+            ("%RETRY%G", 0, QueueKind::Retries { group: "G" }),
+            ("%DLQ%G", 0, QueueKind::DeadLetters { group: "G" }),
+            ("%LMQ%lamp", 0, QueueKind::LightQueue),
+            ("%LMQ%topic", 0, QueueKind::Ordinary),
+            ("%LMQ%$T$chat", 0, QueueKind::Ordinary),
+        ] {
+            assert_eq!(QueueKind::of(&state, topic, queue_id), kind, "{topic}");
+        }
+    }
+}
