@@ -349,3 +349,31 @@ async fn topic_with_a_type_takes_only_such_messages() {
     }
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pop_passes_over_many_queues_with_the_longest_names() {
+    const QUEUES: i32 = 1024;
+    let (f, mut client) = start_with(&[]).await;
+    let topic = "t".repeat(127);
+    let settings = raftmq_broker::state::Topic::new(&topic, QUEUES.cast_unsigned(), 6);
+    f.broker.context.broker.config_manager.put_topic(settings).await.unwrap();
+    let tagged = |queue_id: i32, tag: &'static str| {
+        let properties = format!("TAGS\u{1}{tag}\u{2}").into();
+        let header = SendHeader { queue_id, properties, ..send_header(&topic) };
+        Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(tag)
+    };
+    client.write((0..QUEUES).map(|queue_id| tagged(queue_id, "no"))).await;
+    for _ in 0..QUEUES {
+        assert_eq!(client.read_answer().await.code, response::SUCCESS);
+    }
+    client.call_ok(tagged(5, "yes")).await;
+    let header = PopHeader {
+        consumer_group: "g".repeat(120),
+        topic: topic.clone(),
+        expression: Some("yes".into()),
+        expression_type: Some("TAG".into()),
+        ..pop_of(32)
+    };
+    assert_eq!(bodies(&client.pop(header).await), ["yes"]);
+    f.stop().await;
+}

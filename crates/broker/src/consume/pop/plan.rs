@@ -221,6 +221,11 @@ impl<'a> SubscriptionPlan<'a> {
                 if is_full || order.is_by_priority && self.holds_up_lower(&collection, source) {
                     break;
                 }
+                // Each queue can add a command, even without a message, and the change has to fit into an entry.
+                if self.round.bytes_left == 0 {
+                    self.has_more = true;
+                    break;
+                }
             }
         }
         if !receive.is_probe() && (refusal.is_ok() || state.offsets.has_begun(self.group, self.topic)) {
