@@ -1,17 +1,22 @@
-//! Search for messages by key, by unique key or by tag. Keys are found in the index. Tags are not indexed, so they are
-//! found by scanning the ConsumeQueues of the topic. A caller continues either search in the archive.
+//! Search for messages by key, by unique key or by tag. Keys are found in the index, also those of carried messages.
+//! Tags are not indexed, so they are found by scanning the ConsumeQueues of the topic. A caller continues either search
+//! in the archive.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use raftmq_archive::optional;
 use raftmq_message::properties::{names, split_keys};
+use raftmq_message::topic::PARCEL_TOPIC;
 use raftmq_message::{RecordView, hash};
 use raftmq_store::{Boundary, IndexFiles, LogSlice, StoreError};
 
 use crate::error::Error;
 use crate::limits::{QUERY_BYTES_MAX, QUERY_INDEX_ENTRIES_MAX, QUERY_QUEUE_UNITS_MAX};
 use crate::queue::queues::{read_all, units_in};
-use crate::queue::reader::{QueueReader, archived_slice, archived_topic, joined, store_time, unreadable};
+use crate::queue::reader::{
+    QueueReader, archived_slice, archived_topic, joined, store_time, unpack, unreadable,
+};
 use crate::replica::Replica;
 
 /// A search over many topics takes no further one once it has covered this many archived objects.
@@ -65,7 +70,7 @@ impl MessageSearch {
         Self { replica, index }
     }
 
-    /// Returns the log's newest messages with a key, oldest first. Blocks on the disk.
+    /// Returns the newest messages with a key that are in the log or carried, oldest first. Blocks on the disk.
     ///
     /// # Errors
     /// The index cannot be read.
@@ -80,22 +85,63 @@ impl MessageSearch {
         is_wanted: impl Fn(&RecordView<'_>) -> bool,
     ) -> Result<Vec<LogSlice>, Error> {
         let is_wanted = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|record| is_wanted(&record));
-        let KeyQuery { topic, key, stored_ms, max } = query;
-        let mut hits_max = *max;
+        let mut found = self.search_index(query, &query.topic, query.stored_ms, |position| {
+            Vec::from_iter(self.matching_record(query, position).filter(is_wanted))
+        })?;
+        if found.len() < query.max && self.replica.state().carried.has_topic(&query.topic) {
+            // A parcel is stored later than the messages in it.
+            let since = (query.stored_ms.0, i64::MAX);
+            found.extend(self.search_index(query, PARCEL_TOPIC, since, |position| {
+                self.matching_in_parcel(query, position).filter(is_wanted).collect()
+            })?);
+        }
+        Ok(limit_reply_bytes(newest_first(found, query.max)))
+    }
+
+    /// Looks up the key of a query among the records of `topic`, and lets `read` turn each hit into messages. Returns
+    /// the newest of these first.
+    fn search_index(
+        &self,
+        query: &KeyQuery,
+        topic: &str,
+        stored_ms: (i64, i64),
+        read: impl Fn(u64) -> Vec<LogSlice>,
+    ) -> Result<Vec<LogSlice>, Error> {
+        let mut hits_max = query.max;
         loop {
-            let hits = self.index.query_with_repair(self.replica.store(), (topic, key), *stored_ms, hits_max);
+            let hits =
+                self.index.query_with_repair(self.replica.store(), (topic, &query.key), stored_ms, hits_max);
             let hits = hits.map_err(|error| Error::Store(error.to_string()))?;
             let count = hits.len();
-            let records = hits.into_iter().filter_map(|at| self.matching_record(query, at));
-            let found: Vec<_> = records.filter(is_wanted).take(*max).collect();
+            let found: Vec<_> = hits.into_iter().flat_map(&read).take(query.max).collect();
             // If false hits (hash collisions, or messages just outside the time range) left too few results and the index may
             // have more entries, query it again with a higher limit.
-            if found.len() < *max && count == hits_max && hits_max < QUERY_INDEX_ENTRIES_MAX {
+            if found.len() < query.max && count == hits_max && hits_max < QUERY_INDEX_ENTRIES_MAX {
                 hits_max = (hits_max * 8).min(QUERY_INDEX_ENTRIES_MAX);
                 continue;
             }
-            return Ok(limit_reply_bytes(found));
+            return Ok(found);
         }
+    }
+
+    /// Returns the matching messages in the parcel at a physical offset, the newest first. A parcel that has been
+    /// replaced has none, and neither has one of a deleted topic.
+    fn matching_in_parcel(&self, query: &KeyQuery, physical_offset: u64) -> impl Iterator<Item = LogSlice> {
+        let parcel = self.replica.store().indexed_record(physical_offset).ok().flatten();
+        let number = parcel.as_ref().and_then(|slice| {
+            let record = RecordView::parse(slice).ok().filter(|record| record.topic() == PARCEL_TOPIC)?;
+            Some(record.queue_offset().cast_unsigned())
+        });
+        let is_match = move |message: &LogSlice| {
+            RecordView::parse(message).is_ok_and(|record| {
+                let parcels =
+                    || self.replica.state().carried.of_queue(&query.topic, record.queue_id().cast_unsigned());
+                query.matches(&record) && parcels().iter().any(|listed| Some(listed.number) == number)
+            })
+        };
+        let messages =
+            parcel.filter(|_| number.is_some()).and_then(|slice| unpack(&slice)).unwrap_or_default();
+        messages.into_iter().rev().map(|(_, message)| message).filter(is_match)
     }
 
     /// Returns the newest messages whose tag equals `query.key`, in log order. Reads at most [`QUERY_QUEUE_UNITS_MAX`]
@@ -112,7 +158,7 @@ impl MessageSearch {
         for queue_id in 0..queues {
             self.find_in_queue(query, queue_id, bounds, &mut found)?;
         }
-        found.sort_unstable_by_key(|(physical_offset, _)| std::cmp::Reverse(*physical_offset));
+        found.sort_unstable_by_key(|(physical_offset, _)| Reverse(*physical_offset));
         found.truncate(query.max);
         Ok(limit_reply_bytes(found.into_iter().map(|(_, record)| record).collect()))
     }
@@ -169,6 +215,19 @@ impl MessageSearch {
         let is_wanted = query.matches(&record) && store.is_in_queue(&record).unwrap_or(true);
         is_wanted.then_some(slice)
     }
+}
+
+/// Returns the physical offset that a message got when it was sent, although it may be carried now.
+fn sent_position(message: &LogSlice) -> i64 {
+    RecordView::parse(message).map_or(0, |record| record.physical_offset())
+}
+
+/// Returns the newest `max` messages, each once. A message can be found in two places while it moves.
+fn newest_first(mut messages: Vec<LogSlice>, max: usize) -> Vec<LogSlice> {
+    messages.sort_by_cached_key(|message| Reverse(sent_position(message)));
+    messages.dedup_by_key(|message| sent_position(message));
+    messages.truncate(max);
+    messages
 }
 
 /// Truncates `newest`, which is sorted newest first, to [`QUERY_BYTES_MAX`] bytes, but keeps at least one message. Returns the
@@ -251,12 +310,10 @@ impl ArchiveSearch {
         self.is_partial |= left_out > 0;
         self.objects += (objects - left_out).max(OBJECTS_PER_TOPIC_MIN);
         match optional(|| search(&KeyQuery { max: query.max - found.len(), stored_ms, ..query.clone() })) {
-            Ok((mut archived, is_partial)) => {
+            Ok((archived, is_partial)) => {
                 self.is_partial |= is_partial;
-                // A hit may have left the log since it was found there.
-                let end = found.first().map_or(u64::MAX, LogSlice::physical_offset);
-                archived.retain(|record| record.physical_offset() < end);
-                *found = limit_reply_bytes(found.drain(..).rev().chain(archived).collect());
+                *found =
+                    limit_reply_bytes(newest_first(found.drain(..).chain(archived).collect(), query.max));
             }
             Err(error) => self.failure = Some(error.to_string()),
         }
@@ -296,7 +353,7 @@ fn find_archived_by_tag(replica: &Replica, query: &KeyQuery) -> ArchivedHits {
         Ok(())
     };
     read_all((0..queues).map(scan))?;
-    hits.sort_unstable_by_key(|hit| std::cmp::Reverse(hit.0));
+    hits.sort_unstable_by_key(|hit| Reverse(hit.0));
     let read = read_all(hits.iter().take(query.max).map(|(_, queue, at)| queue.unexpired_message(*at)))?;
     let has_tag = |slice: &LogSlice| {
         RecordView::parse(slice).is_ok_and(|record| record.property(names::TAGS) == Some(&query.key))

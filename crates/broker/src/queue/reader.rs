@@ -383,7 +383,7 @@ pub(crate) fn archived_topic<'a>(replica: &'a Replica, topic: &'a str) -> Option
     replica.archive().topic(topic, replica.store().expired_end()).filter(|_| !has_expired)
 }
 
-fn unpack(record: &LogSlice) -> Option<Vec<(Place, LogSlice)>> {
+pub(super) fn unpack(record: &LogSlice) -> Option<Vec<(Place, LogSlice)>> {
     let body = RecordView::parse(record).ok()?.body();
     let at = body.as_ptr().addr() - record.as_ptr().addr();
     let messages = parcel::decode(body)?.into_iter();

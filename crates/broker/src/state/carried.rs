@@ -63,6 +63,11 @@ impl Carried {
         self.queues.read().get(&(topic.to_owned(), queue_id)).cloned().unwrap_or_default()
     }
 
+    pub(crate) fn has_topic(&self, topic: &str) -> bool {
+        let queues = self.queues.read();
+        queues.range((topic.to_owned(), 0)..).next().is_some_and(|((first, _), _)| first == topic)
+    }
+
     pub(crate) fn all(&self) -> BTreeMap<QueueName, Arc<Vec<Parcel>>> {
         self.queues.read().clone()
     }

@@ -1,14 +1,17 @@
 //! Functions that extract keys, tags and due times from a message's record for the ConsumeQueues, the key index and the
 //! timer index.
 
+use std::collections::BTreeSet;
+
 use raftmq_message::child::{LIGHT_QUEUE_NAME_LEN_MAX, is_lite_name, light_queues_in};
 use raftmq_message::properties::{names, split_keys};
 use raftmq_message::record::sys_flag;
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, TIMER_TOPIC, is_system_topic};
-use raftmq_message::{hash, timer};
+use raftmq_message::topic::{DLQ_PREFIX, PARCEL_TOPIC, RETRY_PREFIX, TIMER_TOPIC, is_system_topic};
+use raftmq_message::{RecordView, hash, timer};
 use raftmq_store::{CommittedRecord, DueTimeFunction, Extractor, KeyFunction, NO_PARENT, TagsCodeFunction};
 
 use crate::limits::INDEXED_DELAY_MAX;
+use crate::queue::parcel;
 
 pub(super) const TAGS_CODE: Extractor<TagsCodeFunction> =
     Extractor { properties: &[names::TAGS, names::TIMER_OUT_MS], extract: tags_code };
@@ -38,14 +41,31 @@ fn indexed_due_ms(message: &CommittedRecord<'_>) -> Option<i64> {
 }
 
 /// Passes a message's unique key and each of its `KEYS` to `add`. Records whose `sys_flag` marks them as prepared or rolled back
-/// are not indexed, because consumers must not find them.
+/// are not indexed, because consumers must not find them. A parcel has the keys of the messages that it carries.
 fn keys(message: &CommittedRecord<'_>, add: &mut dyn FnMut(&str)) {
-    let transaction = message.record.sys_flag() & sys_flag::TRANSACTION_MASK;
+    if message.record.topic() != PARCEL_TOPIC {
+        return add_keys(&message.record, |name| message.property(name), add);
+    }
+    let body = message.record.body();
+    let mut keys = BTreeSet::new();
+    for (_, range) in parcel::decode(body).unwrap_or_default() {
+        let Ok(carried) = RecordView::parse(&body[range]) else { continue };
+        add_keys(&carried, |name| carried.property(name), |key| keys.extend([key]));
+    }
+    keys.into_iter().for_each(add);
+}
+
+fn add_keys<'a>(
+    record: &RecordView<'_>,
+    property: impl Fn(&str) -> Option<&'a str>,
+    add: impl FnMut(&'a str),
+) {
+    let transaction = record.sys_flag() & sys_flag::TRANSACTION_MASK;
     if [sys_flag::TRANSACTION_PREPARED, sys_flag::TRANSACTION_ROLLBACK].contains(&transaction) {
         return;
     }
-    let sent_with = message.property(names::KEYS).into_iter().flat_map(split_keys);
-    message.property(names::UNIQ_KEY).into_iter().chain(sent_with).for_each(add);
+    let sent_with = property(names::KEYS).into_iter().flat_map(split_keys);
+    property(names::UNIQ_KEY).into_iter().chain(sent_with).for_each(add);
 }
 
 /// Passes the parent and the name of each child that a message enters to `add`. Its copies keep their flags,

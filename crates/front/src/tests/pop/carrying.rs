@@ -214,3 +214,24 @@ async fn pending_messages_of_a_removed_queue_go_to_a_remaining_one() {
     f.wait_until(|f| f.group.store().queue("T", 0).unwrap().max_offset() + early == 3).await;
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn carried_timers_are_found_once_by_key_and_by_id() {
+    let (f, mut client) = start_with(&["first"]).await;
+    let keyed =
+        |id: &'static str| send_with(&format!("TIMER_DELAY_MS={YEAR_MS};KEYS=order;UNIQ_KEY={id};"), id);
+    for id in ["A", "B"] {
+        client.call_ok(keyed(id)).await;
+    }
+    expire_all(&f).await;
+    client.call_ok(keyed("C")).await;
+    for _ in 0..2 {
+        for (key, expected) in [("order", "ABC"), ("B", "B")] {
+            let query = crate::tests::queries::key_query(TIMER_TOPIC, key);
+            let answer = client.call_ok(Command::request(request::QUERY_MESSAGE, query.to_ext())).await;
+            assert_eq!(message_bodies(&answer.body).concat(), expected.as_bytes());
+        }
+        expire_all(&f).await;
+    }
+    f.stop().await;
+}
