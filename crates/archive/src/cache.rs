@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::bucket::{Bucket, BucketError, timed_out, within};
-use crate::format::{Directory, Extent};
+use crate::format::{Directory, Extent, Run};
 use crate::objects::{Object, ObjectId, ObjectList};
 use crate::reading::{Load, ReadError, may_load, note_load};
 
@@ -30,6 +30,9 @@ const DAMAGE_TIME: Duration = Duration::from_secs(10);
 const NAMED_DAMAGES_MAX: usize = 32;
 /// An entry takes about this much memory beside its content.
 const ENTRY_BYTES: usize = 512;
+
+/// The cache remembers this many runs. A search needs about one for each doubling of the number of objects.
+const RUNS_MAX: usize = 4096;
 
 pub(crate) const NO_BUCKET: &str =
     "the group has an archive, and this node was started without one: give every member the same --archive";
@@ -99,6 +102,9 @@ struct Pool {
     bytes: usize,
     unread_bytes: usize,
     bytes_max: usize,
+    /// The size of the largest directory so far. A read needs a directory and some pages at the same time, so a
+    /// pool grows to twice this size if its limit is lower.
+    directory_bytes_max: usize,
 }
 
 impl Pool {
@@ -111,6 +117,9 @@ impl Pool {
     }
 
     fn insert(&mut self, key: Key, entry: Entry) {
+        if matches!(entry.content, Ok(Content::Directory(_))) {
+            self.directory_bytes_max = self.directory_bytes_max.max(entry.bytes);
+        }
         self.bytes += entry.bytes;
         self.unread_bytes += entry.bytes;
         let mut replaced = self.entries.insert(key, entry);
@@ -121,7 +130,7 @@ impl Pool {
     }
 
     fn take_excess(&mut self) -> Option<Entry> {
-        let is_over = self.bytes > self.bytes_max && self.entries.len() > 1;
+        let is_over = self.bytes > self.bytes_max.max(2 * self.directory_bytes_max) && self.entries.len() > 1;
         is_over.then(|| self.entries.pop_front())?.map(|(_, entry)| entry)
     }
 }
@@ -131,6 +140,9 @@ struct State {
     /// Blocks have a pool of their own, so that they do not push out the indexes that lead to them.
     blocks: Pool,
     indexes: Pool,
+    /// The runs that searches have looked up, by object, topic and queue id. A search starts over after each load,
+    /// and these spare it the directories that it has read, which may not fit into the pool together.
+    runs: LinkedHashMap<(ObjectId, String, u32), Run, SeededState>,
     loads: HashMap<Key, Load>,
     /// The cause, if the last request has not reached the store. Readers then do not wait.
     outage: Option<String>,
@@ -192,6 +204,27 @@ impl Cache {
         }
         note_load(&load?);
         Err(ReadError::Loading)
+    }
+
+    /// Returns the run of a queue in an object. It calls `look_up` unless it remembers the run.
+    pub(crate) fn run(
+        &self,
+        object: ObjectId,
+        topic: &str,
+        queue_id: u32,
+        look_up: impl FnOnce() -> Result<Run, ReadError>,
+    ) -> Result<Run, ReadError> {
+        let key = (object, topic.to_owned(), queue_id);
+        if let Some(run) = self.state.lock().runs.to_back(&key) {
+            return Ok(*run);
+        }
+        let run = look_up()?;
+        let runs = &mut self.state.lock().runs;
+        runs.insert(key, run);
+        if runs.len() > RUNS_MAX {
+            runs.pop_front();
+        }
+        Ok(run)
     }
 
     /// Loads a piece that will probably be read soon. Returns false if there is no room for that.

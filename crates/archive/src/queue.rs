@@ -30,7 +30,7 @@ pub struct ArchivedQueue<'a> {
     queue_id: u32,
 }
 
-type Located<'a> = (OpenObject<'a>, Run);
+type Located<'a> = (&'a Object, Run);
 
 impl<'a> ArchivedQueue<'a> {
     pub fn new(topic: ArchivedTopic<'a>, queue_id: u32) -> Self {
@@ -51,10 +51,11 @@ impl<'a> ArchivedQueue<'a> {
         Some(self.topic.object(self.topic.count_while(|_| true).checked_sub(1)?)?.last_ms)
     }
 
-    fn open(&self, object: &Object) -> Result<Located<'_>, ReadError> {
-        let object = self.topic.open(object)?;
-        let run = object.directory.run(self.topic.name, self.queue_id);
-        Ok((object, run))
+    fn run_in(&self, object: &Object) -> Result<Run, ReadError> {
+        let ArchivedTopic { cache, name, .. } = self.topic;
+        cache.run(object.id, name, self.queue_id, || {
+            Ok(self.topic.open(object)?.directory.run(name, self.queue_id))
+        })
     }
 
     /// Returns the first run that ends after an offset. A damaged object matters only if it may hold that.
@@ -66,10 +67,10 @@ impl<'a> ArchivedQueue<'a> {
             let middle = open.start.midpoint(open.end);
             let index = (middle + passed).min(open.end.saturating_sub(1));
             let Some(object) = self.topic.object(index).filter(|_| !open.is_empty()) else { return later };
-            match self.open(object) {
-                Ok((_, run)) if run.end() <= offset => open.start = index + 1,
-                Ok(found) if found.1.first_offset <= offset => return Ok(Some(found)),
-                Ok(found) => (open.end, later) = (index, Ok(Some(found))),
+            match self.run_in(object) {
+                Ok(run) if run.end() <= offset => open.start = index + 1,
+                Ok(run) if run.first_offset <= offset => return Ok(Some((object, run))),
+                Ok(run) => (open.end, later) = (index, Ok(Some((object, run)))),
                 // The steps double, as a lost bucket leaves thousands of damaged objects in a row.
                 Err(ReadError::Damaged(_)) if index + 1 < open.end => {
                     passed = 2 * passed + 1;
@@ -100,6 +101,7 @@ impl<'a> ArchivedQueue<'a> {
         let from = from.max(self.first_offset());
         let Some((object, run)) = self.locate(from).inspect_err(note_failure)? else { return Ok(None) };
         let first_offset = from.max(run.first_offset);
+        let object = self.topic.open(object).inspect_err(note_failure)?;
         let units = object.units(run.numbers_from(first_offset), max).inspect_err(note_failure)?;
         Ok(Some(ArchivedUnits { object, first_offset, units }))
     }
@@ -110,6 +112,7 @@ impl<'a> ArchivedQueue<'a> {
             let mut left = BLOCKS_AHEAD;
             while left > 0
                 && let Ok(Some((object, run))) = self.locate(offset)
+                && let Ok(object) = self.topic.open(object)
                 && let Some(count) = object.load_ahead(run.numbers_from(offset.max(run.first_offset)), left)
             {
                 left -= count;
@@ -144,7 +147,8 @@ impl<'a> ArchivedQueue<'a> {
         is_before: impl Fn(ArchivedUnit) -> bool,
     ) -> Result<Option<u64>, ReadError> {
         let Some(object) = self.topic.object(index) else { return Ok(None) };
-        let (object, run) = self.open(object)?;
+        let run = self.run_in(object)?;
+        let object = self.topic.open(object)?;
         let mut open = run.first_offset..run.end();
         while !open.is_empty() {
             let middle = open.start.midpoint(open.end);

@@ -39,6 +39,8 @@ fn record(start: u64, offset: u64, body_bytes: usize) -> Bytes {
 struct Fixture {
     catalog: Arc<Catalog>,
     bucket: Arc<MemoryBucket>,
+    /// Each object lists this many idle topics with long names.
+    idle_topics: usize,
 }
 
 impl Fixture {
@@ -75,6 +77,7 @@ impl Fixture {
         self.join(id);
         let build = async |parts: PartSender| {
             let mut builder = ObjectBuilder::new(id);
+            (0..self.idle_topics).for_each(|number| builder.begin_queue(&format!("{number:0120}"), 0, 1));
             builder.begin_queue("t", 0, 5);
             builder.begin_queue("t", 1, offsets.start);
             offsets
@@ -182,6 +185,26 @@ async fn object_larger_than_the_cache_is_read_and_searched() {
     assert_eq!(read(|| queue.offset_from(4_096_000)).await, Ok(Some(4096)));
     let newest = read(|| topic(&member).find_key("all", 0..=i64::MAX, 2, |_| true)).await.unwrap();
     assert_eq!(newest.records, [record(0, 9999, 800), record(0, 9998, 800)]);
+}
+
+#[tokio::test]
+async fn search_ends_although_its_directories_do_not_fit_into_the_cache() {
+    // The cache has room for two directories of the first size, and for none of the second.
+    for idle_topics in [5_000, 12_000] {
+        let fixture = Fixture { idle_topics, ..Fixture::default() };
+        for offset in 0..16 {
+            fixture.archive(offset..offset + 1, 0).await;
+        }
+        for offset in [0, 5, 15] {
+            let member = fixture.member();
+            let queue = ArchivedQueue::new(topic(&member), 1);
+            let bounded = || {
+                assert!(member.cache_status().reads < 10, "the search starts over");
+                queue.units(offset, 1)?.map(|found| found.record(&found.units[0])).transpose()
+            };
+            assert_eq!(read(bounded).await, Ok(Some(record(offset * SEGMENT, offset, 0))));
+        }
+    }
 }
 
 #[tokio::test]
