@@ -246,6 +246,21 @@ impl Rules {
     /// `Sub` on one topic. `Pub` and `Sub` also count alone, because a consumer that is denied `Pub` still
     /// needs routes and offsets.
     pub(crate) fn allow(&self, resource: Resource<'_>, actions: Actions, source: IpAddr) -> bool {
+        let allows = |actions| self.deciding(resource, actions, source).is_some_and(|rule| rule.allows);
+        let allows_alone = |action| actions.contains(action) && allows(Actions::of(&[action]));
+        allows(actions) || allows_alone(Action::Pub) || allows_alone(Action::Sub)
+    }
+
+    /// Returns true if a rule forbids a caller at `source` to consume a topic. A missing permission is no denial,
+    /// and neither is a default, which only stands for the topics that no rule names.
+    pub fn deny_consuming(&self, topic: &str, source: IpAddr) -> bool {
+        let resource = Resource { kind: ResourceKind::Topic, name: topic };
+        self.deciding(resource, Actions::of(&[Action::Sub]), source)
+            .is_some_and(|rule| !rule.allows && !rule.is_default)
+    }
+
+    /// Returns the rule that decides about any of the actions on a resource.
+    fn deciding(&self, resource: Resource<'_>, actions: Actions, source: IpAddr) -> Option<&Rule> {
         let (literals, prefixes) = self.0.split_at(self.0.partition_point(|rule| !rule.resource.is_prefix));
         let wanted = (Some(resource.kind), resource.name);
         let order = |rule: &Rule| (rule.resource.kind, rule.resource.name.as_str()).cmp(&wanted);
@@ -254,15 +269,9 @@ impl Rules {
             rule.resource.kind.is_none_or(|kind| kind == resource.kind)
                 && resource.name.starts_with(&rule.resource.name)
         };
-        let allows = |actions| {
-            let for_resource = literals
-                .iter()
-                .take_while(|rule| order(rule).is_eq())
-                .chain(prefixes.iter().filter(has_prefix));
-            let matching = for_resource.filter(|rule| rule.applies_to(actions, source));
-            matching.max_by_key(|rule| rule.precedence()).is_some_and(|rule| rule.allows)
-        };
-        let allows_alone = |action| actions.contains(action) && allows(Actions::of(&[action]));
-        allows(actions) || allows_alone(Action::Pub) || allows_alone(Action::Sub)
+        let for_resource =
+            literals.iter().take_while(|rule| order(rule).is_eq()).chain(prefixes.iter().filter(has_prefix));
+        let matching = for_resource.filter(|rule| rule.applies_to(actions, source));
+        matching.max_by_key(|rule| rule.precedence())
     }
 }

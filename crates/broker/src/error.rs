@@ -226,6 +226,11 @@ pub enum Error {
     /// The topic's permissions forbid clients to pull.
     #[error("the topic[{0}] pulling message is forbidden")]
     TopicNotReadable(String),
+    /// The next message of a light queue is from a topic that a rule denies to the reader.
+    #[error(
+        "the light queue has a message of {0}, and a rule denies the user Sub on Topic:{0}: remove that rule, or move the offset past the message"
+    )]
+    TopicDenied(String),
     /// The group's `consumeBroadcastEnable` is off.
     #[error("the consumer group[{0}] can not consume by broadcast way")]
     BroadcastForbidden(String),

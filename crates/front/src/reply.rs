@@ -231,6 +231,7 @@ impl From<Error> for Refusal {
             Error::NoTopic(_) | Error::TopicDeleted => Self::new(response::TOPIC_NOT_EXIST, remark),
             Error::GroupMayNotConsume(_)
             | Error::TopicNotReadable(_)
+            | Error::TopicDenied(_)
             | Error::TopicNotWritable(_)
             | Error::SendForbidden(_)
             | Error::Forbidden(_)

@@ -6,6 +6,7 @@
 //! | [`queues`] | first and last offsets, and offsets by time |
 //! | [`reader`] | reads from the log, from parcels and from the archive |
 //! | `sources` | the places from which a scan takes messages |
+//! | [`denied_topics`] | the topics that the reader of a light queue must not get |
 //! | [`copies`] | what a copy of a message keeps |
 //! | `parcel` | the layout of carried messages |
 //! | [`message_search`] | search for messages by key or tag |
@@ -13,6 +14,7 @@
 //! | `retry_names` | the names of retry queues |
 
 pub mod copies;
+pub mod denied_topics;
 pub mod kind;
 pub mod light_queues;
 pub mod message_search;

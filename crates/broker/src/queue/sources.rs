@@ -12,6 +12,7 @@ use raftmq_store::{
     ChildQueue, ConsumeQueue, LogSlice, RecordRun, Store, StoreError, Unit, UnreadableReason,
 };
 
+use super::denied_topics::TopicCheck;
 use crate::error::{Error, NotServing};
 
 /// This many ConsumeQueue units are read at a time, which is enough for most pulls.
@@ -36,6 +37,9 @@ pub(crate) enum Obstacle {
     /// The message or its unit is corrupt, or its archive is away.
     #[error(transparent)]
     Unreadable(#[from] StoreError),
+    /// The message is from this topic, which the reader must not consume.
+    #[error("the topic {0} is denied")]
+    Denied(String),
 }
 
 impl Obstacle {
@@ -65,7 +69,10 @@ impl From<ReadError> for Obstacle {
 
 impl From<Obstacle> for Error {
     fn from(obstacle: Obstacle) -> Self {
-        NotServing::Corrupt(obstacle.to_string()).into()
+        match obstacle {
+            Obstacle::Denied(topic) => Self::TopicDenied(topic),
+            other => NotServing::Corrupt(other.to_string()).into(),
+        }
     }
 }
 
@@ -198,13 +205,14 @@ impl MessageSource for QueueSource<'_> {
 pub(crate) struct ChildSource<'a> {
     pages: LogPages<'a>,
     child: &'a ChildQueue<'a>,
+    topics: TopicCheck<'a>,
     /// The record of the message that the scan looks at. A child's units have no tags code, so each is read.
     current: Option<LogSlice>,
 }
 
 impl<'a> ChildSource<'a> {
-    pub(crate) fn new(pages: LogPages<'a>, child: &'a ChildQueue<'a>) -> Self {
-        Self { pages, child, current: None }
+    pub(crate) fn new(pages: LogPages<'a>, child: &'a ChildQueue<'a>, topics: TopicCheck<'a>) -> Self {
+        Self { pages, child, topics, current: None }
     }
 
     fn current_record(&self) -> Option<RecordView<'_>> {
@@ -244,7 +252,14 @@ impl MessageSource for ChildSource<'_> {
 
     fn tags_code(&mut self, _: u64, unit: &Unit) -> Result<Option<i64>, Obstacle> {
         self.current = self.pages.record(unit)?;
-        let Some(record) = self.current_record() else { return Ok(None) };
+        let Some(record) = self.current.as_ref().and_then(|slice| RecordView::parse(slice).ok()) else {
+            return Ok(None);
+        };
+        // This comes before the filter, whose result would tell the reader something about the message.
+        if self.topics.is_denied(record.topic()) {
+            let is_kept = self.is_in_its_topic(&record)?;
+            return if is_kept { Err(Obstacle::Denied(record.topic().to_owned())) } else { Ok(None) };
+        }
         Ok(Some(record.property(TAGS).map_or(0, tags_code)))
     }
 

@@ -8,6 +8,7 @@ use raftmq_broker::Error;
 use raftmq_broker::consume::pop::{Popped, Receive, StartAt, attempts_of};
 use raftmq_broker::consume::retry_queues::Pair;
 use raftmq_broker::metadata::rocketmq_limits::proxy;
+use raftmq_broker::queue::denied_topics::DeniedTopics;
 use raftmq_broker::state::{PUSH_LEASE_TIME, PopQueue, Receipt, attempt_number};
 use raftmq_grpc::pb::receive_message_response::Content;
 use raftmq_grpc::pb::{self, Code};
@@ -48,6 +49,7 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
         queue_id: u32::try_from(queue.id).ok().filter(|_| request.auto_renew && !is_lite),
         is_lite,
         filter: call.filter(&request.filter_expression)?,
+        denied: DeniedTopics::default(),
         max_messages: max_messages.min(POP_MESSAGES_MAX),
         invisible,
         wait: call.poll_time(request.long_polling_timeout),

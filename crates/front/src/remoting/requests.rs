@@ -262,7 +262,7 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         (GroupAndPoppedTopic, &[Sub]),
         background!(pop::change_invisible_time),
     ),
-    RequestSpec::new(PEEK_MESSAGE, Leader, (GroupAndTopic, &[Sub]), ordered!(pop::peek)),
+    RequestSpec::new(PEEK_MESSAGE, Leader, (GroupAndTopic, &[Sub]), ordered!(pop::peek, channel)),
     RequestSpec::new(NOTIFICATION, Leader, (GroupAndTopic, &[Sub]), background!(pop::notify, channel)),
     RequestSpec::new(POLLING_INFO, Leader, (GroupAndTopic, &[Sub, Get]), ordered!(pop::polling_info)),
     RequestSpec::new(

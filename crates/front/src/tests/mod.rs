@@ -46,6 +46,7 @@ mod cpp;
 mod dedup;
 mod delay;
 mod deletion;
+mod denied_topics;
 mod dynamic_config;
 mod failover;
 mod followers;

@@ -72,7 +72,7 @@ pub(super) fn account(broker: &BrokerServer, user: &str) -> Arc<Account> {
     broker.context.process.shares.account(Holder::User(user.into()))
 }
 
-fn by(user: &str, mut request: Command) -> Command {
+pub(super) fn by(user: &str, mut request: Command) -> Command {
     signature::sign(&mut request, user, SECRET.as_bytes());
     request
 }

@@ -120,7 +120,7 @@ pub(super) struct SubscriptionPlan<'a> {
     /// The queue that may be read although it does not seem to be in memory, because a thread has just read it.
     loaded: Option<Source>,
     pub(super) cold: Option<ColdSearch>,
-    /// The reason why the archive cannot be read, which a receive gets if it finds nothing else.
+    /// The reason why the archive or a denied topic cannot be read, which a receive gets if it finds nothing else.
     unreadable: Option<Error>,
     /// Set for lite topics.
     pub(super) children: Option<ReadyChildren>,
@@ -323,7 +323,8 @@ impl<'a> SubscriptionPlan<'a> {
         }
         let from =
             cursor.unwrap_or(0).max(self.sources.queues.offset_bounds(self.topic_of(source), source.1).0);
-        let found = self.search(source, from, 1, 1, &self.filter_of(collection.receive, source));
+        let found =
+            self.search(collection.receive, source, from, 1, 1, &self.filter_of(collection.receive, source));
         found.is_some_and(|(found, _)| found.messages > 0 || found.next_offset < found.max_offset)
     }
 
@@ -376,7 +377,14 @@ impl<'a> SubscriptionPlan<'a> {
         }
         let filter = self.filter_of(receive, source);
         let bytes_left = collection.bytes_left;
-        let mut searched = self.search(source, from.max(min), collection.messages_left, bytes_left, &filter);
+        let mut searched = self.search(
+            collection.receive,
+            source,
+            from.max(min),
+            collection.messages_left,
+            bytes_left,
+            &filter,
+        );
         let found = searched.as_ref().filter(|_| source.0 && collection.terms.ends_with_owner);
         if let Some(count) =
             found.and_then(|(_, runs)| collection.isolate(runs, |owner| self.has_retry(owner)))
@@ -384,8 +392,9 @@ impl<'a> SubscriptionPlan<'a> {
             self.looks_again = true;
             // The search has just read these messages.
             self.loaded = (count > 0).then_some(source);
-            searched =
-                self.loaded.and_then(|_| self.search(source, from.max(min), count, bytes_left, &filter));
+            searched = self.loaded.and_then(|_| {
+                self.search(collection.receive, source, from.max(min), count, bytes_left, &filter)
+            });
         }
         let Some((found, records)) = searched else { return Ok(()) };
         let parsed = records.iter().flat_map(|run| RecordIter::new(run).flatten());
@@ -487,7 +496,7 @@ impl<'a> SubscriptionPlan<'a> {
         let mut by_increase = [Vec::new(), Vec::new()];
         for (offset, terms) in leases.messages_from(0).take(count) {
             let found = self
-                .search(source, offset, 1, 1, &Filter::All)
+                .search(collection.receive, source, offset, 1, 1, &Filter::All)
                 .filter(|(found, _)| found.messages == 1 && found.next_offset.cast_unsigned() == offset + 1);
             let Some((_, records)) = found.filter(|_| batch.bytes() < collection.bytes_left) else { break };
             let earlier = terms.deliveries.saturating_sub((is_free || offset != first).into());
@@ -521,6 +530,7 @@ impl<'a> SubscriptionPlan<'a> {
     /// Returns the matching records from an offset on; `None` if no message could be looked at.
     fn search(
         &mut self,
+        receive: &Receive,
         source: Source,
         offset: u64,
         max_messages: usize,
@@ -537,6 +547,7 @@ impl<'a> SubscriptionPlan<'a> {
             max_messages,
             max_bytes,
             filter,
+            denied: &receive.denied,
         };
         let replica = &self.sources.replica;
         let look = || find(replica, &search, if is_loaded { Reach::Disk } else { Reach::Memory });
@@ -553,7 +564,9 @@ impl<'a> SubscriptionPlan<'a> {
                         };
                         self.cold = Some(ColdSearch { source, read: ColdRead::of(&full) });
                     }
-                    Obstacle::Unreadable(StoreError::Archive(_)) => self.unreadable = Some(obstacle.into()),
+                    Obstacle::Unreadable(StoreError::Archive(_)) | Obstacle::Denied(_) => {
+                        self.unreadable = Some(obstacle.into())
+                    }
                     _ => {}
                 }
                 self.looks_again = true;

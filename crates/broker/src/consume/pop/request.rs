@@ -6,6 +6,7 @@ use raftmq_message::RecordView;
 use raftmq_store::LogSlice;
 
 use crate::consume::filter::Filter;
+use crate::queue::denied_topics::DeniedTopics;
 
 /// This many interrupted deliveries in a row use up no attempt. A consumer then gets such messages one at a
 /// time, so that the next interruption is charged to the one that has caused it.
@@ -29,6 +30,7 @@ pub struct Receive {
     /// If true, this reads the lite topics of `client_id` instead of queues, and each in order.
     pub is_lite: bool,
     pub filter: Filter,
+    pub denied: DeniedTopics,
     /// 0 leases nothing, and only asks whether there is a message.
     pub max_messages: usize,
     pub invisible: Duration,

@@ -33,6 +33,7 @@ use crate::limits::{
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::traffic::{Traffic, TrafficCounts, TrafficKind};
 use crate::produce::group_clock::GroupClock;
+use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::queues::QueueLookup;
 use crate::replica::{PROPOSE_TIMEOUT, Replica};
 use crate::state::{
@@ -296,6 +297,7 @@ impl PopService {
         topic: &str,
         queue_id: Option<u32>,
         max_messages: usize,
+        denied: &DeniedTopics,
     ) -> Result<(Vec<LogSlice>, u64), Error> {
         let sources = &self.parts.sources;
         let (state, store) = (sources.replica.state(), sources.replica.store());
@@ -330,6 +332,7 @@ impl PopService {
                     max_messages,
                     max_bytes,
                     filter: &filter,
+                    denied,
                 };
                 let found = find(&sources.replica, &search, Reach::Disk)?;
                 let found_records = found.records(store).unwrap_or_default();

@@ -10,6 +10,7 @@ use super::scan::{QueueSearch, Reach, find};
 use crate::consume::filter::Filter;
 use crate::error::{Error, NotServing};
 use crate::limits::ARCHIVE_PULL_WAIT_MAX;
+use crate::queue::denied_topics::DeniedTopics;
 use crate::replica::Replica;
 
 /// A search that has to wait for the disk or the archive.
@@ -31,7 +32,8 @@ impl ColdRead {
 
     fn search(&self) -> QueueSearch<'_> {
         let Self { ref topic, queue_id, offset, max_messages, max_bytes, ref filter } = *self;
-        QueueSearch { topic, queue_id, offset, max_messages, max_bytes, filter }
+        // A load gives its reader nothing. The search that follows it checks the topics.
+        QueueSearch { topic, queue_id, offset, max_messages, max_bytes, filter, denied: DeniedTopics::none() }
     }
 }
 

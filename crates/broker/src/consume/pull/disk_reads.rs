@@ -115,6 +115,7 @@ fn wait_in_queue(
 mod tests {
     use super::*;
     use crate::consume::filter::Filter;
+    use crate::queue::denied_topics::DeniedTopics;
 
     const MS: Duration = Duration::from_millis(1);
 
@@ -156,8 +157,15 @@ mod tests {
     fn pull_waits_only_while_its_consumer_still_catches_up() {
         // The log grows by 100 MB/s, and the queue has a message every `gap` bytes.
         let wait = |offset, gap: u64, size| {
-            let (max_messages, max_bytes, filter) = (32, 256_000, &Filter::All);
-            let search = QueueSearch { topic: "T", queue_id: 0, offset, max_messages, max_bytes, filter };
+            let search = QueueSearch {
+                topic: "T",
+                queue_id: 0,
+                offset,
+                max_messages: 32,
+                max_bytes: 256_000,
+                filter: &Filter::All,
+                denied: DeniedTopics::none(),
+            };
             wait_in_queue(&search, 10..100_000, 1e8, |at| Some(((100_000 - at) * gap, size)))
         };
         assert_eq!(wait(10, 100_000, 1000), 16 * MS);

@@ -19,6 +19,7 @@ use crate::limits::PULL_BYTES_MAX;
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::metadata::perm;
 use crate::observe::traffic::{Traffic, TrafficCounts, TrafficKind};
+use crate::queue::denied_topics::DeniedTopics;
 use crate::replica::{ReadRole, Replica};
 use crate::state::{SubscriptionGroup, Topic};
 
@@ -50,6 +51,7 @@ pub struct PullRequest<'a> {
     /// The largest size of the returned records, in bytes. The first message may be larger.
     pub max_bytes: Option<i32>,
     pub filter: PullFilter<'a>,
+    pub denied: DeniedTopics,
     /// The consumer offset to commit together with the pull.
     pub commit_offset: Option<i64>,
     /// The time for which the pull may wait for a message if there is none (long polling).
@@ -108,14 +110,15 @@ pub(super) struct ValidPull {
     pub(super) max_messages: usize,
     pub(super) max_bytes: usize,
     pub(super) filter: Filter,
+    denied: DeniedTopics,
     /// The version of the subscription that the client uses; `None` if the request contains the filter.
     pub(super) version: Option<i64>,
 }
 
 impl ValidPull {
     pub(super) fn search(&self) -> QueueSearch<'_> {
-        let Self { ref topic, queue_id, offset, max_messages, max_bytes, ref filter, .. } = *self;
-        QueueSearch { topic: &topic.name, queue_id, offset, max_messages, max_bytes, filter }
+        let Self { ref topic, queue_id, offset, max_messages, max_bytes, ref filter, ref denied, .. } = *self;
+        QueueSearch { topic: &topic.name, queue_id, offset, max_messages, max_bytes, filter, denied }
     }
 }
 
@@ -188,6 +191,7 @@ impl PullValidator {
             max_messages: usize::try_from(pull.max_messages).unwrap_or(0).clamp(1, messages_max),
             max_bytes: max_bytes.map_or(PULL_BYTES_MAX, |bytes| bytes.min(PULL_BYTES_MAX)),
             filter,
+            denied: pull.denied.clone(),
             version: match pull.filter {
                 PullFilter::Subscription { version } => Some(version),
                 PullFilter::Expression { .. } => None,

@@ -7,6 +7,7 @@ use raftmq_store::{LogSlice, Store};
 
 use crate::consume::filter::{Filter, TagsCodeMatch};
 use crate::limits::PULL_COST_MAX;
+use crate::queue::denied_topics::{DeniedTopics, TopicCheck};
 use crate::queue::reader::{QueueReader, archived_slice, joined};
 use crate::queue::sources::{
     ArchiveSource, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
@@ -36,6 +37,7 @@ pub(crate) struct QueueSearch<'a> {
     pub(crate) max_messages: usize,
     pub(crate) max_bytes: usize,
     pub(crate) filter: &'a Filter,
+    pub(crate) denied: &'a DeniedTopics,
 }
 
 /// The action that the answer to a pull asks the client to take.
@@ -272,7 +274,7 @@ fn find_in_log(store: &Store, search: &QueueSearch<'_>, reach: Reach) -> Result<
     if let Some(queue) = store.queue(search.topic, search.queue_id) {
         scan(search, queue.min_offset()..queue.max_offset(), &mut QueueSource { pages, queue: &queue })
     } else if let Some(child) = store.children().get(search.topic, search.queue_id) {
-        scan(search, child.offsets(), &mut ChildSource::new(pages, &child))
+        scan(search, child.offsets(), &mut ChildSource::new(pages, &child, TopicCheck::new(search.denied)))
     } else {
         Ok(ScanResult::empty(PullStatus::NoMatchedLogicQueue, 0, 0, 0))
     }
@@ -307,8 +309,15 @@ mod tests {
 
     /// Returns the parameters of an unfiltered search that starts at `offset`.
     fn search(offset: i64) -> QueueSearch<'static> {
-        let (topic, queue_id, max_messages, max_bytes) = ("t", 0, 32, 1000);
-        QueueSearch { topic, queue_id, offset, max_messages, max_bytes, filter: &Filter::All }
+        QueueSearch {
+            topic: "t",
+            queue_id: 0,
+            offset,
+            max_messages: 32,
+            max_bytes: 1000,
+            filter: &Filter::All,
+            denied: DeniedTopics::none(),
+        }
     }
 
     /// Returns the tag of the test message at queue offset `at`. The tags "Aa" and "BB" have the same hash code.

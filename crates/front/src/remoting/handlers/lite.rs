@@ -7,6 +7,7 @@ use raftmq_broker::consume::filter::Filter;
 use raftmq_broker::consume::lite::{ChildPosition, SubscriptionChange};
 use raftmq_broker::consume::pop::{Popped, Receive, StartAt};
 use raftmq_broker::limits::CLIENT_ID_LEN_MAX;
+use raftmq_broker::queue::denied_topics::DeniedTopics;
 use raftmq_broker::state::{Subscriber, attempt_number};
 use raftmq_remoting::body::{LiteSubscriptionData, LiteSubscriptionRequest, OffsetOption};
 use raftmq_remoting::codes::response;
@@ -36,6 +37,7 @@ pub(crate) async fn pop(
         queue_id: None,
         is_lite: true,
         filter: Filter::All,
+        denied: DeniedTopics::default(),
         max_messages: message_count(header.max_msg_num)?,
         invisible: duration_of("invisibleTime", header.invisible_time)?,
         wait: duration_of("pollTime", header.poll_time.max(0))?,

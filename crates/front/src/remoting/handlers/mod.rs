@@ -8,6 +8,7 @@
 //! | `call_consumer` | operators' requests that only a consumer can answer |
 //! | `child_records` | records as the readers of light queues and lite topics need them |
 //! | `cleaning` | immediate removal of expired data |
+//! | `denied_topics` | the topics that the reader of a light queue must not get |
 //! | `group_info` | members, subscriptions and lag of consumer groups |
 //! | `heartbeat`, `subscription_refresh` | registrations and subscriptions of clients |
 //! | `lite`, `lite_admin` | pops of lite topics and subscriptions; mqadmin's commands about them |
@@ -30,6 +31,7 @@ pub(crate) mod call_consumer;
 mod child_records;
 pub(crate) mod cleaning;
 mod config_lists;
+mod denied_topics;
 pub(crate) mod group_config;
 pub(crate) mod group_info;
 pub(crate) mod heartbeat;

@@ -22,6 +22,7 @@ use crate::group::waiting_reads::receive_within_share;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, BULK_BYTES_MIN};
 use crate::network::channel::Channel;
 use crate::remoting::handlers::child_records::ReadFrom;
+use crate::remoting::handlers::denied_topics::denied_topics;
 use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
 
 pub(super) fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
@@ -37,10 +38,11 @@ pub(super) fn message_count(max_msg_nums: i32) -> Result<usize, Refusal> {
 
 /// Returns a receive that leases nothing. Like a pull, it creates its group.
 async fn probe_of(
-    context: &GroupContext,
+    context: &Arc<GroupContext>,
     channel: &Arc<Channel>,
-    header: PeekHeader,
+    command: &Command,
 ) -> Result<Receive, Refusal> {
+    let header = PeekHeader::decode(command)?;
     let (state, group) = (&context.state, header.consumer_group);
     if context.replica.popping_group(&group, &header.topic).is_err() || state.unused_groups.has(&group) {
         Box::pin(context.create_group(&group)).await?;
@@ -51,6 +53,7 @@ async fn probe_of(
     let channel = channel.clone();
     Ok(Receive {
         group,
+        denied: denied_topics(context, &channel, command, &header.topic),
         topic: header.topic,
         queue_id: header.queue_id.try_into().ok(),
         filter: filter.map_err(Error::from)?,
@@ -90,7 +93,7 @@ pub(crate) async fn pop(
             .map(|(client, _)| client.id.to_string()),
         // A client that has merely lost its connection may still work on its messages, which must not overtake each other.
         ends_with_client: !header.order && child.is_none(),
-        ..probe_of(&context, &channel, PeekHeader::decode(&command)?).await?
+        ..probe_of(&context, &channel, &command).await?
     };
     let popped = pop_or_refuse(&context, &channel, receive).await?;
     let answer =
@@ -283,11 +286,16 @@ pub(crate) async fn change_invisible_time(context: Arc<GroupContext>, command: C
 }
 
 /// Handles request 200052.
-pub(crate) async fn peek(context: &Arc<GroupContext>, command: &Command) -> HandlerResult {
+pub(crate) async fn peek(
+    context: &Arc<GroupContext>,
+    channel: &Arc<Channel>,
+    command: &Command,
+) -> HandlerResult {
     let PeekHeader { consumer_group, topic, queue_id, max_msg_nums, .. } = PeekHeader::decode(command)?;
     let count = message_count(max_msg_nums)?;
+    let denied = denied_topics(context, channel, command, &topic);
     let lookup = context.run_lookup(move |context| {
-        context.broker.pop_service().peek(&consumer_group, &topic, queue_id.try_into().ok(), count)
+        context.broker.pop_service().peek(&consumer_group, &topic, queue_id.try_into().ok(), count, &denied)
     });
     let (records, rest) = lookup.await??;
     if records.is_empty() {
@@ -305,7 +313,7 @@ pub(crate) async fn notify(
     channel: Arc<Channel>,
     command: Command,
 ) -> HandlerResult {
-    let probe = probe_of(&context, &channel, PeekHeader::decode(&command)?).await?;
+    let probe = probe_of(&context, &channel, &command).await?;
     let (has_message, is_polling_full) = match receive_within_share(&context, channel.account(), probe).await
     {
         Ok(found) => (found.is_some(), false),

@@ -8,6 +8,7 @@ use raftmq_broker::Error;
 use raftmq_broker::consume::pull::{
     PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult,
 };
+use raftmq_broker::queue::denied_topics::DeniedTopics;
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::write_pull_response_header;
@@ -20,6 +21,7 @@ use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
 use crate::network::shares::{Budget, Claim};
 use crate::remoting::handlers::child_records::ReadFrom;
+use crate::remoting::handlers::denied_topics::denied_topics;
 use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
@@ -91,7 +93,8 @@ pub(crate) async fn serve_pull(
         })
     };
     let began_ms = context.process.uptime_ms();
-    let pull = pull_request_from_header(channel, &header, group);
+    let denied = denied_topics(context, channel, command, &header.topic);
+    let pull = pull_request_from_header(channel, &header, group, denied);
     let (outcome, work) =
         pull_within_share(context, channel.account(), pull, &mut before_waiting, waiter).await?;
     if let PullOutcome::Answered(result) = outcome {
@@ -109,6 +112,7 @@ fn pull_request_from_header<'a>(
     channel: &Channel,
     header: &'a PullHeader<'_>,
     group: Arc<SubscriptionGroup>,
+    denied: DeniedTopics,
 ) -> PullRequest<'a> {
     let is = |flag| header.sys_flag & flag != 0;
     let hold_ms = if is(pull_flag::SUSPEND) { header.suspend_timeout_ms } else { 0 };
@@ -128,6 +132,7 @@ fn pull_request_from_header<'a>(
         } else {
             PullFilter::Subscription { version: header.sub_version }
         },
+        denied,
         commit_offset: is(pull_flag::COMMIT_OFFSET).then_some(header.commit_offset),
         hold: Duration::from_millis(u64::try_from(hold_ms).unwrap_or(0)),
     }

@@ -1,0 +1,75 @@
+//! Tests that a light queue gives no user the messages of a topic that a rule denies to that user.
+
+use raftmq_access::{AccessControl, AclKey, PlainAccount, PlainAcl, PlainPermission};
+use raftmq_remoting::header::PopHeader;
+
+use super::pop::pop_of;
+use super::shares::{SECRET, by};
+use super::*;
+
+const QUEUE: &str = "%LMQ%hr";
+
+/// Lets `hr` use every topic, `other` all except Payroll, and `device` only the light queue.
+fn secure(config: &mut BrokerConfig) {
+    let hr = PlainAccount {
+        access_key: "hr".into(),
+        secret_key: Some(SECRET.into()),
+        default_topic: PlainPermission::parse("PUB|SUB").ok(),
+        default_group: PlainPermission::parse("SUB").ok(),
+        ..PlainAccount::default()
+    };
+    let other = PlainAccount {
+        access_key: "other".into(),
+        topics: Some([("Payroll".to_owned(), PlainPermission::parse("DENY").unwrap())].into()),
+        ..hr.clone()
+    };
+    let device = PlainAccount {
+        access_key: "device".into(),
+        default_topic: PlainPermission::parse("DENY").ok(),
+        topics: Some([(QUEUE.to_owned(), PlainPermission::parse("SUB").unwrap())].into()),
+        ..hr.clone()
+    };
+    let key = AclKey::new(&[b'k'; 64]).unwrap();
+    config.access = Some(Arc::new(AccessControl::new(key, true, World::system().clock, None)));
+    config.initial_users =
+        Some(Arc::new(PlainAcl { trusted_addresses: None, accounts: vec![hr, other, device] }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reader_of_a_light_queue_stops_before_a_denied_topic() {
+    let f = Fixture::start_configured(secure).await;
+    f.wait_until(|f| f.state.users.directory().user("other").is_some()).await;
+    let client = &mut f.client().await;
+    for topic in ["News", "Payroll", "News"] {
+        let settings = raftmq_broker::state::Topic::new(topic, 1, 6);
+        f.broker.context.broker.config_manager.put_topic(settings).await.unwrap();
+        let header = SendHeader {
+            properties: format!("INNER_MULTI_DISPATCH\u{1}{QUEUE}").into(),
+            ..send_header(topic)
+        };
+        client
+            .call_ok(by("hr", Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(topic)))
+            .await;
+    }
+    while !f.broker.context.replica.wait_until_visible().await {}
+    let bodies = |answer: Command| message_bodies(&answer.body).concat();
+    // The device has only its default for either topic.
+    for user in ["hr", "device"] {
+        assert_eq!(bodies(client.call_ok(by(user, pull(QUEUE, 0, 0, "*"))).await), b"NewsPayrollNews");
+    }
+    assert_eq!(bodies(client.call_ok(by("other", pull(QUEUE, 0, 0, "*"))).await), b"News");
+    client.call_ok(by("other", pull(QUEUE, 2, 0, "*"))).await;
+
+    f.broker.context.broker.commit_offset("G", QUEUE, 0, 1).unwrap();
+    f.wait_until(|f| f.state.offsets.get("G", QUEUE, 0) == Some(1)).await;
+    let pop = |code: i32| Command::request(code, PopHeader { topic: QUEUE.into(), ..pop_of(1) }.to_ext());
+    let reads = [request::POP_MESSAGE, request::PEEK_MESSAGE, request::NOTIFICATION].map(pop);
+    for refused in reads.into_iter().chain([pull(QUEUE, 1, 0, "*"), pull(QUEUE, 1, 0, "tag")]) {
+        let answer = client.call(by("other", refused)).await;
+        assert_eq!(answer.code, response::NO_PERMISSION);
+        assert!(answer.remark.unwrap().contains("Topic:Payroll"));
+    }
+    assert_eq!((f.state.offsets.get("G", QUEUE, 0), f.state.pops.count()), (Some(1), 0));
+    assert_eq!(bodies(client.call_ok(by("hr", pop(request::POP_MESSAGE))).await), b"Payroll");
+    f.stop().await;
+}
