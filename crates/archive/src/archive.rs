@@ -1,5 +1,6 @@
 //! [`Archive`]: one member's access to the archive of its group.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -26,7 +27,7 @@ const DIRECTORY_READ_TIME_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicInObject {
     pub name: String,
-    /// The id of each queue with messages there, and the offset after them.
+    /// The id of each queue with messages there, and the offset after them. An index of children names none.
     pub ends: Vec<(u32, u64)>,
 }
 
@@ -39,7 +40,7 @@ pub struct ArchiveOptions {
 pub struct Archive {
     catalog: Arc<Catalog>,
     bucket: Option<Arc<dyn Bucket>>,
-    cache: Arc<Cache>,
+    pub(crate) cache: Arc<Cache>,
     confirmations: Confirmations,
     /// True if another voter reports that it was started with an archive.
     is_configured_elsewhere: AtomicBool,
@@ -121,18 +122,38 @@ impl Archive {
         Some(ArchivedTopic { cache: &self.cache, name, entry, list, end, is_complete })
     }
 
-    /// Returns the topics that have messages in an object. It reads past the cache, which serves consumers.
-    pub async fn topics_in(&self, object: &Object) -> Result<Vec<TopicInObject>, ReadError> {
+    /// Reads a part of an object past the cache, which serves consumers.
+    pub(crate) async fn read(
+        &self,
+        object: &Object,
+        range: Range<u64>,
+        limit: Duration,
+    ) -> Result<Bytes, ReadError> {
         let bucket = self.bucket.as_deref().ok_or_else(|| ReadError::Unavailable(NO_BUCKET.to_owned()))?;
         let key = self.catalog.objects().key(object.id);
-        let read = within(bucket, DIRECTORY_READ_TIME_MAX, bucket.read(&key, object.directory.range())).await;
-        let stored = read.map_err(|error| match error {
+        within(bucket, limit, bucket.read(&key, range)).await.map_err(|error| match error {
             BucketError::Missing(reason) => ReadError::Damaged(reason),
             other => ReadError::Unavailable(other.to_string()),
-        })?;
+        })
+    }
+
+    pub(crate) async fn read_directory(&self, object: &Object) -> Result<Directory, ReadError> {
+        let stored = self.read(object, object.directory.range(), DIRECTORY_READ_TIME_MAX).await?;
         let plain = object.directory.unpack(&stored).map_err(ReadError::Damaged)?;
-        let topics = Directory::decode(&plain).map_err(ReadError::Damaged)?.topics.into_iter();
-        let topics = topics.map(|(name, runs)| {
+        Directory::decode(&plain).map_err(ReadError::Damaged)
+    }
+
+    /// Returns the topics that have messages in an object, or to whose messages an index of children points.
+    pub async fn topics_in(&self, object: &Object) -> Result<Vec<TopicInObject>, ReadError> {
+        let Directory { topics, children, .. } = self.read_directory(object).await?;
+        if let Some(children) = children {
+            return Ok(children
+                .topics
+                .into_iter()
+                .map(|name| TopicInObject { name, ends: Vec::new() })
+                .collect());
+        }
+        let topics = topics.into_iter().map(|(name, runs)| {
             let filled = runs.iter().filter(|run| run.count > 0);
             TopicInObject { name, ends: filled.map(|run| (run.queue_id, run.end())).collect() }
         });
@@ -145,15 +166,16 @@ impl Archive {
         let list = self.catalog.objects();
         let read = |object: &Object| {
             let open = OpenObject::new(&self.cache, &list, object)?;
-            let number = open.look_up(&open.directory.positions, position, usize::MAX)?.pop();
-            number.map(|number| open.record(&open.unit(number)?)).transpose()
+            open.number_at(position)?.map(|number| open.record(&open.unit(number)?)).transpose()
         };
         let mut outcome = Ok(None);
-        for object in list.classes.keys().flat_map(|class| list.within(*class, start..start + 1)) {
+        let classes = list.classes.keys().filter(|class| **class != Class::CHILDREN);
+        for object in classes.flat_map(|class| list.within(*class, start..start + 1)) {
             match read(object) {
                 Ok(Some(bytes)) => {
                     let is_kept = RecordView::parse(&bytes).is_ok_and(|record| {
-                        self.topic(record.topic(), u64::MAX).is_some_and(|own| own.holds(object.id, &record))
+                        self.topic(record.topic(), u64::MAX)
+                            .is_some_and(|topic| topic.holds(object.id, &record))
                     });
                     return Ok(is_kept.then_some(bytes));
                 }

@@ -1,4 +1,4 @@
-//! Writes an object in one pass. Its memory does not grow with the number of messages.
+//! Writes an object in one pass. Its memory does not grow with the number of messages, only with that of children.
 
 use bytes::Bytes;
 use lz4::block::{CompressionMode, compress_bound, compress_to_buffer};
@@ -6,7 +6,10 @@ use raftmq_message::RecordView;
 use raftmq_message::properties::{get_each, names, split_keys};
 
 use crate::bucket::PART_BYTES;
-use crate::format::{ArchivedUnit, Directory, Extent, Piece, Run, UNIT_BYTES, key_hash, topic_hash};
+use crate::child_table::{ChildTable, EarlierIndex};
+use crate::format::{
+    ArchivedUnit, ChildName, Directory, Extent, Piece, Run, UNIT_BYTES, key_hash, topic_hash,
+};
 use crate::objects::{Object, ObjectId};
 
 /// Only a block with a single message is larger.
@@ -53,7 +56,7 @@ impl Output {
         }
     }
 
-    fn add_entry(&mut self, (value, number): (u32, u32), entries: &mut Vec<u64>, list: &mut Vec<Piece>) {
+    fn add_entry(&mut self, value: u32, number: u32, entries: &mut Vec<u64>, list: &mut Vec<Piece>) {
         entries.push(u64::from(value) << 32 | u64::from(number));
         if entries.len() == SORTED_ENTRIES_MAX {
             self.end_entries(entries, list);
@@ -75,6 +78,19 @@ impl Output {
     }
 }
 
+/// One message of a child, for an index.
+#[derive(Clone, Copy, Debug)]
+pub struct ChildMessage<'a> {
+    /// The message's offset in the child.
+    pub offset: u64,
+    pub physical_offset: u64,
+    pub size: u32,
+    pub tags_code: i32,
+    pub stored_ms: i64,
+    /// This is `None` if the message has expired in its topic, or was deleted with it.
+    pub topic: Option<&'a str>,
+}
+
 #[derive(Default)]
 pub struct ObjectBuilder {
     id: ObjectId,
@@ -88,12 +104,69 @@ pub struct ObjectBuilder {
     topic_hash: u32,
     first_ms: i64,
     is_finished: bool,
+    children: Option<ChildTable>,
 }
 
 impl ObjectBuilder {
     pub fn new(id: ObjectId) -> Self {
         let directory = Directory { start: id.start, attempt: id.attempt, ..Directory::default() };
         Self { id, directory, first_ms: i64::MAX, ..Self::default() }
+    }
+
+    /// Begins an index of children, which takes children instead of queues and records.
+    pub fn for_children(id: ObjectId, earlier: EarlierIndex) -> Self {
+        Self { children: Some(ChildTable::new(earlier)), ..Self::new(id) }
+    }
+
+    /// Begins a child at an offset. Children have to come sorted by parent and id, and idle ones have to come too.
+    /// One that begins again loses the messages that were added before.
+    ///
+    /// # Errors
+    /// This is no index of children, or the earlier index cannot be unpacked.
+    pub fn begin_child(
+        &mut self,
+        child: ChildName<'_>,
+        first_offset: u64,
+        removed_end: u64,
+    ) -> Result<(), String> {
+        let run = Run { queue_id: child.queue_id, first_offset, first_number: self.count, count: 0 };
+        let children = self.children.as_mut().ok_or("only an index of children takes a child")?;
+        children.begin(child, run, removed_end, self.id.start)
+    }
+
+    /// Adds the unit of a child's message.
+    ///
+    /// # Errors
+    /// It is not the next message of the child, or not from the object's segment.
+    pub fn add_to_child(&mut self, message: ChildMessage<'_>) -> Result<(), String> {
+        let ChildMessage { offset, physical_offset, size, tags_code, stored_ms, topic } = message;
+        let misplaced = || {
+            format!("the message at physical offset {physical_offset} is not the one that its child names")
+        };
+        u32::try_from(physical_offset.wrapping_sub(self.id.start)).map_err(|_| misplaced())?;
+        if self.count == u32::MAX {
+            return Err("its children have too many entries for one index".to_owned());
+        }
+        let topic = self.children.as_mut().and_then(|children| children.add(offset, stored_ms, topic));
+        let in_block = topic.ok_or_else(misplaced)?;
+        self.add_unit(ArchivedUnit {
+            physical_offset,
+            size,
+            tags_code,
+            stored_ms,
+            number: self.count,
+            in_block,
+        });
+        Ok(())
+    }
+
+    fn add_unit(&mut self, unit: ArchivedUnit) {
+        if self.units.len() == UNITS_PER_PAGE * UNIT_BYTES {
+            self.output.end_piece(&mut self.units, self.count, &mut self.directory.units);
+        }
+        unit.encode(self.id.start, &mut self.units);
+        self.first_ms = self.first_ms.min(unit.stored_ms);
+        self.count += 1;
     }
 
     /// Begins a queue at an offset. Queues have to come sorted by topic and id. One that begins again loses
@@ -137,22 +210,27 @@ impl ObjectBuilder {
         if self.block.len() + bytes.len() > BLOCK_BYTES {
             self.output.end_piece(&mut self.block, number, &mut self.directory.blocks);
         }
-        if self.units.len() == UNITS_PER_PAGE * UNIT_BYTES {
-            self.output.end_piece(&mut self.units, number, &mut self.directory.units);
-        }
         let stored_ms = record.store_timestamp_ms();
         let in_block = self.block.len() as u32;
-        ArchivedUnit { physical_offset, size: bytes.len() as u32, tags_code, stored_ms, number, in_block }
-            .encode(self.id.start, &mut self.units);
+        self.add_unit(ArchivedUnit {
+            physical_offset,
+            size: bytes.len() as u32,
+            tags_code,
+            stored_ms,
+            number,
+            in_block,
+        });
         self.block.extend_from_slice(bytes);
-        self.output.add_entry((position, number), &mut self.positions, &mut self.directory.positions);
+        self.output.add_entry(position, number, &mut self.positions, &mut self.directory.positions);
         let [keys, unique_key] = get_each(record.properties(), [names::KEYS, names::UNIQ_KEY]);
         for key in keys.into_iter().flat_map(split_keys).chain(unique_key) {
-            let entry = (key_hash(self.topic_hash, key), number);
-            self.output.add_entry(entry, &mut self.keys, &mut self.directory.keys);
+            self.output.add_entry(
+                key_hash(self.topic_hash, key),
+                number,
+                &mut self.keys,
+                &mut self.directory.keys,
+            );
         }
-        self.first_ms = self.first_ms.min(stored_ms);
-        self.count += 1;
         Ok(())
     }
 
@@ -162,6 +240,8 @@ impl ObjectBuilder {
         self.output.end_piece(&mut self.units, self.count, &mut self.directory.units);
         self.output.end_entries(&mut self.positions, &mut self.directory.positions);
         self.output.end_entries(&mut self.keys, &mut self.directory.keys);
+        self.directory.children =
+            self.children.take().map(|children| children.finish(|page| self.output.add(page)));
         let directory = self.output.add(&self.directory.encode());
         directory.write_footer(&mut self.output.untaken);
         self.is_finished = true;

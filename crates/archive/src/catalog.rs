@@ -55,6 +55,21 @@ pub(crate) struct TopicEntry {
 }
 
 impl TopicEntry {
+    /// Returns the entry that a child would have as a topic of one queue. No catalog has such an entry.
+    pub(crate) fn of_child(since: u64, queue_id: u32, first_offset: u64) -> Self {
+        Self {
+            joined: 0,
+            classes: vec![(since, Class::CHILDREN)],
+            first_offsets: [(queue_id, first_offset)].into(),
+        }
+    }
+
+    /// Returns the objects that the topic may need: its own, and the indexes of children that may point to them.
+    fn needed_spans(&self) -> impl Iterator<Item = (Class, Range<u64>)> {
+        let indexes = self.classes.first().map(|(start, _)| (Class::CHILDREN, *start..u64::MAX));
+        self.spans().chain(indexes)
+    }
+
     pub(crate) fn spans(&self) -> impl Iterator<Item = (Class, Range<u64>)> {
         let ends = self.classes.iter().skip(1).map(|(start, _)| *start).chain([u64::MAX]);
         self.classes.iter().zip(ends).map(|((start, class), end)| (*class, *start..end))
@@ -65,7 +80,7 @@ impl TopicEntry {
     }
 
     fn expire(&mut self, start: u64, first_offsets: FirstOffsets) {
-        let passed = self.classes.partition_point(|(own, _)| *own <= start);
+        let passed = self.classes.partition_point(|(from, _)| *from <= start);
         if passed > 0 {
             self.classes.drain(..passed - 1);
             self.classes[0].0 = start;
@@ -140,7 +155,7 @@ impl Claimants {
 
     /// Returns the reasons why an object has to stay if it has messages of a topic with this name.
     pub fn of(&self, topic: &str, id: ObjectId) -> impl Iterator<Item = Claimant> + use<> {
-        let is_unexpired = self.0.topics.get(topic).is_some_and(|entry| id.is_within(entry.spans()));
+        let is_unexpired = self.0.topics.get(topic).is_some_and(|entry| id.is_within(entry.needed_spans()));
         let deleted = self.0.deleted.deleted_ms(topic, id).map(|deleted_ms| Claimant::Deleted { deleted_ms });
         is_unexpired.then_some(Claimant::Topic).into_iter().chain(deleted)
     }
@@ -175,7 +190,8 @@ impl Content {
     /// Returns the objects that no topic needs, by class and in the order of the log.
     fn unneeded(&self) -> Vec<ObjectId> {
         let mut needed: BTreeMap<Class, BTreeSet<(u64, u64)>> = BTreeMap::new();
-        for (class, span) in self.topics.values().flat_map(|topic| topic.spans()).chain(self.deleted.spans())
+        for (class, span) in
+            self.topics.values().flat_map(|topic| topic.needed_spans()).chain(self.deleted.spans())
         {
             needed.entry(class).or_default().insert((span.start, span.end));
         }

@@ -11,6 +11,7 @@
 //! | `report`, `confirmations` | what members tell each other about the archive, and which objects two of them have found |
 //! | `cache`, `reading` | pieces of objects in memory, and the wait for those that are missing |
 //! | `open_object`, `topic`, `queue` | reads in one object, one topic and one queue |
+//! | `child_table`, `children` | write and read the indexes of lite topics and light queues |
 //! | `salvage` | reads objects without their group |
 //! | `archive` | [`Archive`], which holds these parts for one member |
 //!
@@ -22,6 +23,8 @@ mod bucket;
 mod builder;
 mod cache;
 mod catalog;
+mod child_table;
+mod children;
 mod confirmations;
 mod folder;
 mod format;
@@ -39,12 +42,14 @@ mod topic;
 
 pub use archive::{Archive, ArchiveOptions, DEFAULT_CACHE_BYTES, TopicInObject};
 pub use bucket::{Bucket, BucketError, BucketFuture, PART_BYTES, Parts, try_writes};
-pub use builder::{BLOCK_BYTES, ObjectBuilder};
+pub use builder::{BLOCK_BYTES, ChildMessage, ObjectBuilder};
 pub use cache::CacheStatus;
 pub use catalog::{Catalog, CatalogCommand, CatalogImage, Claimant, Claimants, FirstOffsets};
+pub use child_table::EarlierIndex;
+pub use children::ArchivedChild;
 pub use confirmations::Confirmations;
 pub use folder::{Folder, PartSender, VerifyError};
-pub use format::{ArchivedUnit, Extent};
+pub use format::{ArchivedUnit, ChildName, Extent};
 pub use memory::MemoryBucket;
 pub use objects::{Class, Object, ObjectId, ObjectList};
 pub use queue::{ArchivedQueue, ArchivedUnits};

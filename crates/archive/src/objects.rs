@@ -18,6 +18,8 @@ impl Class {
     pub const RETRIES: Self = Self(100);
     /// The messages of topics that were deleted before their segment was archived. No consumer reads them.
     pub const RESCUES: Self = Self(101);
+    /// The indexes of children. They point to the messages in the other objects of their segment.
+    pub const CHILDREN: Self = Self(102);
 
     pub fn is_for_rescues(self) -> bool {
         self == Self::RESCUES

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::cache::{Cache, Content, Kind, PieceName};
-use crate::format::{ArchivedUnit, Directory, Piece, UNIT_BYTES, pieces_of};
+use crate::format::{ArchivedUnit, ChildEntry, Directory, Piece, UNIT_BYTES, pieces_of};
 use crate::objects::{Object, ObjectId, ObjectList};
 use crate::reading::{ReadError, read_all};
 
@@ -58,6 +58,23 @@ impl<'a> OpenObject<'a> {
         self.expected(self.units(number..number.saturating_add(1), 1)?.pop())
     }
 
+    /// Returns the entry of a child, if this is an index that lists it.
+    pub(crate) fn child(
+        &self,
+        parent: &str,
+        queue_id: u32,
+        name_hash: u32,
+    ) -> Result<Option<ChildEntry>, ReadError> {
+        let piece = self.directory.children.as_ref().and_then(|children| children.page_of(parent, queue_id));
+        let page = piece.map(|piece| self.piece(Kind::Page, piece)).transpose()?;
+        Ok(page.and_then(|page| ChildEntry::find(&page, queue_id, name_hash)))
+    }
+
+    /// Returns the number of the message at a position in the segment, if the object has it.
+    pub(crate) fn number_at(&self, position: u32) -> Result<Option<u32>, ReadError> {
+        Ok(self.look_up(&self.directory.positions, position, usize::MAX)?.pop())
+    }
+
     /// Returns a slice of the message's block.
     pub(crate) fn record(&self, unit: &ArchivedUnit) -> Result<Bytes, ReadError> {
         let piece = self.expected(pieces_of(&self.directory.blocks, unit.number..unit.number + 1).next())?;
@@ -89,9 +106,9 @@ impl<'a> OpenObject<'a> {
         };
         let mut count = 0;
         for block in pieces_of(&self.directory.blocks, numbers.clone()).take(max) {
-            let own = numbers.start..numbers.end.min(block.last + 1);
-            numbers.start = own.end;
-            let has_units = pieces_of(&self.directory.units, own).all(|page| load(Kind::Page, page));
+            let in_block = numbers.start..numbers.end.min(block.last + 1);
+            numbers.start = in_block.end;
+            let has_units = pieces_of(&self.directory.units, in_block).all(|page| load(Kind::Page, page));
             count += (has_units && load(Kind::Block, block)).then_some(1)?;
         }
         Some(count)

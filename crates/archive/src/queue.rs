@@ -1,4 +1,4 @@
-//! The archived messages of one queue. It has gaps only where an operator has given segments up.
+//! The archived messages of one queue or child. It has gaps only where an operator has given segments up.
 
 use bytes::Bytes;
 
@@ -23,18 +23,41 @@ impl ArchivedUnits<'_> {
     pub fn record(&self, unit: &ArchivedUnit) -> Result<Bytes, ReadError> {
         self.object.record(unit).inspect_err(note_failure)
     }
+
+    /// Returns the topic whose object has the record for a unit of a child. It is `None` if the message was gone
+    /// before its segment was archived.
+    pub fn topic_of(&self, unit: &ArchivedUnit) -> Option<&str> {
+        Some(self.object.directory.children.as_ref()?.topics.get(unit.in_block as usize)?)
+    }
 }
 
 pub struct ArchivedQueue<'a> {
     topic: ArchivedTopic<'a>,
     queue_id: u32,
+    /// The hash of a child's name. `topic` then has the name of the parent, and the indexes as its objects.
+    child: Option<u32>,
 }
 
 type Located<'a> = (&'a Object, Run);
 
 impl<'a> ArchivedQueue<'a> {
     pub fn new(topic: ArchivedTopic<'a>, queue_id: u32) -> Self {
-        Self { topic, queue_id }
+        Self { topic, queue_id, child: None }
+    }
+
+    pub(crate) fn of_child(indexes: ArchivedTopic<'a>, queue_id: u32, name_hash: u32) -> Self {
+        Self { topic: indexes, queue_id, child: Some(name_hash) }
+    }
+
+    /// Returns the offset at which the first object has the queue. No table knows that for a child, so its
+    /// [`first_offset`](Self::first_offset) may be lower.
+    pub fn first_stored_offset(&self) -> Result<u64, ReadError> {
+        match self.topic.object(0).map(|object| self.run_in(object)) {
+            Some(Ok(run)) => Ok(run.first_offset.max(self.first_offset())),
+            // The damage concerns only the readers of that object.
+            None | Some(Err(ReadError::Damaged(_))) => Ok(self.first_offset()),
+            Some(Err(error)) => Err(error).inspect_err(note_failure),
+        }
     }
 
     pub fn first_offset(&self) -> u64 {
@@ -53,6 +76,10 @@ impl<'a> ArchivedQueue<'a> {
 
     fn run_in(&self, object: &Object) -> Result<Run, ReadError> {
         let ArchivedTopic { cache, name, .. } = self.topic;
+        if let Some(name_hash) = self.child {
+            let entry = self.topic.open(object)?.child(name, self.queue_id, name_hash)?;
+            return Ok(entry.map_or(Run::default(), |entry| entry.run));
+        }
         cache.run(object.id, name, self.queue_id, || {
             Ok(self.topic.open(object)?.directory.run(name, self.queue_id))
         })
@@ -88,9 +115,7 @@ impl<'a> ArchivedQueue<'a> {
         loop {
             match self.first_run_after(offset)? {
                 Some((_, run)) if run.count == 0 => offset = run.end(),
-                None if !self.topic.is_complete => {
-                    return Err(ReadError::Unavailable("this member is still catching up".to_owned()));
-                }
+                None if !self.topic.is_complete => return Err(ReadError::catching_up()),
                 found => return Ok(found),
             }
         }

@@ -23,6 +23,12 @@ pub enum ReadError {
     Damaged(String),
 }
 
+impl ReadError {
+    pub(crate) fn catching_up() -> Self {
+        Self::Unavailable("this member is still catching up".to_owned())
+    }
+}
+
 /// A load drops the sender when it ends.
 pub(crate) type Load = watch::Receiver<()>;
 

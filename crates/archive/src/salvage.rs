@@ -9,14 +9,15 @@ use raftmq_message::record::RecordIter;
 
 use crate::bucket::{Bucket, within};
 use crate::format::{Directory, Extent, FOOTER_BYTES, PIECE_BYTES_MAX, Piece, Run};
-use crate::objects::ObjectId;
+use crate::objects::{Class, ObjectId};
 
 const READ_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// Returns the files that are objects, in the order of their segments and with the last attempt first.
+/// Returns the files that are objects with messages, in the order of their segments and with the last attempt first.
 /// A segment's objects for rescues come before its others, as a deleted topic is older than its successor.
 pub fn objects_among<'a>(files: impl Iterator<Item = &'a str>) -> Vec<(ObjectId, &'a str)> {
     let mut objects: Vec<_> = files.filter_map(|name| Some((ObjectId::parse(name)?, name))).collect();
+    objects.retain(|(id, _)| id.class != Class::CHILDREN);
     objects.sort_by_key(|(id, _)| (id.start, !id.class.is_for_rescues(), Reverse(id.attempt)));
     objects
 }

@@ -130,16 +130,18 @@ async fn read_in_all_ways(archive: &Archive, offset: u64) -> [Result<Option<Byte
     ]
 }
 
+fn hexadecimal(bytes: &[u8]) -> String {
+    let line = |line: &[u8]| line.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
+    bytes.chunks(48).map(line).collect()
+}
+
 #[tokio::test]
 async fn golden_object_is_read_and_written() {
     let fixture = Fixture::default();
     let key = fixture.archive(0..3, 4).await;
     assert_eq!(key, "b/0123456789/00000000000000000000-0-7-1");
     let written = fixture.bucket.0.lock()[&key].clone();
-    let lines = written
-        .chunks(48)
-        .map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n");
-    let text: String = lines.collect();
+    let text = hexadecimal(&written);
     assert_eq!(text, include_str!("golden.txt"), "what is written now:\n{text}");
     assert_eq!(read_in_all_ways(&fixture.member(), 2).await, [(); 3].map(|()| Ok(Some(record(0, 2, 4)))));
     let object = *fixture.catalog.objects().all().next().unwrap();
@@ -351,4 +353,84 @@ async fn objects_that_a_wrong_folder_lacks_are_not_damaged() {
     assert!(member.folder("b", GROUP.into()).unwrap().find_garbage().await.is_err());
     assert!(matches!(message_from(&member, 0).await, Err(ReadError::Unavailable(_))));
     assert!(member.cache_status().damages.is_empty());
+}
+
+const LAMP: ChildName<'static> = ChildName { parent: "", queue_id: 7, name: "%LMQ%lamp" };
+
+impl Fixture {
+    /// Archives a segment in which a child has these offsets. Each message has the segment's number as its time.
+    async fn index(&self, child: ChildName<'_>, offsets: Range<u64>, removed_end: u64) -> String {
+        let id = ObjectId { class: Class::CHILDREN, ..self.begin(GROUP) };
+        let stored_ms = (id.start / SEGMENT).cast_signed();
+        let mut builder =
+            ObjectBuilder::for_children(id, self.member().earlier_index(id.start).await.unwrap());
+        builder.begin_child(child, offsets.start, removed_end).unwrap();
+        for offset in offsets {
+            let physical_offset = id.start + offset;
+            let message =
+                ChildMessage { offset, physical_offset, size: 9, tags_code: 3, stored_ms, topic: Some("t") };
+            builder.add_to_child(message).unwrap();
+            assert!(builder.add_to_child(message).is_err());
+        }
+        let object = builder.finish(stored_ms);
+        assert!(self.add(object));
+        let key = self.catalog.objects().key(id);
+        self.bucket.0.lock().insert(key.clone(), builder.take_part().unwrap());
+        key
+    }
+
+    /// Returns the offset and the segment's number of each archived message of [`LAMP`].
+    async fn lamp(&self) -> Vec<(u64, u64)> {
+        let member = self.member();
+        let all = || {
+            let mut found = Vec::new();
+            let Some(child) = member.child(LAMP, 0..self.catalog.end())? else { return Ok(found) };
+            while let Some(batch) = child.queue.units(found.last().map_or(0, |(last, _)| last + 1), 1)? {
+                assert_eq!(batch.topic_of(&batch.units[0]), Some("t"));
+                found.push((batch.first_offset, batch.units[0].physical_offset / SEGMENT));
+            }
+            assert!(found.last().is_none_or(|(_, segment)| segment.cast_signed() == child.last_ms));
+            Ok(found)
+        };
+        read(all).await.unwrap()
+    }
+}
+
+#[tokio::test]
+async fn child_gets_no_message_of_an_earlier_child_with_its_name_or_id() {
+    let fixture = Fixture::default();
+    for offsets in [0..2, 2..2, 2..3, 3..3] {
+        fixture.index(LAMP, offsets, 0).await;
+    }
+    assert_eq!(fixture.lamp().await, [(0, 0), (1, 0), (2, 2)]);
+    fixture.index(ChildName { name: "%LMQ%other", ..LAMP }, 0..9, 0).await;
+    assert_eq!(fixture.lamp().await, []);
+    for offsets in [0..4, 0..1, 1..1, 1..2] {
+        fixture.index(LAMP, offsets, 0).await;
+    }
+    assert_eq!(fixture.lamp().await, [(0, 6), (1, 8)]);
+    // The leader that writes the second index does not know of the removal.
+    fixture.index(LAMP, 2..3, 2).await;
+    fixture.index(LAMP, 3..4, 0).await;
+    assert_eq!(fixture.lamp().await, [(2, 9), (3, 10)]);
+}
+
+#[tokio::test]
+async fn index_after_a_lost_one_keeps_the_earlier_messages() {
+    let fixture = Fixture::default();
+    fixture.index(LAMP, 0..1, 0).await;
+    let key = fixture.index(LAMP, 1..2, 0).await;
+    let lost = fixture.bucket.0.lock().remove(&key).unwrap();
+    fixture.index(LAMP, 2..3, 0).await;
+    fixture.bucket.0.lock().insert(key, lost);
+    assert_eq!(fixture.lamp().await, [(0, 0), (1, 1), (2, 2)]);
+}
+
+#[tokio::test]
+async fn golden_index_of_children_is_written() {
+    let fixture = Fixture::default();
+    let key = fixture.index(LAMP, 0..2, 0).await;
+    assert_eq!(key, "b/0123456789/00000000000000000000-102-7-1");
+    let text = hexadecimal(&fixture.bucket.0.lock()[&key]);
+    assert_eq!(text, include_str!("golden_index.txt"), "what is written now:\n{text}");
 }

@@ -12,7 +12,7 @@ use crate::catalog::{FirstOffsets, TopicEntry};
 use crate::format::{ArchivedUnit, key_hash, topic_hash};
 use crate::objects::{Object, ObjectId, ObjectList};
 use crate::open_object::OpenObject;
-use crate::reading::{ReadError, note_failure, read_all};
+use crate::reading::{ReadError, note_failure, read_all, without_waiting};
 
 /// A search for a key covers at most this many objects, and only as many as the cache has indexes for.
 const SEARCHED_OBJECTS_MAX: usize = 1024;
@@ -63,6 +63,33 @@ impl ArchivedTopic<'_> {
     /// Returns the object with an index, in the order of the log.
     pub fn object(&self, index: usize) -> Option<&Object> {
         self.slices().flatten().nth(index)
+    }
+
+    /// Returns the object for the segment at `start`, unless the topic has expired there.
+    pub fn object_at(&self, start: u64) -> Option<&Object> {
+        let (class, _) = self.entry.spans().find(|(_, span)| span.contains(&start) && start < self.end)?;
+        self.list.within(class, start..start + 1).first()
+    }
+
+    /// Returns the topic's message at a position in the segment at `start`, unless it has expired.
+    pub fn record_at(&self, start: u64, position: u32) -> Result<Option<Bytes>, ReadError> {
+        let Some(object) = self.object_at(start) else { return Ok(None) };
+        let read = || {
+            let open = self.open(object)?;
+            open.number_at(position)?.map(|number| open.record(&open.unit(number)?)).transpose()
+        };
+        let is_held =
+            |bytes: &Bytes| RecordView::parse(bytes).is_ok_and(|record| self.holds(object.id, &record));
+        Ok(read().inspect_err(note_failure)?.filter(is_held))
+    }
+
+    /// Starts to load that message. Returns false if the cache has no room for it.
+    pub fn load_ahead_at(&self, start: u64, position: u32) -> bool {
+        without_waiting(|| {
+            let Some(Ok(open)) = self.object_at(start).map(|object| self.open(object)) else { return true };
+            let Ok(Some(number)) = open.number_at(position) else { return true };
+            open.load_ahead(number..number + 1, 1).is_some()
+        })
     }
 
     /// Returns the number of objects that `is_before` accepts, which have to be the first ones.

@@ -148,9 +148,11 @@ impl ChildQueues {
         pick: impl FnOnce(&Family) -> Option<(u32, Child<'_>)>,
     ) -> Option<ChildQueue<'_>> {
         let content = self.content.read();
-        let family = content.families.by_parent.get(parent).filter(|_| !self.queues.is_hidden(parent))?;
+        let (shared_name, family) =
+            content.families.by_parent.get_key_value(parent).filter(|_| !self.queues.is_hidden(parent))?;
         let (number, child) = pick(family)?;
         Some(ChildQueue {
+            parent: shared_name.clone(),
             name: child.name.to_string(),
             queue_id: FIRST_CHILD_ID + number,
             state: child.state.clone(),

@@ -32,9 +32,7 @@ fn commands_keep_what_the_retention_of_a_topic_promises() {
     let bodies: Vec<_> = rescued.lines().filter_map(|line| line.split('\t').next()).collect();
     assert_eq!(bodies, ["first-order", "second-order"]);
 
-    // The lite topic would lose messages that its parent keeps for good, so even a script has to confirm that.
+    // The lite topic keeps its messages for as long as its parent, so only those of the filler expire.
     let shorten = format!("settings set retention_ms 1 {}", site.admin(1));
-    site.folder.expect(&shorten, 2, "Lite topics and light queues lose 2 messages");
-    site.manage("settings list --search retention_hours", "72");
-    site.folder.expect(&format!("{shorten} --yes"), 0, "This lets up to 102 messages expire.");
+    site.folder.expect(&shorten, 0, "This lets up to 100 messages expire.");
 }

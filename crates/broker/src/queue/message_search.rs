@@ -13,10 +13,9 @@ use raftmq_store::{Boundary, IndexFiles, LogSlice, StoreError};
 
 use crate::error::Error;
 use crate::limits::{QUERY_BYTES_MAX, QUERY_INDEX_ENTRIES_MAX, QUERY_QUEUE_UNITS_MAX};
+use crate::queue::archived::{ArchiveView, archived_slice, unreadable};
 use crate::queue::queues::{read_all, units_in};
-use crate::queue::reader::{
-    QueueReader, archived_slice, archived_topic, joined, store_time, unpack, unreadable,
-};
+use crate::queue::reader::{QueueReader, store_time, unpack};
 use crate::replica::Replica;
 
 /// A search over many topics takes no further one once it has covered this many archived objects.
@@ -293,7 +292,7 @@ impl ArchiveSearch {
         found: &mut Vec<LogSlice>,
         search: impl FnOnce(&KeyQuery) -> ArchivedHits,
     ) {
-        let Some(topic) = archived_topic(replica, &query.topic) else { return };
+        let Some(topic) = ArchiveView::of(replica).topic(&query.topic) else { return };
         let older = topic.count_while(|object| object.last_ms < query.stored_ms.0);
         let objects = topic.count_while(|object| object.first_ms <= query.stored_ms.1).saturating_sub(older);
         if objects == 0 || found.len() >= query.max {
@@ -326,12 +325,12 @@ pub fn find_archived(
     query: &KeyQuery,
     is_wanted: impl Fn(&RecordView<'_>) -> bool,
 ) -> ArchivedHits {
-    let Some(topic) = archived_topic(replica, &query.topic) else { return Ok((Vec::new(), false)) };
+    let Some(topic) = ArchiveView::of(replica).topic(&query.topic) else { return Ok((Vec::new(), false)) };
     let stored_ms = query.stored_ms.0..=query.stored_ms.1;
     let found = topic
         .find_key(&query.key, stored_ms, query.max, |record| query.matches(record) && is_wanted(record))
         .map_err(unreadable)?;
-    let records = found.records.into_iter().map(|record| archived_slice(joined(&[record])));
+    let records = found.records.into_iter().map(|record| archived_slice(&[record]));
     Ok((records.collect(), found.is_partial))
 }
 

@@ -46,7 +46,7 @@ impl QueueLookup {
     }
 
     /// Returns the offset of a queue's first message. In a light queue it may be that of an expired one,
-    /// if the search would need the disk and `may_block` is false.
+    /// if the search would need the archive, or the disk while `may_block` is false.
     pub fn first_offset(&self, topic: &str, queue_id: u32, may_block: bool) -> u64 {
         let exact =
             self.reader(topic, queue_id).child().and_then(|child| child.unexpired_from(0, may_block).ok());
@@ -110,9 +110,10 @@ impl QueueLookup {
             // A new group begins where it would without an archive.
             (_, Some((archived, _))) => archived.first_segment(),
             (Some(local), None) => local.get(0).map(|unit| unit.physical_offset),
-            (None, None) => {
-                queue.child().and_then(|child| Some(child.units(0..1, false).ok()?.pop()?.physical_offset))
-            }
+            (None, None) => queue.child().and_then(|child| {
+                let in_log = child.local().units(0..1, false).ok()?.pop();
+                in_log.map(|unit| unit.physical_offset).or_else(|| child.first_archived_segment())
+            }),
         };
         Some(NewGroupQueue {
             min_offset: offsets.start,
@@ -134,7 +135,8 @@ impl QueueLookup {
         if commits.is_empty() {
             return None;
         }
-        let (mut consumed, mut unconsumed) = (0, u64::MAX);
+        let mut consumed = 0;
+        let mut unconsumed = u64::MAX;
         for OffsetCommit { queue_id, offset, .. } in commits {
             let queue = self.reader(topic, queue_id);
             let last = offset.checked_sub(1).and_then(|last| queue.unit_at(last).ok()?);
@@ -142,7 +144,7 @@ impl QueueLookup {
             // If a queue cannot be read, none of its messages count as seen, so that no message is skipped.
             let next = queue.units_from(offset, 1).map(|(_, mut units)| units.pop());
             unconsumed =
-                unconsumed.min(next.map_or(0, |unit| unit.map_or(u64::MAX, |own| own.physical_offset)));
+                unconsumed.min(next.map_or(0, |unit| unit.map_or(u64::MAX, |next| next.physical_offset)));
         }
         let queue = self.reader(topic, queue_id);
         Some(queue.offset_from(consumed.min(unconsumed)).unwrap_or_else(|_| queue.unexpired().start))

@@ -6,13 +6,14 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use raftmq_archive::{Archive, ArchivedQueue, ArchivedTopic, ReadError, optional};
+use raftmq_archive::{ArchivedQueue, ReadError, optional};
 use raftmq_message::RecordView;
 use raftmq_message::record::store_timestamp_ms;
 use raftmq_message::topic::{PARCEL_TOPIC, WAITING_TOPICS};
-use raftmq_store::{Boundary, ChildQueue, ConsumeQueue, LogSlice, Store, StoreError, Unit};
+use raftmq_store::{Boundary, ConsumeQueue, LogSlice, Store, StoreError, Unit};
 
+use crate::queue::archived::{ArchiveView, archived_slice, unreadable};
+use crate::queue::child_reader::ChildReader;
 use crate::queue::kind::QueueKind;
 pub use crate::queue::parcel::Place;
 use crate::queue::parcel::{self, PARCEL_MESSAGES_MAX};
@@ -20,14 +21,11 @@ use crate::queue::sources::unit_of;
 use crate::replica::Replica;
 use crate::state::{Parcel, State};
 
-/// A smaller archived record is copied, so that it does not keep its block in memory.
-const SHARED_RECORD_BYTES_MIN: usize = 256 << 10;
-
 #[derive(Clone, Copy)]
 pub struct QueueReader<'a> {
     store: &'a Store,
     state: &'a State,
-    archive: Option<&'a Archive>,
+    archive: Option<ArchiveView<'a>>,
     topic: &'a str,
     queue_id: u32,
 }
@@ -35,7 +33,7 @@ pub struct QueueReader<'a> {
 impl<'a> QueueReader<'a> {
     pub fn new(replica: &'a Replica, topic: &'a str, queue_id: u32) -> Self {
         Self {
-            archive: Some(replica.archive()),
+            archive: Some(ArchiveView::of(replica)),
             ..Self::of(replica.store(), replica.state(), topic, queue_id)
         }
     }
@@ -51,8 +49,10 @@ impl<'a> QueueReader<'a> {
 
     /// Returns the offsets of the messages that have not expired. In a child, the first ones may have.
     pub fn unexpired(&self) -> Range<u64> {
-        let local = self.local();
-        self.first_offset(local.start)..local.end
+        match self.store.queue(self.topic, self.queue_id) {
+            Some(queue) => self.first_offset(queue.min_offset())..queue.max_offset(),
+            None => self.child().map_or(0..0, |child| child.offsets()),
+        }
     }
 
     /// Returns the first offset that has not expired, given the first one in the log.
@@ -60,20 +60,22 @@ impl<'a> QueueReader<'a> {
         let archive = self
             .archive
             .filter(|_| first_local > 0 && !self.state.expiry_offsets.is_ahead_of_log(self.topic));
-        let archived = archive.and_then(|archive| archive.catalog().first_offset(self.topic, self.queue_id));
+        let archived =
+            archive.and_then(|view| view.archive.catalog().first_offset(self.topic, self.queue_id));
         archived.map_or(first_local, |first| first.min(first_local))
     }
 
-    /// Returns true if only the archive can have the message at an offset.
+    /// Returns true if only the archive can have the message at an offset. It is always false for a child.
     pub fn is_archived(&self, offset: u64) -> bool {
         let first_local = self.local().start;
         (self.first_offset(first_local)..first_local).contains(&offset)
     }
 
-    /// Returns the archived messages before the log, if there are any, and the offset after them.
+    /// Returns the archived messages before the log, if there are any, and the offset after them. A child has
+    /// a [reader of its own](Self::child) for them.
     pub(crate) fn archived(&self) -> Option<(ArchivedQueue<'a>, u64)> {
         let end = Some(self.local().start).filter(|end| self.first_offset(*end) < *end)?;
-        let topic = self.archive?.topic(self.topic, self.store.expired_end())?;
+        let topic = self.archive?.topic(self.topic)?;
         Some((ArchivedQueue::new(topic, self.queue_id), end))
     }
 
@@ -106,10 +108,7 @@ impl<'a> QueueReader<'a> {
     /// Returns the store time of a message that has not expired.
     pub fn stored_ms(&self, offset: u64) -> Result<Option<i64>, StoreError> {
         if let Some(child) = self.child() {
-            return Ok(child
-                .units(offset..offset.saturating_add(1), true)?
-                .pop()
-                .map(|unit| unit.store_timestamp_ms));
+            return Ok(child.unit_at(offset)?.map(|unit| unit.store_timestamp_ms));
         }
         if let Some(record) = self.local_message(offset)? {
             return Ok(store_timestamp_ms(&record));
@@ -126,14 +125,19 @@ impl<'a> QueueReader<'a> {
     /// the message can have.
     pub fn reported_ms(&self, offset: u64) -> Option<i64> {
         match optional(|| self.stored_ms(offset)) {
-            Err(StoreError::Archive(_)) => self.archived()?.0.latest_ms(),
+            Err(StoreError::Archive(_)) => match self.child() {
+                Some(child) => child.latest_archived_ms(),
+                None => self.archived()?.0.latest_ms(),
+            },
             other => other.ok()?,
         }
     }
 
     /// Returns the offset of the first unexpired message at a physical offset or later, or the end.
     pub fn offset_from(&self, physical_offset: u64) -> Result<u64, StoreError> {
-        let Some(queue) = self.store.queue(self.topic, self.queue_id) else { return Ok(0) };
+        let Some(queue) = self.store.queue(self.topic, self.queue_id) else {
+            return self.child().map_or(Ok(0), |child| child.offset_from(0, physical_offset));
+        };
         self.or_earlier(queue.offset_from(physical_offset)?, |archived| archived.offset_from(physical_offset))
     }
 
@@ -145,7 +149,7 @@ impl<'a> QueueReader<'a> {
             return Ok(of_child.unwrap_or_else(|| before.max(self.unexpired().start)));
         }
         let Some(queue) = self.store.queue(self.topic, self.queue_id) else {
-            return Ok(self.child().map_or(Ok(0), |child| child.offset_at_time(time_ms))?);
+            return self.child().map_or(Ok(0), |child| child.offset_at_time(time_ms));
         };
         let local = queue.offset_by_time(time_ms, boundary, |unit| store_time(self.store, unit))?;
         self.or_earlier(local, |archived| archived.offset_at_time(time_ms))
@@ -161,24 +165,28 @@ impl<'a> QueueReader<'a> {
         Ok(search(&archived).map_err(unreadable)?.map_or(local, |found| found.min(local)))
     }
 
+    /// Returns the offsets that the queue has in the log. A child has none.
     fn local(&self) -> Range<u64> {
         let queue = self.store.queue(self.topic, self.queue_id);
-        let of_child = || self.child().map_or(0..0, |child| child.offsets());
-        queue.map_or_else(of_child, |queue| queue.min_offset()..queue.max_offset())
+        queue.map_or(0..0, |queue| queue.min_offset()..queue.max_offset())
     }
 
-    pub(crate) fn child(&self) -> Option<ChildQueue<'a>> {
-        let child = self.store.children().get(self.topic, self.queue_id);
-        child.filter(|_| self.store.queue(self.topic, self.queue_id).is_none())
+    /// Returns the reader of this queue if it is a lite topic or a light queue.
+    pub fn child(&self) -> Option<ChildReader<'a>> {
+        let child = self.store.children().get(self.topic, self.queue_id)?;
+        let view = self.archive.filter(|_| self.store.queue(self.topic, self.queue_id).is_none())?;
+        Some(ChildReader::in_view(view, child))
     }
 
     /// Returns true if the message at an offset is known to have expired, or to be deleted.
     pub(crate) fn has_lost(&self, offset: u64) -> bool {
+        // A lite topic has no messages of deleted topics, so its unit in the log proves a message.
+        let is_in_log = |child: &ChildReader<'_>| {
+            self.kind() == QueueKind::LiteTopic
+                && child.local().unexpired_from(offset, true).is_ok_and(|first| first == offset)
+        };
         match self.child() {
-            Some(child) if self.kind() == QueueKind::LiteTopic => {
-                child.unexpired_from(offset, true).is_ok_and(|first| first != offset)
-            }
-            Some(_) => matches!(self.unexpired_message(offset), Ok(None)),
+            Some(child) => !is_in_log(&child) && matches!(child.message_at(offset), Ok(None)),
             None if self.is_archived(offset) => matches!(self.unit_at(offset), Ok(None)),
             None => {
                 self.store.queue(self.topic, self.queue_id).is_none_or(|queue| offset < queue.min_offset())
@@ -195,6 +203,9 @@ impl<'a> QueueReader<'a> {
 
     /// Returns the record at a queue offset; `None` if it has expired or does not exist.
     pub fn unexpired_message(&self, offset: u64) -> Result<Option<LogSlice>, StoreError> {
+        if let Some(child) = self.child() {
+            return child.message_at(offset);
+        }
         self.local_message(offset)?.map_or_else(|| self.archived_message(offset), |found| Ok(Some(found)))
     }
 
@@ -205,19 +216,10 @@ impl<'a> QueueReader<'a> {
         let found =
             archived.units(offset, 1).map_err(unreadable)?.filter(|batch| batch.first_offset == offset);
         let record = found.and_then(|found| Some(found.record(found.units.first()?)));
-        Ok(record.transpose().map_err(unreadable)?.map(|record| archived_slice(joined(&[record]))))
+        Ok(record.transpose().map_err(unreadable)?.map(|record| archived_slice(&[record])))
     }
 
     fn local_message(&self, offset: u64) -> Result<Option<LogSlice>, StoreError> {
-        if let Some(child) = self.child() {
-            let Some(unit) = child.units(offset..offset.saturating_add(1), true)?.pop() else {
-                return Ok(None);
-            };
-            let slice = self.store.indexed_record(unit.physical_offset)?;
-            let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
-            let is_kept = record.map_or(Ok(false), |record| self.store.is_in_queue(&record))?;
-            return Ok(slice.filter(|_| is_kept));
-        }
         let place = self.local_places(offset, 1)?.and_then(|mut places| places.pop());
         let Some(place) = place else { return Ok(None) };
         self.store.read_message(self.topic, self.queue_id, offset, place.physical_offset)
@@ -265,6 +267,9 @@ impl<'a> QueueReader<'a> {
 
     /// Returns the record at a queue offset; `None` if it has expired and was not carried.
     pub fn message_at(&self, offset: u64) -> Result<Option<LogSlice>, StoreError> {
+        if let Some(child) = self.child() {
+            return child.message_at(offset);
+        }
         let sources = [Self::local_message, Self::carried_message, Self::archived_message];
         sources.into_iter().find_map(|read| read(self, offset).transpose()).transpose()
     }
@@ -360,29 +365,6 @@ pub(crate) fn store_time(store: &Store, unit: Unit) -> Result<Option<i64>, Store
     Ok(RecordView::parse(&slice).ok().map(|record| record.store_timestamp_ms()))
 }
 
-pub(crate) fn unreadable(error: ReadError) -> StoreError {
-    StoreError::Archive(error.to_string())
-}
-
-/// Returns archived records back to back.
-pub(crate) fn joined(records: &[Bytes]) -> Bytes {
-    match records {
-        [large] if large.len() >= SHARED_RECORD_BYTES_MIN => large.clone(),
-        _ => records.concat().into(),
-    }
-}
-
-pub(crate) fn archived_slice(records: Bytes) -> LogSlice {
-    let first = RecordView::parse(&records).map_or(0, |record| record.physical_offset().cast_unsigned());
-    LogSlice::of_copy(first, records)
-}
-
-/// Returns the archived messages of a topic that are before the log, unless all have expired.
-pub(crate) fn archived_topic<'a>(replica: &'a Replica, topic: &'a str) -> Option<ArchivedTopic<'a>> {
-    let has_expired = replica.state().expiry_offsets.is_ahead_of_log(topic);
-    replica.archive().topic(topic, replica.store().expired_end()).filter(|_| !has_expired)
-}
-
 pub(super) fn unpack(record: &LogSlice) -> Option<Vec<(Place, LogSlice)>> {
     let body = RecordView::parse(record).ok()?.body();
     let at = body.as_ptr().addr() - record.as_ptr().addr();
@@ -400,11 +382,11 @@ pub fn record_at(replica: &Replica, physical_offset: u64) -> Option<LogSlice> {
 }
 
 fn archived_record_at(replica: &Replica, physical_offset: u64) -> Option<LogSlice> {
-    let store = Some(replica.store()).filter(|store| physical_offset < store.expired_end())?;
-    let position = physical_offset % store.log().segment_bytes();
-    let record = replica.archive().record_at(physical_offset - position, position as u32).ok()??;
-    archived_topic(replica, RecordView::parse(&record).ok()?.topic())?;
-    Some(archived_slice(joined(&[record])))
+    let view = Some(ArchiveView::of(replica)).filter(|view| physical_offset < view.store.expired_end())?;
+    let (start, position) = view.segment_and_position(physical_offset);
+    let record = replica.archive().record_at(start, position).ok()??;
+    view.topic(RecordView::parse(&record).ok()?.topic())?;
+    Some(archived_slice(&[record]))
 }
 
 fn carried_record_at(replica: &Replica, physical_offset: u64) -> Option<LogSlice> {

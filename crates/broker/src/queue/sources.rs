@@ -4,7 +4,7 @@
 use std::ops::{Deref, Range};
 
 use bytes::Bytes;
-use raftmq_archive::{ArchivedQueue, ArchivedUnit, ArchivedUnits, ReadError};
+use raftmq_archive::{ArchivedQueue, ArchivedUnit, ArchivedUnits, ReadError, without_waiting};
 use raftmq_message::RecordView;
 use raftmq_message::hash::tags_code;
 use raftmq_message::properties::names::TAGS;
@@ -12,12 +12,15 @@ use raftmq_store::{
     ChildQueue, ConsumeQueue, LogSlice, RecordRun, Store, StoreError, Unit, UnreadableReason,
 };
 
+use super::archived::ArchiveView;
 use super::denied_topics::TopicCheck;
 use crate::error::{Error, NotServing};
 
 /// This many ConsumeQueue units are read at a time, which is enough for most pulls.
 const UNITS_PER_READ: usize = 64;
 const ARCHIVED_UNITS_PER_READ_MIN: usize = 256;
+/// The messages of a child lie far apart, so each of those that are loaded ahead may need a block of its own.
+const CHILD_MESSAGES_AHEAD: usize = 8;
 /// The estimated CPU cost of reading one unit, in multiples of about 4 ns.
 pub(crate) const UNIT_READ_COST: usize = 4;
 /// The same for a message of a child, with its unit and its record.
@@ -285,49 +288,101 @@ pub(crate) fn unit_of(archived: &ArchivedUnit) -> Unit {
     }
 }
 
-/// The archived messages of a queue.
+/// The archived messages of a queue or of a child.
 pub(crate) struct ArchiveSource<'a> {
     queue: &'a ArchivedQueue<'a>,
     /// The offset at which the log takes over.
     end: u64,
     batch: Option<ArchivedUnits<'a>>,
+    child: Option<ChildRecords<'a>>,
+}
+
+/// Finds the records of a child in the objects of their topics.
+struct ChildRecords<'a> {
+    view: ArchiveView<'a>,
+    topics: TopicCheck<'a>,
 }
 
 impl<'a> ArchiveSource<'a> {
     pub(crate) fn new(queue: &'a ArchivedQueue<'a>, end: u64) -> Self {
-        Self { queue, end, batch: None }
+        Self { queue, end, batch: None, child: None }
+    }
+
+    pub(crate) fn of_child(
+        queue: &'a ArchivedQueue<'a>,
+        end: u64,
+        view: ArchiveView<'a>,
+        topics: TopicCheck<'a>,
+    ) -> Self {
+        Self { child: Some(ChildRecords { view, topics }), ..Self::new(queue, end) }
     }
 
     /// Starts to load the messages from an offset on. Nothing waits for that.
     pub(crate) fn load_ahead(&self, offset: u64) {
-        self.queue.load_ahead(offset);
+        let Some(ChildRecords { view, .. }) = self.child else { return self.queue.load_ahead(offset) };
+        let Ok(Some(batch)) = without_waiting(|| self.queue.units(offset, CHILD_MESSAGES_AHEAD)) else {
+            return;
+        };
+        for unit in &batch.units {
+            let (start, position) = view.segment_and_position(unit.physical_offset);
+            let topic = batch.topic_of(unit).and_then(|name| view.topic(name));
+            if topic.is_some_and(|topic| !topic.load_ahead_at(start, position)) {
+                return;
+            }
+        }
     }
+}
+
+fn unit_at<'b>(batch: &'b ArchivedUnits<'_>, offset: u64) -> &'b ArchivedUnit {
+    &batch.units[(offset - batch.first_offset) as usize]
 }
 
 impl MessageSource for ArchiveSource<'_> {
     type Record = Bytes;
 
+    fn message_cost(&self) -> usize {
+        if self.child.is_some() { CHILD_MESSAGE_COST } else { UNIT_READ_COST }
+    }
+
     fn next_batch(&mut self, from: u64, wanted: Option<usize>) -> Result<UnitBatch, Obstacle> {
         let max = wanted.unwrap_or(0).max(ARCHIVED_UNITS_PER_READ_MIN);
-        self.batch = if from < self.end { self.queue.units(from, max)? } else { None };
-        Ok(match &self.batch {
-            Some(batch) => UnitBatch {
-                first_offset: batch.first_offset,
-                units: batch.units.iter().map(unit_of).collect(),
-            },
+        let batch = if from < self.end { self.queue.units(from, max)? } else { None };
+        self.batch = batch.filter(|batch| batch.first_offset < self.end);
+        let Some(batch) = &self.batch else {
             // The messages in between have just expired, or an operator has given them up.
-            None => UnitBatch { first_offset: self.end.max(from), units: Vec::new() },
+            return Ok(UnitBatch { first_offset: self.end.max(from), units: Vec::new() });
+        };
+        let before_log = batch.units.iter().zip(batch.first_offset..self.end);
+        Ok(UnitBatch {
+            first_offset: batch.first_offset,
+            units: before_log.map(|(unit, _)| unit_of(unit)).collect(),
         })
+    }
+
+    fn tags_code(&mut self, offset: u64, unit: &Unit) -> Result<Option<i64>, Obstacle> {
+        if let Some((batch, child)) = self.batch.as_ref().zip(self.child.as_mut())
+            && let Some(topic) =
+                batch.topic_of(unit_at(batch, offset)).filter(|topic| child.topics.is_denied(topic))
+        {
+            let record = child.view.record_of_child(batch, unit_at(batch, offset))?;
+            return record.map_or(Ok(None), |_| Err(Obstacle::Denied(topic.to_owned())));
+        }
+        Ok(Some(unit.tags_code))
     }
 
     fn record(&mut self, offset: u64, _: &Unit) -> Result<Option<Bytes>, Obstacle> {
         let Some(batch) = &self.batch else { return Ok(None) };
-        Ok(Some(batch.record(&batch.units[(offset - batch.first_offset) as usize])?))
+        let unit = unit_at(batch, offset);
+        Ok(match &self.child {
+            Some(child) => child.view.record_of_child(batch, unit)?,
+            None => Some(batch.record(unit)?),
+        })
     }
 
     fn take(&mut self, offset: u64, unit: &Unit, taken: &mut Taken) -> Result<bool, Obstacle> {
         let Some(record) = self.record(offset, unit)? else { return Ok(false) };
         taken.archived.push(record);
+        taken.child_offsets.extend(self.child.is_some().then_some(offset));
         Ok(true)
     }
 }

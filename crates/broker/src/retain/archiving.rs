@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `folder` | finds the broker group's folder |
 //! | `packing` | packs a segment into objects |
+//! | `children` | packs the index of lite topics and light queues |
 //! | `deleted` | finds the messages that deleted topics have left in a segment |
 //! | `review` | finds the objects in which no message is claimed |
 //! | `verification` | looks for the objects of the segments that are still in the log |
@@ -13,6 +14,7 @@
 //! | `fitness` | decides whether a member can use the archive well enough to lead |
 //! | `reports` | the reports of the members, and the choice of a leader that follows from them |
 
+mod children;
 mod deleted;
 mod fitness;
 mod folder;
@@ -29,7 +31,8 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use raftmq_archive::{
-    BucketError, CacheStatus, CatalogCommand, Class, FirstOffsets, Folder, Object, ObjectId, PartSender,
+    BucketError, CacheStatus, CatalogCommand, Class, FirstOffsets, Folder, Object, ObjectBuilder, ObjectId,
+    PartSender,
 };
 use raftmq_raft::{Change, GroupId, Purpose, Role};
 use raftmq_world::{Clock, Mutation, Threads};
@@ -40,7 +43,12 @@ use crate::error::{Error, NotServing};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::replica::Replica;
 use crate::retain::claims::{Rules, Stored, decide};
-use crate::state::{ARCHIVE_FEATURE_LEVEL, Archived, CLAIMS_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
+use crate::state::{
+    ARCHIVE_FEATURE_LEVEL, Archived, CHILD_INDEX_FEATURE_LEVEL, CLAIMS_FEATURE_LEVEL,
+    CONFIRMATION_FEATURE_LEVEL,
+};
+pub(crate) use children::lacks_child_index;
+use children::{UnpackedChildren, has_child_messages};
 use deleted::DeletionEnds;
 use fitness::CheckOutcome;
 use folder::folder_of;
@@ -357,6 +365,10 @@ impl Archiver {
             let Some(object) = self.upload(&folder, id, packer).await? else { return Ok(false) };
             objects.push(object);
         }
+        if let Some((id, packer)) = self.plan_child_index(segment, term, attempt).await? {
+            let Some(object) = self.upload(&folder, id, packer).await? else { return Ok(false) };
+            objects.push(object);
+        }
         // This comes last, so that it has the topics that were deleted during the other uploads.
         if let Some((id, packer)) = self.plan_rescue(segment, term, attempt).await? {
             let Some(object) = self.upload(&folder, id, packer).await? else { return Ok(false) };
@@ -383,10 +395,13 @@ impl Archiver {
         let planned_attempt = self.replica.archive().catalog().next_attempt();
         let repair =
             self.replica.read(move |replica| repair::plan(replica, lost, term, planned_attempt)).await??;
-        let Some(Repair { segment, packer }) = repair else { return Ok(false) };
+        let Some(Repair { segment, mut packer }) = repair else { return Ok(false) };
         let (folder, attempt) = self.begin(term, Segment::next_start(&self.replica)).await?;
         if attempt != planned_attempt {
             return Ok(false);
+        }
+        if lost.class == Class::CHILDREN {
+            packer = self.plan_child_index(segment, term, attempt).await?;
         }
         let mut copy = None;
         if let Some((id, packer)) = packer {
@@ -421,6 +436,28 @@ impl Archiver {
         };
         self.outcomes.lock().uploads += 1;
         Ok(Some(object))
+    }
+
+    /// Plans the index through which lite topics and light queues find their messages of a segment, if they have any.
+    async fn plan_child_index(
+        &self,
+        segment: Segment,
+        term: u64,
+        attempt: u64,
+    ) -> Result<Option<(ObjectId, Box<Packer>)>, Error> {
+        if self.replica.group().feature_level() < CHILD_INDEX_FEATURE_LEVEL {
+            return Ok(None);
+        }
+        let has_messages =
+            self.replica.read(move |replica| has_child_messages(replica.store(), &segment.range()));
+        if !has_messages.await?.map_err(packing::unreadable)? {
+            return Ok(None);
+        }
+        let earlier = Box::pin(self.replica.archive().earlier_index(segment.start)).await;
+        let id = ObjectId { start: segment.start, class: Class::CHILDREN, term, attempt };
+        let builder = ObjectBuilder::for_children(id, earlier.map_err(packing::unreadable)?);
+        let sources = packing::sources_of([UnpackedChildren::new(self.replica.store(), segment.range())]);
+        Ok(Some((id, Box::new(Packer::with_builder(builder, segment, sources)))))
     }
 
     /// Plans the object for the messages that deleted topics have left in a segment, if there are any.

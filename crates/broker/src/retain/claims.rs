@@ -6,7 +6,7 @@
 //! | rank | claims | yields to |
 //! |---|---|---|
 //! | soft | the broker's retention time | the local limits, `retention_bytes` and a full disk |
-//! | firm | a backlog, children, an unarchived segment while `delete_unarchived` is set | `retention_bytes` and a full disk |
+//! | firm | a backlog, children without an index, an unarchived segment while `delete_unarchived` is set | `retention_bytes` and a full disk |
 //! | absolute | all others | nothing |
 //!
 //! The callers only find out what is stored and who claims it, and carry out the verdict. More claims never

@@ -284,10 +284,5 @@ impl UnusedGroupSearch {
 }
 
 fn backlog(group: &str, topic: &str) -> Claim {
-    Claim::Backlog(BacklogClaim {
-        group: group.to_owned(),
-        topic: topic.to_owned(),
-        from: 0,
-        needs_log: false,
-    })
+    Claim::Backlog(BacklogClaim { group: group.to_owned(), topic: topic.to_owned(), from: 0 })
 }

@@ -67,7 +67,7 @@ use archived::follow_expired_topics;
 use carrier::Carrier;
 use census::Census;
 use full_disks::{FullDisk, FullDisks, ScanTime, VoterDisks};
-use needed_messages::count_unconsumed;
+use needed_messages::{count_archived_in_children, count_unconsumed};
 use pace::grows_fast;
 pub(crate) use pace::scan_interval;
 use scan::{ExpiryDecision, ExpiryStep};
@@ -90,7 +90,7 @@ const RECALLS_PER_CHANGE_MAX: usize = 2048;
 const UNCONSUMED_LOSSES_MAX: usize = 1024;
 
 /// Returns true for a hold that needs no alarm. Every segment waits a moment for its upload, and a long wait
-/// shows as the archive's lag. Children hold the log only within the broker's retention.
+/// shows as the archive's lag. Children hold the log only after an upgrade, and within the broker's retention.
 pub fn is_routine_hold(reason: &str) -> bool {
     [UNARCHIVED_HOLD, CHILDREN_HOLD].contains(&reason)
 }
@@ -375,8 +375,7 @@ impl Retention {
             if decision.forced_by.is_some_and(|full| !full.is_still_full(&group.disks())) {
                 break;
             }
-            let has_children = self.replica.store().children().totals().0 > 0;
-            let is_archived = step.end <= self.replica.archive().catalog().end() && !has_children;
+            let is_archived = step.end <= self.replica.archive().catalog().end() && !step.lacks_child_index;
             outcome = self.expire_segments(mandate, step, open).await;
             task.advance();
             if self.dynamic_config.version() != mandate.version {
@@ -477,12 +476,16 @@ impl Retention {
             self.replica.propose_freeing_space(mandate.term, change).await?;
         }
         if !expiry.commands.is_empty() {
+            let expiring = std::mem::take(&mut expiry.expiring);
+            let in_children =
+                self.replica.read(move |replica| count_archived_in_children(replica, &expiring)).await?;
             // Pops wait for a second look at the leases, which finds in memory what the first has loaded.
             let _turn = self.retries.turn.lock().await;
             expiry = self.carrier.read(move |replica| Ok(decide(replica))).await?;
             if self.dynamic_config.version() == mandate.version {
                 change_topics(&self.replica, mandate.term, expiry.commands).await?;
                 self.add_losses(expiry.losses);
+                self.add_losses(in_children);
             }
         }
         expiry.failure.map_or(Ok(()), |error| Err(error.into()))

@@ -12,6 +12,9 @@ pub const ARCHIVE_FEATURE_LEVEL: FeatureLevel = 8;
 /// From this level on, members confirm each other's uploads, and a lost object can be replaced.
 pub const CONFIRMATION_FEATURE_LEVEL: FeatureLevel = 9;
 
+/// From this level on, a segment is archived with an index of its lite topics and light queues.
+pub const CHILD_INDEX_FEATURE_LEVEL: FeatureLevel = 9;
+
 #[derive(Debug, Default)]
 pub struct Archived {
     pub catalog: Arc<Catalog>,

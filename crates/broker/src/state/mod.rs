@@ -70,7 +70,7 @@ use raftmq_store::{
     ViewSet,
 };
 
-pub use archived::{ARCHIVE_FEATURE_LEVEL, Archived, CONFIRMATION_FEATURE_LEVEL};
+pub use archived::{ARCHIVE_FEATURE_LEVEL, Archived, CHILD_INDEX_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
 pub use carried::{CARRY_FEATURE_LEVEL, Carried, CarryCommand, Parcel, QueueName};
 pub use child_offsets::{CHILDREN_FEATURE_LEVEL, ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};

@@ -1,5 +1,6 @@
 //! Tests of reads of messages that only the archive has.
 
+mod children;
 mod confirmation;
 
 use std::collections::BTreeMap;
@@ -201,26 +202,6 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
     for gone in [first, short] {
         assert_eq!(client.call(view(gone)).await.code, response::SYSTEM_ERROR);
     }
-
-    // A light queue that no group has begun keeps the log beyond the local limit.
-    for _ in 0..4 {
-        let header =
-            SendHeader { properties: "INNER_MULTI_DISPATCH\u{1}%LMQ%q".into(), ..send_header("Large") };
-        client
-            .call_ok(
-                Command::request(request::SEND_MESSAGE_V2, header.to_ext())
-                    .with_body(vec![b'x'; LARGE_BYTES]),
-            )
-            .await;
-    }
-    let is_held = || {
-        broker
-            .retention()
-            .hold()
-            .is_some_and(|hold| hold.by == raftmq_broker::retain::retention::CHILDREN_HOLD)
-    };
-    wait_until(|| broker.retention().request_scan().is_ok() && is_held()).await;
-    assert_eq!(read(client, pull("%LMQ%q", 0, 0, "*")).await.len(), LARGE_BYTES);
     cluster.stop().await;
 }
 

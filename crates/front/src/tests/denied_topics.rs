@@ -10,7 +10,7 @@ use super::*;
 const QUEUE: &str = "%LMQ%hr";
 
 /// Lets `hr` use every topic, `other` all except Payroll, and `device` only the light queue.
-fn secure(config: &mut BrokerConfig) {
+pub(super) fn secure(config: &mut BrokerConfig) {
     let hr = PlainAccount {
         access_key: "hr".into(),
         secret_key: Some(SECRET.into()),

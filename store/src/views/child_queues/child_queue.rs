@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::entry::{ChildState, ChildUnit, Entry, Links, decode};
+use super::entry::{AFTER_REMOVAL, ChildState, ChildUnit, Entry, Links, decode};
 use crate::error::{StoreError, UnreadableReason};
 use crate::files::journal::Journal;
 
@@ -14,6 +14,8 @@ pub(crate) type CorruptionListener = Box<dyn Fn(&StoreError) + Send + Sync>;
 /// for the disk and `may_block` is false.
 #[derive(Clone)]
 pub struct ChildQueue<'a> {
+    /// This is [`NO_PARENT`](super::NO_PARENT) for a child that takes messages of any topic.
+    pub parent: Arc<str>,
     pub name: String,
     /// The id of the child as a queue of its parent. A later child may get it again.
     pub queue_id: u32,
@@ -29,6 +31,11 @@ impl ChildQueue<'_> {
     pub fn offsets(&self) -> Range<u64> {
         let ChildState { first, end, last_physical, .. } = self.state;
         if last_physical < self.expired_end { end..end } else { first..end }
+    }
+
+    /// Returns the offset below which a removal has taken the messages, or 0 if this member knows of none.
+    pub fn removed_end(&self) -> u64 {
+        if self.state.first_physical == AFTER_REMOVAL { self.state.first } else { 0 }
     }
 
     /// Returns the store time of the last message, unless that has expired.

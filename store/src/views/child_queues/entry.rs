@@ -8,6 +8,10 @@ use crate::error::StoreError;
 /// Shortcut `n` leads to the last earlier unit whose offset is a multiple of `SHORTCUT_STEPS[n]`.
 const SHORTCUT_STEPS: [u64; 4] = [1 << 16, 1 << 12, 1 << 8, 1 << 4];
 
+/// A removal that leaves a child its later messages sets [`ChildState::first_physical`] to this value. No record
+/// begins there, so it tells such a child from one that a snapshot has restored.
+pub(super) const AFTER_REMOVAL: u64 = 1;
+
 /// One message of a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildUnit {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use hashbrown::HashTable;
 use raftmq_world::hash::SeededState;
 
-use super::entry::{ChildState, Entry};
+use super::entry::{AFTER_REMOVAL, ChildState, Entry};
 use super::slots::{Child, Slots};
 
 /// No ConsumeQueue has an id as high as this one.
@@ -73,7 +73,10 @@ impl Family {
 
     fn remove_below(&mut self, number: u32, end: u64) {
         let Some(state) = self.slots.state_mut(number) else { return };
-        state.first = state.first.max(end);
+        if state.first <= end {
+            state.first = end;
+            state.first_physical = AFTER_REMOVAL;
+        }
         if state.end <= end
             && let Some(hash) = self.slots.remove(number)
             && let Ok(entry) = self.by_name.find_entry(widen(hash), |own| *own == number)

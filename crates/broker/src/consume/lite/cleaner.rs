@@ -15,6 +15,7 @@ use crate::consume::pop::MembersOf;
 use crate::error::Error;
 use crate::limits::CHILDREN_PER_COMMAND_MAX;
 use crate::observe::tasks::{Task, TaskStep};
+use crate::queue::child_reader::ChildReader;
 use crate::replica::Replica;
 use crate::retain::claims::{BacklogClaim, Claim, Rules, Stored, decide};
 use crate::retain::retention::{Retention, UnconsumedLoss};
@@ -27,6 +28,7 @@ const ABSENCE_MAX: Duration = Duration::from_secs(180);
 const CHILDREN_PER_STEP_MAX: usize = 32 * 1024;
 
 /// Decides which children of a parent expire.
+#[derive(Clone)]
 struct ExpiryRule {
     parent: Arc<str>,
     groups: Vec<Arc<SubscriptionGroup>>,
@@ -60,7 +62,12 @@ impl ExpiryRule {
                 expired.next = Some(child.queue_id);
                 break;
             }
-            let stored = Stored::LiteTopic { last_ms: child.last_store_ms() };
+            let last_ms = match ChildReader::new(replica, child.clone()).last_store_ms() {
+                // The child stays while the archive cannot tell whether it has messages.
+                Err(StoreError::Archive(_)) => continue,
+                other => other?,
+            };
+            let stored = Stored::LiteTopic { last_ms };
             if !decide(&stored, &self.rules, &[Claim::OwnTime(self.idle_time)]).goes() {
                 continue;
             }
@@ -77,7 +84,7 @@ impl ExpiryRule {
             }
             let backlogs = lags.iter().map(|(group, _)| {
                 let topic = self.parent.to_string();
-                Claim::Backlog(BacklogClaim { group: (*group).to_owned(), topic, from: 0, needs_log: true })
+                Claim::Backlog(BacklogClaim { group: (*group).to_owned(), topic, from: 0 })
             });
             let claims: Vec<_> = backlogs.chain([Claim::OwnTime(self.idle_time)]).collect();
             if decide(&stored, &self.rules, &claims).goes() {
@@ -169,6 +176,9 @@ impl LiteService {
     ) -> Result<(), Error> {
         let mut next = Some(0);
         while let Some(from) = next {
+            if let Some(rule) = self.rule_for(&parent) {
+                self.load_archived(move |replica| rule.scan(replica, from)).await;
+            }
             let _ids_stay = self.retries.copying.lock().await;
             let Some(rule) = self.rule_for(&parent) else { break };
             let expired = self.read(move |replica| rule.scan(replica, from)).await?;

@@ -106,9 +106,11 @@ impl LiteService {
         self.replica.wait_until_visible().await;
         let term = self.replica.leader_term()?;
         let purpose = if names.is_some() { Purpose::Consumption } else { Purpose::FreeingSpace };
-        let _ids_stay = self.retries.copying.lock().await;
         let group = group.clone();
-        let moves = self.read(move |replica| find_moves(replica, &group, names, position, is_force)).await?;
+        let find = move |replica: &Replica| find_moves(replica, &group, names, position, is_force);
+        self.load_archived(find.clone()).await;
+        let _ids_stay = self.retries.copying.lock().await;
+        let moves = self.read(find).await?;
         let offsets = &self.replica.state().offsets;
         let new = || moves.iter().filter(|own| offsets.get(lite.name, lite.parent, own.0).is_none()).count();
         let room = CHILD_OFFSETS_MAX.saturating_sub(offsets.children.count());
@@ -126,6 +128,14 @@ impl LiteService {
             self.pops.wake_children(lite, moves.iter().map(|(queue_id, _)| *queue_id));
         }
         Ok(moves.len())
+    }
+
+    /// Loads what `read` needs from the archive. A later run under a lock then finds it in memory, and it reports
+    /// whatever has failed here.
+    pub(super) async fn load_archived<T>(&self, read: impl FnOnce(&Replica) -> T + Clone + Send + 'static) {
+        if self.replica.archive().child_indexes(0..self.replica.store().expired_end()).is_some() {
+            let _ = self.replica.read(move |replica| drop(read(replica))).await;
+        }
     }
 
     /// Runs `read` on a thread that may block.
@@ -155,7 +165,7 @@ fn find_moves(
         let offset = position.offset_in(&backlog)?;
         let is_there = offset == backlog.next && backlog.in_flight.is_empty();
         if offset < backlog.oldest_offset() || is_force && !is_there {
-            moves.push((backlog.child.queue_id, offset));
+            moves.push((backlog.child.queue_id(), offset));
         }
     }
     Ok(moves)

@@ -1,14 +1,16 @@
 //! The messages that a group is owed in lite topics: in those that it has begun or subscribes to, or in all
 //! if it has a wildcard. Every function may block on the disk.
 
+use raftmq_archive::optional;
 use raftmq_store::{ChildQueue, ChildUnit, StoreError};
 
+use crate::queue::child_reader::ChildReader;
 use crate::replica::Replica;
 use crate::state::LiteGroup;
 
 /// A group's unconsumed messages in one lite topic.
 pub struct ChildBacklog<'a> {
-    pub child: ChildQueue<'a>,
+    pub child: ChildReader<'a>,
     pub committed: Option<u64>,
     /// The first offset that is neither consumed, popped nor expired.
     pub next: u64,
@@ -17,21 +19,29 @@ pub struct ChildBacklog<'a> {
 }
 
 impl<'a> ChildBacklog<'a> {
-    pub fn new(replica: &Replica, group: LiteGroup<'_>, child: ChildQueue<'a>) -> Result<Self, StoreError> {
-        Self::of_queue(replica, (group.name, group.parent, child.queue_id), child)
+    pub fn new(
+        replica: &'a Replica,
+        group: LiteGroup<'_>,
+        child: ChildQueue<'a>,
+    ) -> Result<Self, StoreError> {
+        Self::of_queue(replica, group.name, group.parent, child.queue_id, child)
     }
 
     pub(super) fn of_queue(
-        replica: &Replica,
-        (group, topic, queue_id): (&str, &str, u32),
+        replica: &'a Replica,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
         child: ChildQueue<'a>,
     ) -> Result<Self, StoreError> {
         let state = replica.state();
+        let child = ChildReader::new(replica, child);
         let committed = state.offsets.get(group, topic, queue_id);
         let first = child.unexpired_from(committed.unwrap_or(0), true)?;
         let leases = state.pops.get(group, topic, queue_id);
         let next = leases.as_ref().map_or(first, |leases| leases.next.max(first));
-        let in_flight = leases.iter().flat_map(|own| own.messages_from(first)).map(|own| own.0).collect();
+        let in_flight =
+            leases.iter().flat_map(|leases| leases.messages_from(first)).map(|(offset, _)| offset).collect();
         Ok(Self { child, committed, next, in_flight })
     }
 
@@ -40,7 +50,8 @@ impl<'a> ChildBacklog<'a> {
     }
 
     pub fn lag_below(&self, offset: u64) -> u64 {
-        self.in_flight.partition_point(|own| *own < offset) as u64 + offset.saturating_sub(self.next)
+        self.in_flight.partition_point(|in_flight| *in_flight < offset) as u64
+            + offset.saturating_sub(self.next)
     }
 
     /// Returns the offset of the oldest unconsumed message, or the end.
@@ -57,6 +68,8 @@ pub struct LiteLag {
     pub in_flight: u64,
     /// The sum of the ends of these children.
     pub stored: u64,
+    /// While the archive cannot tell the oldest message, this has the physical offset 0 and the latest time that
+    /// the message can have.
     pub oldest: Option<ChildUnit>,
 }
 
@@ -76,9 +89,21 @@ impl LiteLag {
         self.stored += backlog.child.offsets().end;
         let offset = backlog.oldest_offset();
         let known = self.oldest.map_or(u64::MAX, |unit| unit.physical_offset);
-        if backlog.child.offset_from(offset, known, true)? > offset {
-            self.oldest = backlog.child.units(offset..offset + 1, true)?.pop().or(self.oldest);
-        }
+        let child = &backlog.child;
+        let find_older =
+            || if child.offset_from(offset, known)? > offset { child.unit_at(offset) } else { Ok(None) };
+        let older = match optional(find_older) {
+            Err(StoreError::Archive(_)) => child.latest_archived_ms().map(|latest_ms| ChildUnit {
+                offset,
+                physical_offset: 0,
+                size: 0,
+                store_timestamp_ms: self
+                    .oldest
+                    .map_or(latest_ms, |known| known.store_timestamp_ms.min(latest_ms)),
+            }),
+            other => other?,
+        };
+        self.oldest = older.or(self.oldest);
         Ok(())
     }
 
@@ -90,7 +115,11 @@ impl LiteLag {
 
 /// Returns true if a group consumes a topic through its lite topics, and so not through its queues.
 pub fn is_bound(replica: &Replica, group: &str, topic: &str) -> bool {
-    replica.state().groups.get(group).is_some_and(|own| own.lite().is_some_and(|lite| lite.parent == topic))
+    replica
+        .state()
+        .groups
+        .get(group)
+        .is_some_and(|group| group.lite().is_some_and(|lite| lite.parent == topic))
 }
 
 /// Returns the names of the groups that are [bound](is_bound) to a topic.
@@ -108,7 +137,7 @@ pub fn is_owed(replica: &Replica, group: LiteGroup<'_>, child: &ChildQueue<'_>) 
             .lite_subscriptions
             .subscribers_of(group.parent, &child.name)
             .iter()
-            .any(|own| own.group == group.name)
+            .any(|subscriber| subscriber.group == group.name)
 }
 
 /// Returns a group's backlog in each lite topic that it [is owed](is_owed), in the order of their ids.

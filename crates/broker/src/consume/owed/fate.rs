@@ -5,13 +5,14 @@ use raftmq_archive::optional;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic, retry_topic};
-use raftmq_store::{ChildQueue, IndexFiles, LogSlice, StoreError};
+use raftmq_store::{IndexFiles, LogSlice, StoreError};
 
 use super::backlog::Backlog;
 use super::children::{ChildBacklog, is_bound, is_owed};
 use super::light::light_backlog;
 use crate::consume::retry_queues::{Pair, addressee, popped_topic};
 use crate::produce::send::origin_message_id;
+use crate::queue::child_reader::ChildReader;
 use crate::queue::light_queues::{light_queue, light_queues_of};
 use crate::queue::message_search::{KeyQuery, find_archived};
 use crate::queue::queues::read_all;
@@ -108,8 +109,8 @@ pub fn lite_place<'a>(
     let Some((lite, name)) = lite.zip(message.property(names::LITE_TOPIC)) else { return Ok(None) };
     let child = replica.store().children().find(lite.parent, name);
     let Some(child) = child.filter(|child| is_owed(replica, lite, child)) else { return Ok(None) };
-    let Some(offset) = offset_in(&child, message)? else { return Ok(None) };
-    Ok(Some((ChildBacklog::new(replica, lite, child)?, offset)))
+    let backlog = ChildBacklog::new(replica, lite, child)?;
+    Ok(offset_in(&backlog.child, message)?.map(|offset| (backlog, offset)))
 }
 
 /// Finds a group's lease of a message, in its own queue or in a child. Returns the queue and the offset that
@@ -123,11 +124,13 @@ pub fn lease_of(
     let mut places =
         vec![(topic, message.queue_id().cast_unsigned(), message.queue_offset().cast_unsigned())];
     if let Some((backlog, offset)) = lite_place(replica, group, message)? {
-        places.push((topic, backlog.child.queue_id, offset));
+        places.push((topic, backlog.child.queue_id(), offset));
     }
     for name in light_queues_of(message) {
         if let Some(child) = light_queue(replica.store(), name) {
-            places.extend(offset_in(&child, message)?.map(|offset| (name, 0, offset)));
+            places.extend(
+                offset_in(&ChildReader::new(replica, child), message)?.map(|offset| (name, 0, offset)),
+            );
         }
     }
     let leases = places.into_iter().filter_map(|(topic, queue_id, offset)| {
@@ -139,10 +142,10 @@ pub fn lease_of(
 }
 
 /// Returns `None` for a message that an earlier child of this name had.
-fn offset_in(child: &ChildQueue<'_>, message: &RecordView<'_>) -> Result<Option<u64>, StoreError> {
+fn offset_in(child: &ChildReader<'_>, message: &RecordView<'_>) -> Result<Option<u64>, StoreError> {
     let physical_offset = message.physical_offset().cast_unsigned();
-    let offset = child.offset_from(0, physical_offset, true)?;
-    let unit = child.units(offset..offset + 1, true)?.pop();
+    let offset = child.offset_from(0, physical_offset)?;
+    let unit = child.unit_at(offset)?;
     Ok(unit.is_some_and(|unit| unit.physical_offset == physical_offset).then_some(offset))
 }
 

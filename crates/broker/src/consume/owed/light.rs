@@ -17,7 +17,7 @@ pub fn light_backlog<'a>(
     name: &str,
 ) -> Option<Result<ChildBacklog<'a>, StoreError>> {
     let child = light_queue(replica.store(), name)?;
-    Some(ChildBacklog::of_queue(replica, (group, name, 0), child))
+    Some(ChildBacklog::of_queue(replica, group, name, 0, child))
 }
 
 /// Returns a group's backlog in each light queue in which it has an offset.

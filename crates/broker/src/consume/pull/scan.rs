@@ -7,8 +7,10 @@ use raftmq_store::{LogSlice, Store};
 
 use crate::consume::filter::{Filter, TagsCodeMatch};
 use crate::limits::PULL_COST_MAX;
+use crate::queue::archived::{ArchiveView, archived_slice};
+use crate::queue::child_reader::ChildReader;
 use crate::queue::denied_topics::{DeniedTopics, TopicCheck};
-use crate::queue::reader::{QueueReader, archived_slice, joined};
+use crate::queue::reader::QueueReader;
 use crate::queue::sources::{
     ArchiveSource, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
 };
@@ -25,6 +27,12 @@ pub(crate) enum Reach {
     /// The search may wait for the disk, and only prepares another one. So it asks the archive for no more than
     /// the first message, which any cache can hold.
     Loading,
+}
+
+impl Reach {
+    fn may_block(self) -> bool {
+        self != Self::Memory
+    }
 }
 
 /// The parameters of a search in one queue.
@@ -130,7 +138,7 @@ impl ScanResult {
         if self.taken.archived.is_empty() {
             store.records(&self.taken.runs)
         } else {
-            Some(vec![archived_slice(joined(&self.taken.archived))])
+            Some(vec![archived_slice(&self.taken.archived)])
         }
     }
 
@@ -256,7 +264,13 @@ pub(crate) fn find(
     search: &QueueSearch<'_>,
     reach: Reach,
 ) -> Result<ScanResult, Obstacle> {
-    let local = find_in_log(replica.store(), search, reach);
+    let store = replica.store();
+    let Some(queue) = store.queue(search.topic, search.queue_id) else {
+        return find_in_child(replica, search, reach);
+    };
+    let pages = LogPages::new(store, reach.may_block());
+    let local =
+        scan(search, queue.min_offset()..queue.max_offset(), &mut QueueSource { pages, queue: &queue });
     let reader = QueueReader::new(replica, search.topic, search.queue_id);
     // The bounds are read after the search, which passes over messages that leave the log meanwhile.
     let Some((archived, end)) = replica.archive().is_expected().then(|| reader.archived()).flatten() else {
@@ -269,14 +283,33 @@ pub(crate) fn find(
     find_in_archive(search, first..reader.unexpired().end, ArchiveSource::new(&archived, end), reach)
 }
 
-fn find_in_log(store: &Store, search: &QueueSearch<'_>, reach: Reach) -> Result<ScanResult, Obstacle> {
-    let pages = LogPages::new(store, reach != Reach::Memory);
-    if let Some(queue) = store.queue(search.topic, search.queue_id) {
-        scan(search, queue.min_offset()..queue.max_offset(), &mut QueueSource { pages, queue: &queue })
-    } else if let Some(child) = store.children().get(search.topic, search.queue_id) {
-        scan(search, child.offsets(), &mut ChildSource::new(pages, &child, TopicCheck::new(search.denied)))
-    } else {
-        Ok(ScanResult::empty(PullStatus::NoMatchedLogicQueue, 0, 0, 0))
+fn find_in_child(replica: &Replica, search: &QueueSearch<'_>, reach: Reach) -> Result<ScanResult, Obstacle> {
+    let store = replica.store();
+    loop {
+        let log_start = store.expired_end();
+        let Some(child) = store.children().get(search.topic, search.queue_id) else {
+            return Ok(ScanResult::empty(PullStatus::NoMatchedLogicQueue, 0, 0, 0));
+        };
+        let child = ChildReader::new(replica, child);
+        let offsets = child.offsets();
+        let topics = TopicCheck::new(search.denied);
+        let offset = search.offset.cast_unsigned();
+        if offsets.contains(&offset) && child.may_be_archived() {
+            let first_local = child.local().unexpired_from(offset, reach.may_block())?;
+            if offset < first_local
+                && let Some(archived) = child.archived()?
+            {
+                let source =
+                    ArchiveSource::of_child(&archived.queue, first_local, ArchiveView::of(replica), topics);
+                return find_in_archive(search, offsets, source, reach);
+            }
+        }
+        let pages = LogPages::new(store, reach.may_block());
+        let found = scan(search, offsets, &mut ChildSource::new(pages, child.local(), topics));
+        // The scan passes over messages that leave the log meanwhile, although the archive may have them.
+        if store.expired_end() == log_start {
+            return found;
+        }
     }
 }
 

@@ -53,6 +53,10 @@ pub(super) struct SegmentPlan {
 }
 
 impl Segment {
+    pub(super) fn range(self) -> Range<u64> {
+        self.start..self.end
+    }
+
     pub(super) fn next_start(replica: &Replica) -> u64 {
         replica.archive().catalog().end().max(replica.store().expired_end())
     }
@@ -130,7 +134,11 @@ pub(super) struct Packer {
 
 impl Packer {
     pub(super) fn new(id: ObjectId, segment: Segment, sources: Sources) -> Self {
-        Self { builder: ObjectBuilder::new(id), segment, sources, finished: None }
+        Self::with_builder(ObjectBuilder::new(id), segment, sources)
+    }
+
+    pub(super) fn with_builder(builder: ObjectBuilder, segment: Segment, sources: Sources) -> Self {
+        Self { builder, segment, sources, finished: None }
     }
 
     /// Returns the next part of the object, and after the last one its entry for the list.

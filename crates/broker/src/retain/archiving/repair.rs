@@ -9,7 +9,8 @@ use crate::replica::Replica;
 
 pub(super) struct Repair {
     pub(super) segment: Segment,
-    /// The copy. It is `None` if the object has no message left that a consumer could read.
+    /// The copy. It is `None` if the object has no message left that a consumer could read, and for an
+    /// index of children, which is planned like a new one.
     pub(super) packer: Option<(ObjectId, Box<Packer>)>,
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raftmq_archive::{Claimant, Claimants, Object, ObjectId, ReadError, TopicInObject};
+use raftmq_archive::{Claimant, Claimants, Class, Object, ObjectId, ReadError, TopicInObject};
 
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
@@ -39,10 +39,13 @@ fn claim_of(claimant: Claimant) -> Claim {
 }
 
 /// The second check before a release. It looks at offsets, where the claims look at segments: no queue may
-/// begin before the end of its messages in the object.
+/// begin before the end of its messages in the object. An index of children stays with the objects that it points to.
 fn is_still_readable(replica: &Replica, id: ObjectId, stored: &TopicInObject) -> bool {
     // The object may have the messages of an earlier topic with this name.
     let topic = replica.archive().topic(&stored.name, u64::MAX);
+    if id.class == Class::CHILDREN {
+        return topic.is_some_and(|topic| topic.object_at(id.start).is_some());
+    }
     topic.is_some_and(|topic| topic.joined() <= id.attempt && !id.class.is_for_rescues())
         && stored.ends.iter().any(|(queue_id, end)| {
             QueueReader::new(replica, &stored.name, *queue_id).unexpired().start < *end

@@ -10,8 +10,9 @@ use super::stored::{Reason, Stored};
 pub const PAUSED_HOLD: &str = "messages that stay until `raftmq settings set expiry_paused false`";
 /// The reason of the hold of segments that wait for their upload.
 pub const UNARCHIVED_HOLD: &str = "messages that are not archived yet";
-/// The reason of the hold against the local limits while children have messages.
-pub const CHILDREN_HOLD: &str = "messages of lite topics or light queues, which are read only from the log";
+/// The reason of the hold against the local limits of a segment that is archived without an index of its children.
+pub const CHILDREN_HOLD: &str =
+    "messages of lite topics or light queues that an earlier release has archived";
 
 /// The messages of a topic that a consumer group has not consumed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,8 +21,6 @@ pub(crate) struct BacklogClaim {
     pub(crate) topic: String,
     /// The physical offset of the first one.
     pub(crate) from: u64,
-    /// True if they are in children, which cannot be read from the archive.
-    pub(crate) needs_log: bool,
 }
 
 /// A reason to keep something. A field `from` is the physical offset of the first message that is claimed.
@@ -41,7 +40,7 @@ pub(crate) enum Claim {
     ResendMarks(Duration),
     /// Messages wait for their time, a decision or an acknowledgement, and are not carried now.
     Pending { from: u64, by: String },
-    /// Children keep their segments on the disks for the broker's time.
+    /// A segment that is archived without an index of its children stays on the disks for the broker's time.
     Children,
     /// The segments from here on are not safely in the archive.
     Unarchived { from: u64 },
@@ -105,7 +104,7 @@ impl Claim {
                 match stored {
                     Stored::ConsumerGroup { .. } => true,
                     Stored::LiteTopic { .. } => own_time.is_some_and(is_waited_for),
-                    Stored::Segment { is_archived: true, .. } if !backlog.needs_log => false,
+                    Stored::Segment { is_archived: true, .. } => false,
                     // A backlog prolongs the broker's time, but not a topic's own one.
                     _ => own_time.is_none() && is_waited_for(settings.time),
                 }

@@ -24,7 +24,7 @@ pub(crate) struct DiskNeed {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stored {
-    /// A segment on the disks, with the messages of all topics.
+    /// A segment on the disks, with the messages of all topics. It is archived once every consumer can read it there.
     Segment { stretch: Stretch, is_archived: bool, disks: DiskNeed },
     /// One topic's messages in the log. They can expire before their segment does.
     LogMessages(Stretch),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::subject::SEGMENT_BYTES;
-use super::{DEAD_LETTERS, PLAIN, RETRIES};
+use super::{DEAD_LETTERS, DISPATCHED, PARENT, PLAIN, RETRIES};
 use crate::metadata::dynamic_config::RetentionSettings;
 
 #[derive(Clone, Debug)]
@@ -18,6 +18,8 @@ pub(super) struct Message {
     pub(super) is_in_topic: bool,
     /// The same for its lite topic or light queue.
     pub(super) is_in_child: bool,
+    /// True if its segment is archived without an index of children.
+    pub(super) lacks_index: bool,
     pub(super) is_consumed: bool,
     pub(super) deleted_ms: Option<i64>,
     /// True if its topic could read it when it was deleted, and no rule has given it up since.
@@ -41,9 +43,9 @@ pub(super) struct Observation {
     pub(super) archived_end: Option<u64>,
     pub(super) in_topics: BTreeSet<u64>,
     pub(super) in_children: BTreeSet<u64>,
-    /// True if a child has entries. A light queue keeps those of an expired or deleted topic with their segments.
-    pub(super) has_child_entries: bool,
-    /// The messages of each listed object.
+    /// The start of each segment that has an index of children.
+    pub(super) indexes: Vec<u64>,
+    /// The messages of each other object in the list.
     pub(super) objects: Vec<BTreeSet<u64>>,
 }
 
@@ -52,6 +54,8 @@ pub(super) struct Ledger {
     pub(super) messages: Vec<Message>,
     /// True while the consumer group has offsets in [`PLAIN`].
     has_begun: bool,
+    /// True once the consumer group has an offset in a light queue.
+    reads_light_queue: bool,
     /// The time at which a topic of each name was last deleted.
     last_deletions: BTreeMap<&'static str, i64>,
     /// The end of the segments that had left the disks at the last scan.
@@ -83,7 +87,11 @@ impl Judge<'_> {
     }
 
     fn is_unconsumed(&self, message: &Message) -> bool {
-        let is_read = message.topic == RETRIES || message.topic == PLAIN && self.ledger.has_begun;
+        let is_read = match message.topic {
+            PLAIN => self.ledger.has_begun,
+            DISPATCHED => self.ledger.reads_light_queue,
+            other => other == RETRIES,
+        };
         is_read && message.is_in_topic && !message.is_consumed
     }
 
@@ -121,8 +129,8 @@ impl Judge<'_> {
     }
 
     fn must_stay_in_child(&self, message: &Message) -> bool {
-        self.settings.is_paused
-            || self.must_stay_in_topic(message) && self.is_within_broker_limits(message, false)
+        let is_in_reach = !message.lacks_index || self.is_within_broker_limits(message, false);
+        self.settings.is_paused || self.must_stay_in_topic(message) && is_in_reach
     }
 
     fn last_ms_of_segment(&self, message: &Message) -> i64 {
@@ -147,8 +155,10 @@ impl Judge<'_> {
                 let is_old = |time| !self.is_young(self.last_ms_of_segment(message), time);
                 let is_beyond_local_limits = self.is_over(message, self.settings.local_bytes)
                     || self.settings.local_time.is_some_and(is_old);
+                let needs_log =
+                    |other: &Message| other.lacks_index && self.seen.in_children.contains(&other.position);
                 self.is_segment_due(message, |_| false)
-                    || is_beyond_local_limits && !self.seen.has_child_entries
+                    || is_beyond_local_limits && !self.ledger.messages.iter().any(needs_log)
             }
             Some(_) if !self.settings.deletes_unarchived => false,
             _ => self.is_segment_due(message, |_| true),
@@ -165,7 +175,9 @@ impl Judge<'_> {
             own_time.is_some_and(|time| !self.is_young(message.stored_ms, time.max(retry_time)))
         } else {
             let last_ms = self.last_ms_of_segment(message);
-            let by_broker = || self.is_segment_due(message, |other| other.topic == message.topic);
+            // The backlog of a light queue may have messages of any topic.
+            let by_broker =
+                || self.is_segment_due(message, |other| [message.topic, DISPATCHED].contains(&other.topic));
             self.seen.archived_end.is_none()
                 || own_time.map_or_else(by_broker, |time| !self.is_young(last_ms, time))
                     && !self.is_young(last_ms, retry_time)
@@ -197,6 +209,7 @@ impl Judge<'_> {
             is_in_child || !message.is_in_child || !self.must_stay_in_child(message),
             "{message:?} left its child"
         );
+        assert!(is_in_topic || !is_in_child, "{message:?} has outlived its topic in a child");
         assert!(!is_in_topic || !self.must_leave_topic(message), "{message:?} is still in its topic");
         assert!(!is_on_disks || !self.must_leave_disks(message), "{message:?} is still on the disks");
         assert!(
@@ -217,6 +230,7 @@ impl Judge<'_> {
 impl Ledger {
     pub(super) fn consume(&mut self, topic: &str) {
         self.has_begun |= topic == PLAIN;
+        self.reads_light_queue |= topic == DISPATCHED;
         self.messages.iter_mut().for_each(|message| message.is_consumed |= message.topic == topic);
     }
 
@@ -238,6 +252,15 @@ impl Ledger {
             .count()
     }
 
+    /// Records that the segments below a physical offset have no index of children.
+    pub(super) fn drop_indexes(&mut self, end: u64) {
+        self.messages.iter_mut().for_each(|message| message.lacks_index |= message.position < end);
+    }
+
+    pub(super) fn count_in_children(&self) -> usize {
+        self.messages.iter().filter(|message| message.is_in_child).count()
+    }
+
     pub(super) fn readable_count(&self, topic: &str) -> usize {
         self.messages.iter().filter(|message| message.topic == topic && message.is_in_topic).count()
     }
@@ -252,6 +275,18 @@ impl Ledger {
             assert!(
                 messages.iter().any(|one| judge.may_keep_object(one)),
                 "an object stays for {messages:?}"
+            );
+        }
+        for start in &seen.indexes {
+            let is_needed = |one: &Message| {
+                one.segment() == *start
+                    && one.deleted_ms.is_none()
+                    && [PARENT, DISPATCHED].contains(&one.topic)
+                    && judge.may_keep_object(one)
+            };
+            assert!(
+                seen.settings.is_paused || self.messages.iter().any(is_needed),
+                "the index of the segment at {start} stays"
             );
         }
         let is_rescuable: Vec<_> = self.messages.iter().map(|one| judge.must_be_rescuable(one)).collect();

@@ -39,7 +39,7 @@ enum Step {
     /// Sends messages to the topic's queues in turn, one a minute. About six fill a segment.
     Send(&'static str, u32),
     Wait(u32),
-    /// Commits the end of each queue for [`GROUP`].
+    /// Commits the end of each queue for [`GROUP`]. For [`DISPATCHED`], that is the end of a light queue.
     Consume(&'static str),
     Resize(&'static str, u32),
     /// Deletes a topic, and creates it again without a time of its own.
@@ -52,6 +52,8 @@ enum Step {
     Set(&'static str, String),
     /// Starts or ends an outage of the uploads.
     SetUploads(bool),
+    /// Leaves the archived segments without indexes of their children, as release 0.3.0 has written them.
+    DropIndexes,
     Scan,
 }
 
@@ -86,13 +88,8 @@ fn any_step(topics: &'static [&'static str]) -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Children keep the log on the disks, so half of the sequences have none.
 fn any_steps() -> impl Strategy<Value = Vec<Step>> {
-    let without_children = any_step(&[PLAIN, OTHER, RETRIES, DEAD_LETTERS]);
-    prop_oneof![
-        prop::collection::vec(any_step(&TOPICS), 20..60),
-        prop::collection::vec(without_children, 20..60)
-    ]
+    prop::collection::vec(any_step(&TOPICS), 20..60)
 }
 
 struct Run {
@@ -152,6 +149,10 @@ impl Run {
             Step::Resize(..) => self.subject.change(step).await,
             Step::SetTopicTime(..) | Step::Set(..) => self.change_limit(step).await,
             Step::SetUploads(works) => self.subject.uploads = works,
+            Step::DropIndexes => {
+                self.scan().await;
+                self.ledger.drop_indexes(self.subject.drop_indexes().await);
+            }
             Step::Scan => drop(self.scan().await),
         }
     }
@@ -203,15 +204,41 @@ fn shrunk_topic_keeps_the_young_messages_of_its_lost_queues() {
 }
 
 #[test]
-fn preview_counts_the_messages_that_only_children_lose() {
+fn children_without_an_index_keep_their_segments_and_the_preview_counts_their_loss() {
     let mut steps = Vec::new();
     for topic in [PARENT, DISPATCHED] {
         steps.extend([Step::SetTopicTime(topic, Some(-1)), Step::Send(topic, 9)]);
     }
-    steps.extend([Step::Send(OTHER, 9), Step::Wait(3), set("fileReservedTime", 2)]);
+    steps.extend([Step::Send(OTHER, 9), Step::DropIndexes, set("localLogMaxBytes", 1)]);
+    assert_eq!(play(true, &steps).count_in_children(), 18);
+    steps.extend([Step::Wait(3), set("fileReservedTime", 2)]);
     let ledger = play(true, &steps);
     assert_eq!([PARENT, DISPATCHED].map(|topic| ledger.readable_count(topic)), [9, 9]);
-    assert!(ledger.messages.iter().all(|message| !message.is_in_child));
+    assert_eq!(ledger.count_in_children(), 0);
+}
+
+#[test]
+fn children_keep_their_messages_for_as_long_as_their_topics() {
+    let mut steps = vec![set("localLogMaxBytes", 1)];
+    for topic in [PARENT, DISPATCHED] {
+        steps.extend([Step::SetTopicTime(topic, Some(20)), Step::Send(topic, 9)]);
+    }
+    steps.extend([Step::Send(OTHER, 9), Step::Wait(9)]);
+    assert_eq!(play(true, &steps).count_in_children(), 18);
+    steps.extend([Step::Recreate(PARENT), Step::Send(PARENT, 3), Step::Send(OTHER, 9)]);
+    assert_eq!(play(true, &steps).count_in_children(), 12);
+    steps.push(Step::Wait(21));
+    assert_eq!(play(true, &steps).count_in_children(), 0);
+}
+
+#[test]
+fn backlog_of_a_light_queue_keeps_its_archived_messages() {
+    let mut steps =
+        vec![set("localLogMaxBytes", 1), set("unconsumedReservedTime", 6), Step::Consume(DISPATCHED)];
+    steps.extend([Step::Send(DISPATCHED, 9), Step::Send(OTHER, 9), Step::Wait(7)]);
+    assert_eq!(play(true, &steps).count_in_children(), 9);
+    steps.push(Step::Consume(DISPATCHED));
+    assert_eq!(play(true, &steps).count_in_children(), 0);
 }
 
 #[test]

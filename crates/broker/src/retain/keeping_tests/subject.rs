@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use raftmq_archive::{ArchiveOptions, DEFAULT_CACHE_BYTES, MemoryBucket, Salvage};
+use raftmq_archive::{ArchiveOptions, CatalogCommand, Class, DEFAULT_CACHE_BYTES, MemoryBucket, Salvage};
 use raftmq_message::properties::{from_pairs, names};
 use raftmq_message::record::sys_flag;
 use raftmq_message::{RecordParts, RecordView};
@@ -21,6 +21,7 @@ use super::{DEAD_LETTERS, DISPATCHED, GROUP, PARENT, QUEUES, RETRIES, Step, TOPI
 use crate::clients::Connection;
 use crate::env::BrokerEnv;
 use crate::metadata::dynamic_config::{DynamicConfig, RetentionSettings};
+use crate::queue::child_reader::ChildReader;
 use crate::queue::reader::QueueReader;
 use crate::retain::retention::{ExpiryPreview, ScanHistory};
 use crate::state::*;
@@ -29,6 +30,7 @@ use crate::{Broker, BrokerSettings, Limits, Replica};
 pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
 const BODY_BYTES: usize = 9 << 10;
 const SETTLING_ROUNDS_MAX: usize = 20;
+const LIGHT_QUEUE: &str = "%LMQ%a";
 const HOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
 
 /// A clock that shows the milliseconds for which the test has waited.
@@ -205,6 +207,7 @@ impl Subject {
             stored_ms: self.now_ms(),
             is_in_topic: true,
             is_in_child: sys_flag != 0,
+            lacks_index: false,
             is_consumed: false,
             deleted_ms: None,
             is_rescuable: false,
@@ -213,12 +216,24 @@ impl Subject {
 
     pub(super) async fn consume(&self, topic: &str) {
         self.catch_up().await;
+        let topic = if topic == DISPATCHED { LIGHT_QUEUE } else { topic };
         let commit = |queue_id| {
             let offset = QueueReader::new(self.replica(), topic, queue_id).unexpired().end;
             OffsetCommit { group: GROUP.to_owned(), topic: topic.to_owned(), queue_id, offset }
         };
-        let commits = (0..if topic == RETRIES { 1 } else { QUEUES }).map(commit).collect();
+        let commits =
+            (0..if [RETRIES, LIGHT_QUEUE].contains(&topic) { 1 } else { QUEUES }).map(commit).collect();
         self.replica().change_table::<Offsets>(&OffsetCommand::Commit(commits)).await.unwrap();
+    }
+
+    /// Returns the end of the segments that have lost their indexes.
+    pub(super) async fn drop_indexes(&self) -> u64 {
+        let catalog = self.replica().archive().catalog();
+        let list = catalog.objects();
+        let indexes = list.all().map(|object| object.id).filter(|id| id.class == Class::CHILDREN);
+        let release = CatalogCommand::ReleaseObjects(indexes.collect());
+        self.replica().change_table::<Archived>(&release).await.unwrap();
+        catalog.end()
     }
 
     fn changed_topic(&self, step: &Step) -> Option<Topic> {
@@ -312,7 +327,7 @@ impl Subject {
         let Some(bucket) = &self.bucket else { return Vec::new() };
         let list = self.replica().archive().catalog().objects();
         let mut objects = Vec::new();
-        for object in list.all() {
+        for object in list.all().filter(|object| object.id.class != Class::CHILDREN) {
             let key = list.key(object.id);
             let mut positions = BTreeSet::new();
             for topic in TOPICS {
@@ -339,11 +354,18 @@ impl Subject {
         };
         let found = self.replica().read(read_topics).await.unwrap().unwrap();
         let store = self.replica().store();
-        let children =
-            [PARENT, NO_PARENT].into_iter().flat_map(|parent| store.children().of_parent(parent, 0));
-        let units: Vec<_> = children.flat_map(|child| child.units(child.offsets(), true).unwrap()).collect();
-        let in_children =
-            units.iter().map(|unit| unit.physical_offset).filter(|at| store.record_at(*at).is_some());
+        let read_children = |replica: &Replica| {
+            let children = [PARENT, NO_PARENT]
+                .into_iter()
+                .flat_map(|parent| replica.store().children().of_parent(parent, 0));
+            let readers: Vec<_> = children.map(|child| ChildReader::new(replica, child)).collect();
+            let reads =
+                readers.iter().flat_map(|child| child.offsets().map(|offset| child.message_at(offset)));
+            raftmq_archive::read_all(reads)
+        };
+        let in_children = self.replica().read(read_children).await.unwrap().unwrap();
+        let list = self.replica().archive().catalog().objects();
+        let indexes = list.all().filter(|object| object.id.class == Class::CHILDREN);
         Observation {
             now_ms: self.now_ms(),
             settings: self.broker.settings().retention.clone(),
@@ -355,8 +377,8 @@ impl Subject {
             log_end: store.max_physical_offset(),
             archived_end: self.bucket.as_ref().map(|_| self.replica().archive().catalog().end()),
             in_topics: found.iter().flatten().map(|record| position_of(record)).collect(),
-            in_children: in_children.collect(),
-            has_child_entries: !units.is_empty(),
+            in_children: in_children.iter().flatten().map(|record| position_of(record)).collect(),
+            indexes: indexes.map(|object| object.id.start).collect(),
             objects: self.messages_of_objects().await,
         }
     }

@@ -1,21 +1,30 @@
 //! Finds what expires in the archive. A topic expires there by whole segments, and only once they have left
 //! the log or it has expired in the log. Everything may block on the disk.
 
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use raftmq_archive::{ArchivedTopic, CatalogCommand, FirstOffsets, Object, ReadError, optional};
+use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_world::Mutation;
 
 use super::checks;
 use super::needed_messages::UnconsumedLoss;
 use super::survey::{Backlogs, Survey};
-use crate::consume::owed::Backlog;
+use crate::consume::owed::{self, Backlog, LiteLag};
 use crate::replica::Replica;
 use crate::retain::archiving::split;
 use crate::retain::claims::{BacklogClaim, Claim, Stored, Stretch, decide};
+use crate::state::LiteGroup;
 
 #[derive(Default)]
 pub(super) struct ArchiveExpiry {
     pub(super) commands: Vec<CatalogCommand>,
+    /// The losses in queues. Those in children take longer to count, and follow from `expiring`.
     pub(super) losses: Vec<UnconsumedLoss>,
+    /// The physical offsets of the segments that each topic loses.
+    pub(super) expiring: BTreeMap<String, Range<u64>>,
     /// Set if the topics that were deleted up to this time can no longer be rescued.
     pub(super) rescues_end_ms: Option<i64>,
     /// The reason why some topic cannot expire now.
@@ -77,6 +86,10 @@ pub(super) fn follow_expired_topics(replica: &Replica, end: u64) -> Vec<CatalogC
 /// Returns the offset at which a backlog's queue begins among these first offsets.
 fn first_of(offsets: &FirstOffsets, backlog: &Backlog) -> u64 {
     offsets.binary_search_by_key(&backlog.queue_id, |(id, _)| *id).map_or(0, |at| offsets[at].1)
+}
+
+fn first_message(lag: &LiteLag) -> Option<u64> {
+    lag.oldest.map(|unit| unit.physical_offset)
 }
 
 /// A topic whose first objects expire.
@@ -210,10 +223,16 @@ impl Survey {
         }
         let mut backlogs = self.backlogs_in(due.iter().map(|expiring| expiring.name));
         let mut failure = None;
+        let light_backlog = OnceCell::new();
         for mut expiring in due {
             expiring.backlogs = backlogs.remove(expiring.name).unwrap_or_default();
             let outcome = optional(|| {
-                expiring.count = self.unclaimed_count(&expiring.topic, &self.all_claims(&expiring)?);
+                let mut claims = self.all_claims(&expiring)?;
+                if !self.rules.settings.unconsumed.is_zero() {
+                    claims.extend(self.lite_backlogs(expiring.name));
+                    claims.extend(light_backlog.get_or_init(|| self.light_backlog()).clone());
+                }
+                expiring.count = self.unclaimed_count(&expiring.topic, &claims);
                 if expiring.count > 0 { visit(&expiring) } else { Ok(()) }
             });
             failure = outcome.err().or(failure);
@@ -255,13 +274,39 @@ impl Survey {
             if let Some(from) =
                 expiring.first_claimed(backlogs, |backlog, end| backlog.lost_below(end) > 0)?
             {
-                let backlog =
-                    BacklogClaim { group: group.clone(), topic: name.to_owned(), from, needs_log: false };
+                let backlog = BacklogClaim { group: group.clone(), topic: name.to_owned(), from };
                 claims.push(Claim::Backlog(backlog));
                 claims.extend(retry_time.map(|time| Claim::Retries { from, time }));
             }
         }
         Ok(claims)
+    }
+
+    /// Returns the claims of the consumer groups that read a topic through its lite topics.
+    fn lite_backlogs(&self, parent: &str) -> Vec<Claim> {
+        let groups = self.replica.state().groups.all();
+        let bound = groups.iter().filter_map(|group| group.lite()).filter(|group| group.parent == parent);
+        let claim_of = |group: LiteGroup<'_>| {
+            let from = LiteLag::of(&self.replica, group).map_or(Some(0), |lag| first_message(&lag))?;
+            Some(Claim::Backlog(BacklogClaim {
+                group: group.name.to_owned(),
+                topic: parent.to_owned(),
+                from,
+            }))
+        };
+        bound.filter_map(claim_of).collect()
+    }
+
+    /// Returns the claim of the backlog that begins first in a light queue. It may have messages of any topic.
+    fn light_backlog(&self) -> Option<Claim> {
+        let (from, group) = match owed::light_lags(&self.replica) {
+            Ok(lags) => {
+                lags.into_iter().filter_map(|(group, lag)| Some((first_message(&lag)?, group))).min()?
+            }
+            // A backlog that cannot be read may begin anywhere.
+            Err(_) => (0, LIGHT_QUEUE_PREFIX.to_owned()),
+        };
+        Some(Claim::Backlog(BacklogClaim { group, topic: LIGHT_QUEUE_PREFIX.to_owned(), from }))
     }
 
     fn expire_topic(
@@ -281,6 +326,8 @@ impl Survey {
             messages: backlogs.iter().map(|backlog| backlog.lost_below(first_of(&offsets, backlog))).sum(),
         });
         expiry.losses.extend(losses.filter(|loss| loss.messages > 0));
+        let first_start = topic.object(0).map_or(0, |object| object.id.start);
+        expiry.expiring.insert((*name).to_owned(), first_start..expiring.kept_start());
         expiry.commands.extend(expire(name, topic, expiring.kept_start(), offsets));
         Ok(())
     }

@@ -4,7 +4,9 @@
 //! points to: the log has checksums, but ConsumeQueue units have none.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
+use raftmq_archive::optional;
 use raftmq_message::RecordView;
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_store::{ConsumeQueue, NO_PARENT, Store, StoreError};
@@ -59,12 +61,9 @@ impl AssumedExpiry {
     }
 }
 
-/// Adds the part of a child's backlog from the physical offset `from` on to a lag.
+/// Adds the part of a child's backlog that is in the log from the physical offset `from` on to a lag.
 fn add_from(lag: &mut LiteLag, backlog: &ChildBacklog<'_>, from: u64) -> Result<(), StoreError> {
-    if from == 0 {
-        return lag.add(backlog);
-    }
-    let first = backlog.child.offset_from(0, from, true)?;
+    let first = backlog.child.local().offset_from(0, from, true)?;
     let in_flight = backlog.in_flight.iter().copied().filter(|offset| *offset >= first).collect();
     lag.add(&ChildBacklog {
         child: backlog.child.clone(),
@@ -74,27 +73,25 @@ fn add_from(lag: &mut LiteLag, backlog: &ChildBacklog<'_>, from: u64) -> Result<
     })
 }
 
-/// Returns the backlog that begins first in the log's queues, and the one that begins first in children.
-/// These two keep everything that the other backlogs would keep.
-pub(super) fn oldest_backlogs(
+/// Returns the backlog that begins first in the log. It keeps everything there that the other backlogs would keep.
+pub(super) fn oldest_backlog(
     replica: &Replica,
     gone: &AssumedExpiry,
-) -> Result<Vec<BacklogClaim>, StoreError> {
-    let mut oldest: [Option<BacklogClaim>; 2] = [None, None];
-    let mut offer = |group: &str, topic: &str, from: Option<u64>, needs_log: bool| {
-        let known = &mut oldest[usize::from(needs_log)];
+) -> Result<Option<BacklogClaim>, StoreError> {
+    let mut known: Option<BacklogClaim> = None;
+    let mut offer = |group: &str, topic: &str, from: Option<u64>| {
         if let Some(from) = from.filter(|from| known.as_ref().is_none_or(|known| *from < known.from)) {
-            *known = Some(BacklogClaim { group: group.to_owned(), topic: topic.to_owned(), from, needs_log });
+            known = Some(BacklogClaim { group: group.to_owned(), topic: topic.to_owned(), from });
         }
     };
-    for_each_backlog(replica, |(group, topic), queue, backlog| {
+    for_each_backlog(replica, |group, topic, queue, backlog| {
         let first_kept = match gone.end_of(topic) {
             0 => 0,
             below => queue.offset_from(below)?,
         };
         let oldest = backlog.oldest_offset().map(|offset| offset.max(first_kept));
         let from = oldest.map(|offset| queue.physical_offset_from(offset)).transpose()?;
-        offer(group, topic, from.flatten(), false);
+        offer(group, topic, from.flatten());
         Ok(())
     })?;
     for group in replica.state().groups.all().iter().filter_map(|group| group.lite()) {
@@ -102,29 +99,86 @@ pub(super) fn oldest_backlogs(
         for backlog in owed::child_backlogs(replica, group) {
             add_from(&mut lag, &backlog?, gone.end_of(group.parent))?;
         }
-        offer(group.name, group.parent, lag.oldest.map(|unit| unit.physical_offset), true);
+        offer(group.name, group.parent, lag.oldest.map(|unit| unit.physical_offset));
     }
     let mut lags = BTreeMap::<String, LiteLag>::new();
     owed::for_each_light_backlog(replica, |group, backlog| {
         add_from(lags.entry(group.to_owned()).or_default(), backlog, gone.log)
     })?;
     for (group, lag) in lags {
-        offer(&group, LIGHT_QUEUE_PREFIX, lag.oldest.map(|unit| unit.physical_offset), true);
+        offer(&group, LIGHT_QUEUE_PREFIX, lag.oldest.map(|unit| unit.physical_offset));
     }
-    let mut oldest: Vec<_> = oldest.into_iter().flatten().collect();
-    oldest.sort_by_key(|backlog| backlog.from);
-    Ok(oldest)
+    Ok(known)
+}
+
+/// Returns the parts of the log below `end` that children cannot read from the archive, as it has no index there.
+fn without_child_index(replica: &Replica, end: u64) -> Vec<Range<u64>> {
+    let segment_bytes = replica.store().log().segment_bytes();
+    let mut parts = Vec::new();
+    let mut start = replica.store().expired_end();
+    while let Some([index, _]) = replica.archive().child_indexes(start..end) {
+        parts.push(start..index.id.start);
+        start = index.id.start + segment_bytes;
+    }
+    parts.push(start..end);
+    parts.retain(|part| !part.is_empty());
+    parts
+}
+
+/// Returns the number of a backlog's messages in these parts of the log.
+fn lag_in(backlog: &ChildBacklog<'_>, parts: &[Range<u64>]) -> Result<u64, StoreError> {
+    let lag_before = |physical_offset| match physical_offset {
+        0 => Ok(0),
+        _ => backlog
+            .child
+            .offset_from(backlog.oldest_offset(), physical_offset)
+            .map(|end| backlog.lag_below(end)),
+    };
+    parts.iter().map(|part| Ok(lag_before(part.end)?.saturating_sub(lag_before(part.start)?))).sum()
+}
+
+/// Counts the unconsumed messages that children lose when topics expire in these parts of the archive. It leaves
+/// out what it cannot read, because a damaged index must not keep a topic from expiring.
+pub(super) fn count_archived_in_children(
+    replica: &Replica,
+    expiring: &BTreeMap<String, Range<u64>>,
+) -> Vec<UnconsumedLoss> {
+    let mut losses = BTreeMap::<_, u64>::new();
+    let mut add = |group: &str, topic: &str, messages: Result<u64, StoreError>| {
+        if let Ok(messages @ 1..) = messages {
+            *losses.entry((group.to_owned(), topic.to_owned())).or_default() += messages;
+        }
+    };
+    let first = expiring.values().map(|part| part.start).min().unwrap_or(0);
+    let end = expiring.values().map(|part| part.end).max().unwrap_or(0);
+    if replica.archive().child_indexes(first..end).is_none() {
+        return Vec::new();
+    }
+    for group in replica.state().groups.all().iter().filter_map(|group| group.lite()) {
+        let Some(part) = expiring.get(group.parent) else { continue };
+        for backlog in owed::child_backlogs(replica, group).flatten() {
+            add(group.name, group.parent, optional(|| lag_in(&backlog, std::slice::from_ref(part))));
+        }
+    }
+    let expires =
+        |topic: &str, position: u64| expiring.get(topic).is_some_and(|part| part.contains(&position));
+    let _ = owed::for_each_light_backlog(replica, |group, backlog| {
+        let count = || backlog.child.count_archived(backlog.oldest_offset(), first..end, expires);
+        add(group, LIGHT_QUEUE_PREFIX, optional(count));
+        Ok(())
+    });
+    losses.into_iter().map(|((group, topic), messages)| UnconsumedLoss { group, topic, messages }).collect()
 }
 
 /// Counts the unconsumed messages by group and topic, below the physical offset that `below` gives a topic.
-/// Those below `archived_end` stay readable, except in children.
+/// Those below `archived_end` stay readable, in children only if their segment has an index.
 pub(super) fn count_unconsumed(
     replica: &Replica,
     archived_end: u64,
     below: impl Fn(&str) -> Option<u64>,
 ) -> Result<Vec<UnconsumedLoss>, StoreError> {
     let mut losses: BTreeMap<_, u64> = BTreeMap::new();
-    for_each_backlog(replica, |(group, topic), queue, backlog| {
+    for_each_backlog(replica, |group, topic, queue, backlog| {
         let Some(below) = below(topic).filter(|below| *below > archived_end) else { return Ok(()) };
         let kept = if archived_end > 0 { backlog.lost_below(queue.offset_from(archived_end)?) } else { 0 };
         let messages = backlog.lost_below(queue.offset_from(below)?).saturating_sub(kept);
@@ -133,18 +187,22 @@ pub(super) fn count_unconsumed(
         }
         Ok(())
     })?;
+    let lost_parts = |below: u64| match archived_end {
+        0 => Vec::from_iter(std::iter::once(0..below)),
+        _ => without_child_index(replica, below),
+    };
+    let lost_parts_of = |topic: &str| below(topic).map(lost_parts).filter(|parts| !parts.is_empty());
     for group in replica.state().groups.all().iter().filter_map(|group| group.lite()) {
-        let Some(below) = below(group.parent) else { continue };
+        let Some(parts) = lost_parts_of(group.parent) else { continue };
         let lost = losses.entry((group.name.to_owned(), group.parent.to_owned())).or_default();
         for backlog in owed::child_backlogs(replica, group) {
-            let backlog = backlog?;
-            *lost += backlog.lag_below(backlog.child.offset_from(backlog.oldest_offset(), below, true)?);
+            *lost += lag_in(&backlog?, &parts)?;
         }
     }
-    if let Some(below) = below(NO_PARENT) {
+    if let Some(parts) = lost_parts_of(NO_PARENT) {
         owed::for_each_light_backlog(replica, |group, backlog| {
             let lost = losses.entry((group.to_owned(), LIGHT_QUEUE_PREFIX.to_owned())).or_default();
-            *lost += backlog.lag_below(backlog.child.offset_from(backlog.oldest_offset(), below, true)?);
+            *lost += lag_in(backlog, &parts)?;
             Ok(())
         })?;
     }
@@ -155,13 +213,13 @@ pub(super) fn count_unconsumed(
 /// Calls `visit` for each queue in which an existing group has unconsumed messages, until it fails.
 fn for_each_backlog(
     replica: &Replica,
-    mut visit: impl FnMut((&str, &str), &ConsumeQueue, &Backlog) -> Result<(), StoreError>,
+    mut visit: impl FnMut(&str, &str, &ConsumeQueue, &Backlog) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let mut outcome = Ok(());
     owed::for_each_topic(replica, |group, topic, backlogs| {
         if outcome.is_ok() && replica.state().groups.has(group) {
             outcome = backlogs.iter().filter(|backlog| backlog.lag() > 0).try_for_each(|backlog| {
-                backlog.queue.as_ref().map_or(Ok(()), |queue| visit((group, topic), queue, backlog))
+                backlog.queue.as_ref().map_or(Ok(()), |queue| visit(group, topic, queue, backlog))
             });
         }
     });
@@ -178,8 +236,9 @@ pub(super) fn first_in_flight(replica: &Replica) -> Result<BTreeMap<String, u64>
         let unexpired = QueueReader::new(replica, topic, queue_id).unexpired();
         let Some((first, _)) = leases.messages_from(unexpired.start).next() else { continue };
         let of_topic = firsts.entry(topic.to_owned()).or_insert(u64::MAX);
-        let own = if first < queue.min_offset() { Some(0) } else { queue.physical_offset_from(first)? };
-        *of_topic = own.unwrap_or(u64::MAX).min(*of_topic);
+        let position =
+            if first < queue.min_offset() { Some(0) } else { queue.physical_offset_from(first)? };
+        *of_topic = position.unwrap_or(u64::MAX).min(*of_topic);
     }
     Ok(firsts)
 }
@@ -189,7 +248,8 @@ pub(super) fn first_in_flight(replica: &Replica) -> Result<BTreeMap<String, u64>
 pub(super) fn physical_offset_of(
     store: &Store,
     queue: &ConsumeQueue,
-    (topic, queue_id): (&str, u32),
+    topic: &str,
+    queue_id: u32,
     offset: u64,
 ) -> Result<Option<u64>, StoreError> {
     let offset = offset.max(queue.min_offset());

@@ -96,7 +96,7 @@ impl PendingQueue {
         let mut offsets = 0..0;
         if let Some(queue) = store.queue(&name.0, name.1) {
             offsets = queue.min_offset()..queue.offset_from(end)?;
-            physical_offset_of(store, &queue, (&name.0, name.1), offsets.end)?;
+            physical_offset_of(store, &queue, &name.0, name.1, offsets.end)?;
         }
         let parcels = replica.state().carried.of_queue(&name.0, name.1);
         if let Some(last) = parcels.last().filter(|_| WAITING_TOPICS.contains(&&*name.0)) {
@@ -121,8 +121,7 @@ impl PendingQueue {
         else {
             return Ok(dispatched);
         };
-        let unknown =
-            physical_offset_of(store, &ops, (TRANS_OP_HALF_TOPIC, 0), ops.offset_from(self.as_of)?)?;
+        let unknown = physical_offset_of(store, &ops, TRANS_OP_HALF_TOPIC, 0, ops.offset_from(self.as_of)?)?;
         Ok(unknown.unwrap_or(dispatched).min(dispatched).max(self.as_of))
     }
 

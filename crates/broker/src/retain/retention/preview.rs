@@ -10,9 +10,11 @@ use raftmq_store::{Boundary, ChildQueue, NO_PARENT, StoreError};
 
 use super::needed_messages::AssumedExpiry;
 use super::survey::Survey;
-use crate::queue::reader::{QueueReader, unreadable};
+use crate::queue::archived::unreadable;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::retain::claims::{Claim, DiskNeed, Rules, Stored, Stretch, decide};
+use crate::state::CHILD_INDEX_FEATURE_LEVEL;
 
 /// A preview reads this many messages of light queues, to count each only once. It counts all further entries.
 const LIGHT_MESSAGES_READ_MAX: u64 = 20_000;
@@ -24,7 +26,7 @@ pub struct ExpiryPreview {
     pub messages: u64,
     /// The part of them that the next scans delete.
     pub at_once: u64,
-    /// The part of them that only lite topics and light queues lose, while their topics keep them.
+    /// The part of them that only lite topics and light queues lose, because an earlier release has archived them.
     pub in_children_only: u64,
     /// The number of deleted topics whose messages could no longer be rescued from the archive, or not all.
     pub ended_rescues: u64,
@@ -87,14 +89,27 @@ fn first_refused(mut open: Range<u64>, accepts: impl Fn(u64) -> bool) -> u64 {
     open.start
 }
 
+/// Returns the physical offset from which children can read the log's messages from the archive. An earlier release
+/// has archived the segments before it, or they have no message of a child.
+fn first_child_index(replica: &Replica, log_start: u64) -> u64 {
+    if replica.group().feature_level() < CHILD_INDEX_FEATURE_LEVEL {
+        return u64::MAX;
+    }
+    let archive = replica.archive();
+    archive
+        .child_indexes(log_start..u64::MAX)
+        .map_or_else(|| archive.catalog().end(), |[first, _]| first.id.start)
+}
+
 /// The messages that one topic loses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TopicLoss {
     bound: Bound,
     /// The segments that leave the disks without being archived.
     gap: Range<u64>,
-    /// The messages that leave the disks, and so are lost for children.
+    /// The messages that leave the disks. Children lose those below `indexed_from`.
     log: Bound,
+    indexed_from: u64,
 }
 
 impl TopicLoss {
@@ -105,13 +120,17 @@ impl TopicLoss {
             || self.gap.contains(&position)
     }
 
-    /// Counts the messages of one queue within `bound` or in the gap.
+    /// Returns the offset below which a child loses messages because they leave the disks.
+    fn lost_with_log(&self, child: &ChildQueue<'_>) -> Result<u64, StoreError> {
+        Ok(self.log.offset_in_child(child)?.min(Bound::below(self.indexed_from).offset_in_child(child)?))
+    }
+
+    /// Counts the messages of one queue below the offset `kept` or in the gap.
     fn count(
         &self,
-        bound: Bound,
+        kept: u64,
         offset_of: impl Fn(Bound) -> Result<u64, StoreError>,
     ) -> Result<u64, StoreError> {
-        let kept = offset_of(bound)?;
         let mut count = kept.saturating_sub(offset_of(Bound::below(0))?);
         if !self.gap.is_empty() {
             let gap_start = offset_of(Bound::below(self.gap.start))?.max(kept);
@@ -157,10 +176,12 @@ impl Losses {
         });
         failure.map_or(Ok(()), |error| Err(unreadable(error)))?;
         let gap = log_start.max(survey.replica.archive().catalog().end()).min(new_start)..new_start;
+        let indexed_from = first_child_index(&survey.replica, log_start);
         let loss_of = |topic: &String| TopicLoss {
             bound: Bound::below(ends.get(topic).copied().unwrap_or(0)),
             gap: gap.clone(),
             log: Bound::below(new_start),
+            indexed_from,
         };
         Ok(Self(topics.iter().map(|topic| (topic.clone(), loss_of(topic))).collect()))
     }
@@ -170,7 +191,10 @@ impl Losses {
     fn with_all_beyond_limits(&self, survey: &Survey, is_paused: bool) -> Self {
         let rules = Rules { is_deletion_time: true, ..survey.rules.with_pause(is_paused) };
         let log_end = survey.replica.store().max_physical_offset();
-        let segment_claims = survey.standing_segment_claims();
+        // With an archive, this bound concerns only the children that have no index there.
+        let segment_claims =
+            [Claim::BrokerRetention].into_iter().chain(rules.has_archive.then_some(Claim::Children));
+        let segment_claims = Vec::from_iter(segment_claims);
         let log = Bound::of(log_end, |stretch| {
             let segment =
                 Stored::Segment { stretch, is_archived: rules.has_archive, disks: DiskNeed::default() };
@@ -207,13 +231,14 @@ impl Losses {
         // The queues come from the store, because a topic that has shrunk still has its lost queues.
         for queue_id in replica.store().queues_of(topic).into_keys() {
             let queue = QueueReader::new(replica, topic, queue_id);
-            count.in_topics += loss.count(loss.bound, |bound| bound.offset_in(&queue))?;
+            count.in_topics += loss.count(loss.bound.offset_in(&queue)?, |bound| bound.offset_in(&queue))?;
         }
         if replica.archive().is_expected() {
             for child in replica.store().children().of_parent(topic, 0) {
-                let count_within = |bound| loss.count(bound, |bound| bound.offset_in_child(&child));
-                let with_log = count_within(loss.bound.max(loss.log))?;
-                count.in_children_only += with_log.saturating_sub(count_within(loss.bound)?);
+                let count_below = |kept| loss.count(kept, |bound| bound.offset_in_child(&child));
+                let kept = loss.bound.offset_in_child(&child)?;
+                let with_log = count_below(kept.max(loss.lost_with_log(&child)?))?;
+                count.in_children_only += with_log.saturating_sub(count_below(kept)?);
             }
         }
         Ok(count)
@@ -228,7 +253,7 @@ impl Losses {
         let mut reads_left = LIGHT_MESSAGES_READ_MAX;
         let mut positions = BTreeSet::new();
         for child in replica.store().children().of_parent(NO_PARENT, 0) {
-            let lost = child.unexpired_from(0, true)?..any.log.offset_in_child(&child)?;
+            let lost = child.unexpired_from(0, true)?..any.lost_with_log(&child)?;
             let read_end = lost.end.min(lost.start + reads_left);
             reads_left -= read_end.saturating_sub(lost.start);
             count.in_children_only += lost.end - read_end;

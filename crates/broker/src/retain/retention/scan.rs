@@ -6,19 +6,18 @@ use raftmq_store::{Store, StoreError};
 
 use super::carrier::{PARCEL_OVERHEAD_BYTES, cost_of, parcel_bytes};
 use super::full_disks::FullDisk;
-use super::needed_messages::{AssumedExpiry, RetentionHold, oldest_backlogs};
+use super::needed_messages::{AssumedExpiry, RetentionHold, oldest_backlog};
 use super::pending;
 use super::survey::Survey;
+use crate::retain::archiving::lacks_child_index;
 use crate::retain::claims::{Claim, DiskNeed, Reason, Stored, Stretch, Verdict, decide};
 use crate::state::CARRY_FEATURE_LEVEL;
 
-/// Returns true if some child may have a message that has not expired.
-fn children_have_messages(store: &Store) -> bool {
-    let children = store.children();
-    children
-        .parents()
-        .iter()
-        .any(|(parent, _)| children.of_parent(parent, 0).any(|child| !child.offsets().is_empty()))
+/// Says whether a pass over the segments looks for children that the archive has no index for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Children {
+    Ignored,
+    Considered,
 }
 
 /// Result of one scan.
@@ -48,6 +47,8 @@ pub(super) struct ExpiryStep {
     /// The cost of the queue that costs the most, and the claim of its pending messages.
     pending_cost: u64,
     pub(super) pending: Option<Claim>,
+    /// True if children lose messages of its last segment, although that is archived.
+    pub(super) lacks_child_index: bool,
 }
 
 impl ExpiryStep {
@@ -78,28 +79,21 @@ impl Survey {
             .max(self.replica.store().min_physical_offset())
     }
 
-    /// Returns the claims on segments that follow from settings, and from the existence of children.
-    pub(super) fn standing_segment_claims(&self) -> Vec<Claim> {
-        let has_children = self.rules.has_archive && children_have_messages(self.replica.store());
-        [Claim::BrokerRetention].into_iter().chain(has_children.then_some(Claim::Children)).collect()
-    }
-
     /// Decides which segments expire, once the backlogs in `gone` have ended.
     pub(super) fn decide_segments(&self, gone: &AssumedExpiry) -> Result<ExpiryDecision, StoreError> {
         let store = self.replica.store();
         let first = self.log_start();
         let unarchived =
             self.rules.has_archive.then(|| Claim::Unarchived { from: self.replica.confirmed_archive_end() });
-        let mut claims = Vec::from_iter(unarchived.clone().into_iter().chain([Claim::BrokerRetention]));
-        let mut decision = self.unclaimed_segments(first, &claims);
+        let mut claims = Vec::from_iter(unarchived.into_iter().chain([Claim::BrokerRetention]));
+        let mut decision = self.unclaimed_segments(first, &claims, Children::Ignored)?;
         if decision.steps.is_empty() {
             return Ok(decision);
         }
-        claims = unarchived.into_iter().chain(self.standing_segment_claims()).collect();
         if !self.rules.settings.unconsumed.is_zero() {
-            claims.extend(oldest_backlogs(&self.replica, gone)?.into_iter().map(Claim::Backlog));
+            claims.extend(oldest_backlog(&self.replica, gone)?.map(Claim::Backlog));
         }
-        decision = self.unclaimed_segments(first, &claims);
+        decision = self.unclaimed_segments(first, &claims, Children::Considered)?;
         let mut segments = std::mem::take(&mut decision.steps);
         self.add_pending(&mut segments)?;
         let unforced = segments.len() - usize::from(decision.forced_by.is_some());
@@ -118,14 +112,17 @@ impl Survey {
             let can_carry =
                 self.replica.group().feature_level() >= CARRY_FEATURE_LEVEL && kept[0].fits(store);
             claims.push(claim);
-            let hold = self.unclaimed_segments(first, &claims).hold;
+            let hold = self.unclaimed_segments(first, &claims, Children::Considered)?.hold;
             decision.hold = hold.map(|hold| RetentionHold { until_leader_acts: !can_carry, ..hold });
             decision.forced_by = None;
             decision.kept_messages = kept.iter().map(|segment| segment.messages).fold(0, u32::saturating_add);
         }
         for segment in segments {
             match decision.steps.last_mut() {
-                Some(last) if segment.cost == 0 => last.end = segment.end,
+                Some(last) if segment.cost == 0 => {
+                    last.end = segment.end;
+                    last.lacks_child_index = segment.lacks_child_index;
+                }
                 _ => decision.steps.push(segment),
             }
         }
@@ -158,7 +155,12 @@ impl Survey {
     }
 
     /// Returns a step for each segment from `start` on that these claims let go.
-    fn unclaimed_segments(&self, mut start: u64, claims: &[Claim]) -> ExpiryDecision {
+    fn unclaimed_segments(
+        &self,
+        mut start: u64,
+        claims: &[Claim],
+        children: Children,
+    ) -> Result<ExpiryDecision, StoreError> {
         let store = self.replica.store();
         // A full disk forces out one segment at a time, so it is ignored until this member has deleted the
         // segments that have already expired.
@@ -170,15 +172,21 @@ impl Survey {
             // Carried messages would otherwise push the others out.
             let carried_bytes = self.replica.state().carried.bytes_from(start);
             let bytes_to_end = (store.max_physical_offset() - start).saturating_sub(carried_bytes);
-            let segment = Stored::Segment {
-                stretch: Stretch { end, last_ms, bytes_to_end },
-                is_archived: end <= archived_end,
-                disks: DiskNeed {
-                    wants_space: self.needs_space && is_settled && decision.steps.is_empty(),
-                    is_forced: self.forced_by.is_some() && is_settled,
-                },
+            let stretch = Stretch { end, last_ms, bytes_to_end };
+            let disks = DiskNeed {
+                wants_space: self.needs_space && is_settled && decision.steps.is_empty(),
+                is_forced: self.forced_by.is_some() && is_settled,
             };
-            let reason = match decide(&segment, &self.rules, claims) {
+            let is_archived = end <= archived_end;
+            let mut verdict = decide(&Stored::Segment { stretch, is_archived, disks }, &self.rules, claims);
+            let is_in_question = children == Children::Considered && is_archived && verdict.goes();
+            let lacks_child_index = is_in_question && lacks_child_index(&self.replica, &(start..end))?;
+            if lacks_child_index {
+                let claims = [claims, &[Claim::Children]].concat();
+                verdict =
+                    decide(&Stored::Segment { stretch, is_archived: false, disks }, &self.rules, &claims);
+            }
+            let reason = match verdict {
                 Verdict::Goes(reason) => reason,
                 Verdict::Kept => break,
                 Verdict::Held(claim) => {
@@ -191,10 +199,10 @@ impl Survey {
                 break;
             }
             decision.forced_by = self.forced_by.filter(|_| reason == Reason::FullDisk);
-            decision.steps.push(ExpiryStep { end, ..ExpiryStep::default() });
+            decision.steps.push(ExpiryStep { end, lacks_child_index, ..ExpiryStep::default() });
             start = end;
         }
-        decision
+        Ok(decision)
     }
 
     /// Adds the pending messages to the steps of their segments.

@@ -65,7 +65,7 @@ impl Survey {
         for (queue_id, queue) in store.queues_of(name) {
             let first = self.first_kept_offset(&queue, claims)?;
             has_expired |= first > queue.min_offset();
-            let kept = physical_offset_of(store, &queue, (name, queue_id), first)?;
+            let kept = physical_offset_of(store, &queue, name, queue_id, first)?;
             below = kept.unwrap_or(below).min(below);
         }
         Ok(has_expired.then_some(below))

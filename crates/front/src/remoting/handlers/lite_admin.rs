@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use raftmq_broker::consume::owed::{ChildBacklog, child_backlogs};
+use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::state::lite_attributes::EXPIRATION;
 use raftmq_broker::state::{LiteGroup, Subscriber, SubscriptionGroup, Topic};
 use raftmq_broker::{ChildError, Error};
@@ -15,7 +16,7 @@ use raftmq_remoting::body::{OffsetWrapper, TopicOffset};
 use raftmq_remoting::header::{
     LiteClientHeader, LiteDispatchHeader, LiteGroupHeader, LiteTopicHeader, TopicHeader,
 };
-use raftmq_store::{ChildQueue, StoreError};
+use raftmq_store::StoreError;
 use serde_json::{Value, json};
 
 use crate::group::group_context::GroupContext;
@@ -65,9 +66,10 @@ pub(crate) fn topic_info(context: &GroupContext, command: &Command) -> HandlerRe
     let LiteTopicHeader { parent_topic, lite_topic } = LiteTopicHeader::decode(command)?;
     existing_parent(context, &parent_topic)?;
     let child = context.replica.store().children().find(&parent_topic, &lite_topic);
+    let child = child.map(|child| ChildReader::new(&context.replica, child));
     let offsets = match &child {
         Some(child) => TopicOffset {
-            last_update_timestamp: child.last_store_ms().unwrap_or(0),
+            last_update_timestamp: child.last_store_ms().map_err(unreadable)?.unwrap_or(0),
             max_offset: child.offsets().end.cast_signed(),
             min_offset: child.unexpired_from(0, true).map_err(unreadable)?.cast_signed(),
         },
@@ -164,8 +166,8 @@ fn lag_in_all(context: &GroupContext, group: LiteGroup<'_>, count: usize) -> Res
         let lag = backlog.lag();
         total += lag;
         earliest_ms = Some(earliest_ms.unwrap_or(ms).min(ms));
-        largest.push((Reverse(lag), ms, backlog.child.name.clone()));
-        oldest.push((ms, lag, backlog.child.name));
+        largest.push((Reverse(lag), ms, backlog.child.name().to_owned()));
+        oldest.push((ms, lag, backlog.child.name().to_owned()));
         if largest.len() > count {
             largest.pop();
             oldest.pop();
@@ -198,8 +200,8 @@ pub(crate) fn dispatch(context: &GroupContext, command: &Command) -> HandlerResu
         let backlog = backlog.map_err(unreadable)?;
         if ids.len() == LISTED_MAX {
             break;
-        } else if backlog.lag() > 0 && (is_for_all || names.contains(backlog.child.name.as_str())) {
-            ids.push(backlog.child.queue_id);
+        } else if backlog.lag() > 0 && (is_for_all || names.contains(backlog.child.name())) {
+            ids.push(backlog.child.queue_id());
         }
     }
     context.broker.pop_service().wake_children(lite, ids.into_iter());
@@ -235,8 +237,8 @@ fn list_len(requested: i32) -> usize {
     usize::try_from(requested).unwrap_or(0).min(LISTED_MAX)
 }
 
-fn store_ms(child: &ChildQueue<'_>, offset: u64) -> Result<Option<i64>, StoreError> {
-    Ok(child.units(offset..offset + 1, true)?.pop().map(|unit| unit.store_timestamp_ms))
+fn store_ms(child: &ChildReader<'_>, offset: u64) -> Result<Option<i64>, StoreError> {
+    Ok(child.unit_at(offset)?.map(|unit| unit.store_timestamp_ms))
 }
 
 fn unreadable(error: impl std::fmt::Display) -> Refusal {

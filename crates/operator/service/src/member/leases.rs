@@ -33,14 +33,13 @@ impl LocalMember {
         // Store times never decrease along the log (invariant 6), so only the messages of the page have to be read.
         let mut oldest = BTreeMap::<u64, (LeaseTerms, Option<String>)>::new();
         for (topic, queue_id, leases) in &queues {
-            if let Some(child) = self.broker().replica().store().children().get(topic, *queue_id) {
+            if let Some(child) = QueueReader::new(self.broker().replica(), topic, *queue_id).child() {
                 for (offset, terms) in leases.messages_from(0) {
-                    let units =
-                        child.units(offset..offset + 1, true).map_err(|own| unreadable(own.into()))?;
-                    let Some(unit) = units.first().filter(|unit| self.is_after(unit, cursor)) else {
+                    let unit = child.unit_at(offset).map_err(unreadable)?;
+                    let Some(unit) = unit.filter(|unit| self.is_after(unit, cursor)) else {
                         continue;
                     };
-                    let lease = (terms, Some(child.name.clone()));
+                    let lease = (terms, Some(child.name().to_owned()));
                     if oldest.get(&unit.physical_offset).is_none_or(|other| rank(other) < rank(&lease)) {
                         oldest.insert(unit.physical_offset, lease);
                     }

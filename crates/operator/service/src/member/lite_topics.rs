@@ -2,6 +2,7 @@
 
 use raftmq_api::*;
 use raftmq_broker::consume::owed::{self, ChildBacklog, LiteLag};
+use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::state::{LiteGroup, SubscriptionGroup, short_id};
 use raftmq_message::child::{LIGHT_QUEUE_PREFIX, is_light_queue};
 use raftmq_store::{ChildQueue, FIRST_CHILD_ID, NO_PARENT, StoreError};
@@ -59,13 +60,14 @@ impl LocalMember {
         let mut subscribers = self.state().lite_subscriptions.subscribers_of(parent, &child.name);
         subscribers.retain(|own| list.group.as_ref().is_none_or(|group| *group == own.group));
         let listed = subscribers.iter().take(LISTED_SUBSCRIBERS_MAX);
+        let reader = ChildReader::new(replica, child.clone());
         Ok(LiteTopic {
             name: child.name.clone(),
             broker: self.name().to_owned(),
             number: child.queue_id - FIRST_CHILD_ID,
-            min_offset: child.unexpired_from(0, true)?,
+            min_offset: reader.unexpired_from(0, true)?,
             max_offset: child.offsets().end,
-            last_stored_ms: child.last_store_ms(),
+            last_stored_ms: reader.last_store_ms().ok().flatten(),
             subscriber_count: subscribers.len() as u64,
             subscribers: listed.map(|own| format!("{}/{}", own.group, own.client_id)).collect(),
             committed: backlog.as_ref().and_then(|backlog| backlog.committed),
@@ -100,8 +102,8 @@ impl LocalMember {
         backlog: &ChildBacklog<'_>,
     ) -> Result<QueueProgress, StoreError> {
         let child = &backlog.child;
-        let lite = group.lite().filter(|_| !is_light_queue(&child.name));
-        let (topic, queue) = lite.map_or((child.name.as_str(), 0), |lite| (lite.parent, child.queue_id));
+        let lite = group.lite().filter(|_| !is_light_queue(child.name()));
+        let (topic, queue) = lite.map_or((child.name(), 0), |lite| (lite.parent, child.queue_id()));
         let leases = self.state().pops.get(&group.name, topic, queue);
         let owner = leases.and_then(|leases| leases.get(backlog.oldest_offset())?.owner);
         let consumers = || self.broker().clients().consumer_ids(&group.name).into_iter();
@@ -111,7 +113,7 @@ impl LocalMember {
             topic: topic.to_owned(),
             broker: self.name().to_owned(),
             queue,
-            lite_topic: Some(child.name.clone()),
+            lite_topic: Some(child.name().to_owned()),
             max_offset: child.offsets().end,
             committed: backlog.committed,
             lag: lag.messages,

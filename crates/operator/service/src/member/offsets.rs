@@ -64,8 +64,8 @@ impl LocalMember {
             if effect.queues.len() < LISTED_CHILDREN_MAX {
                 effect.queues.push(QueueReset {
                     broker: self.name().to_owned(),
-                    queue: backlog.child.queue_id,
-                    lite_topic: Some(backlog.child.name),
+                    queue: backlog.child.queue_id(),
+                    lite_topic: Some(backlog.child.name().to_owned()),
                     before: backlog.committed,
                     after,
                     lag_after,

@@ -7,7 +7,11 @@ use crate::consume::pop::ready_children::ReadyChildren;
 use crate::consume::pop::request::Receive;
 use crate::error::{Error, LimitReached};
 use crate::limits::{CHILD_OFFSETS_MAX, IN_FLIGHT_PER_QUEUE_MAX};
+use crate::queue::child_reader::ChildReader;
 use crate::state::{PopCommand, Subscriber, Topic};
+
+/// One receive passes over at most this many children that cannot be read now, such as those in the archive.
+const DEFERRED_CHILDREN_MAX: usize = 64;
 
 impl SubscriptionPlan<'_> {
     pub(in crate::consume::pop) fn plan_children(
@@ -47,6 +51,8 @@ impl SubscriptionPlan<'_> {
     ) -> Result<(), Error> {
         let children = self.sources.replica.store().children();
         ready.continue_pass(children, self.topic);
+        let mut deferred = Vec::new();
+        let mut outcome = Ok(());
         while collection.messages_left > 0 && collection.bytes_left > 0 {
             if self.round.is_full() {
                 self.has_more = true;
@@ -59,13 +65,18 @@ impl SubscriptionPlan<'_> {
             let is_read =
                 |child: &ChildQueue<'_>| ready.is_wildcard || ready.names.contains(child.name.as_str());
             let Some(child) = children.get(self.topic, queue_id).filter(is_read) else { continue };
-            let is_done = self.collect_child(collection, parent, &child);
+            let is_done =
+                self.collect_child(collection, parent, &ChildReader::new(&self.sources.replica, child));
             if is_done != Ok(true) {
-                ready.add(queue_id);
-                return is_done.map(drop);
+                deferred.push(queue_id);
+                outcome = is_done.map(drop);
+                if outcome.is_err() || deferred.len() == DEFERRED_CHILDREN_MAX {
+                    break;
+                }
             }
         }
-        Ok(())
+        deferred.into_iter().for_each(|queue_id| ready.add(queue_id));
+        outcome
     }
 
     /// Returns false if the child has to be looked at again, although nothing changes.
@@ -73,10 +84,10 @@ impl SubscriptionPlan<'_> {
         &mut self,
         collection: &mut Collection<'_>,
         parent: &Topic,
-        child: &ChildQueue<'_>,
+        child: &ChildReader<'_>,
     ) -> Result<bool, Error> {
         let state = self.sources.replica.state();
-        let source = (false, child.queue_id);
+        let source = (false, child.queue_id());
         let offsets = child.offsets();
         let (leases, cursor) = self.look_at(source);
         if leases.is_none() && (offsets.is_empty() || cursor >= Some(offsets.end)) {
@@ -89,7 +100,7 @@ impl SubscriptionPlan<'_> {
             return Err(LimitReached::ChildOffsets(CHILD_OFFSETS_MAX).into());
         } else if cursor.is_none() {
             self.cursors.insert(source, offsets.start);
-            let offsets = vec![(child.queue_id, offsets.start)];
+            let offsets = vec![(child.queue_id(), offsets.start)];
             self.round.push(PopCommand::Start {
                 group: self.group.into(),
                 topic: self.topic.into(),
