@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::Context;
 use raftmq_api::Body;
 use raftmq_api::text::{one_line, safe_json};
+use raftmq_broker::queue::copies::resent_properties;
 use raftmq_client::MessageExt;
 use raftmq_message::properties::{self, names, split_keys};
 use serde_json::json;
@@ -74,16 +75,66 @@ fn description(message: &MessageExt) -> String {
     format!("{} queue {broker_name}/{queue_id} offset {queue_offset}{tag}{keys}", id_of(message))
 }
 
-/// Has only the application's properties, so that the line can be sent again as a new, ordinary message.
+/// Has only the application's properties and the lite topic, so that the line can be sent again as a new message. The
+/// light queues that have had the message are in a field that a send ignores.
 fn json_line(message: &MessageExt) -> String {
-    let own: BTreeMap<_, _> = properties::iter(&message.properties)
-        .filter(|(name, _)| !names::is_reserved(name) || *name == names::SHARDING_KEY)
-        .collect();
+    let kept: BTreeMap<_, _> = resent_properties(&message.properties, message.sys_flag).collect();
+    let is_of_application = |name: &str| !names::is_reserved(name) || name == names::SHARDING_KEY;
+    let of_application: BTreeMap<_, _> = kept.iter().filter(|(name, _)| is_of_application(name)).collect();
     let Body { body, is_base64, .. } = Body::new(&message.body, usize::MAX);
-    let line = json!({
+    let mut line = json!({
         "topic": message.topic, "broker": *message.broker_name, "queue": message.queue_id, "offset": message.queue_offset,
         "id": id_of(message), "stored_ms": message.store_timestamp_ms, "tag": message.tags(),
-        "keys": message.keys().into_iter().flat_map(split_keys).collect::<Vec<_>>(), "properties": own, "body": body, "is_base64": is_base64,
+        "keys": message.keys().into_iter().flat_map(split_keys).collect::<Vec<_>>(), "properties": of_application, "body": body, "is_base64": is_base64,
     });
+    if let Some(name) = kept.get(names::LITE_TOPIC) {
+        line["lite_topic"] = json!(name);
+    }
+    if let Some(list) = properties::get(&message.properties, names::MULTI_DISPATCH) {
+        line["light_queues"] = json!(list.split(',').collect::<Vec<_>>());
+    }
     safe_json(&line.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_message::RecordParts;
+    use raftmq_message::record::sys_flag::{IN_LIGHT_QUEUES, IN_LITE_TOPIC};
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn json_line_keeps_the_lite_topic_and_enters_no_light_queue_again() {
+        let list = properties::from_pairs([
+            (names::LITE_TOPIC, "chat"),
+            (names::MULTI_DISPATCH, "%LMQ%a,%LMQ%b"),
+            ("colour", "red"),
+        ]);
+        for (sys_flag, lite_topic) in
+            [(IN_LITE_TOPIC | IN_LIGHT_QUEUES, json!("chat")), (IN_LIGHT_QUEUES, Value::Null)]
+        {
+            let host = ([127, 0, 0, 1], 1).into();
+            let parts = RecordParts {
+                topic: "T",
+                queue_id: 0,
+                flag: 0,
+                sys_flag,
+                born_timestamp_ms: 1,
+                born_host: host,
+                store_host: host,
+                reconsume_times: 0,
+                prepared_transaction_offset: 0,
+                body: b"hello",
+                properties: &[&list],
+            };
+            let mut record = Vec::new();
+            parts.encode_into(&mut record).unwrap();
+            let message = MessageExt::decode_records(&record.into(), "broker-a").unwrap().remove(0);
+            let line: Value = serde_json::from_str(&json_line(&message)).unwrap();
+            assert_eq!(line["lite_topic"], lite_topic);
+            assert_eq!(line["properties"], json!({"colour": "red"}));
+            assert_eq!(line["light_queues"], json!(["%LMQ%a", "%LMQ%b"]));
+        }
+    }
 }

@@ -26,7 +26,7 @@ const LINE_BYTES_MAX: u64 = 7 * BODY_BYTES_MAX as u64;
 const UTF16_BYTES_MAX: u64 = 256 << 20;
 const LINES_AHEAD_MAX: usize = 16;
 /// `raftmq message receive --json` prints these fields too. They describe the stored message, so a send ignores them.
-const STORED_FIELDS: [&str; 6] = ["topic", "broker", "queue", "offset", "id", "stored_ms"];
+const STORED_FIELDS: [&str; 7] = ["topic", "broker", "queue", "offset", "id", "stored_ms", "light_queues"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn json_values_keep_their_spelling() {
-        let line = parse_json(br#"{"body": {"z": 1.10, "a": 12345678901234567890123}, "keys": ["a", 7], "properties": {"n": 5}, "tag": null, "id": "X"}"#);
+        let line = parse_json(br#"{"body": {"z": 1.10, "a": 12345678901234567890123}, "keys": ["a", 7], "properties": {"n": 5}, "tag": null, "id": "X", "light_queues": ["%LMQ%a"]}"#);
         let (body, properties) = (
             br#"{"z": 1.10, "a": 12345678901234567890123}"#.to_vec(),
             [("n".to_owned(), "5".to_owned())].into(),
