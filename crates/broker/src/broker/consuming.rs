@@ -12,7 +12,7 @@ use crate::consume::offsets::CommitOutcome;
 use crate::consume::owed::{Fate, bound_groups, fate_of};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
-use crate::queue::queues::offset_to_commit;
+use crate::queue::stale_offsets::GroupPlace;
 use crate::state::{Subscriber, SubscriptionGroup};
 
 impl<C: Connection> Broker<C> {
@@ -36,7 +36,7 @@ impl<C: Connection> Broker<C> {
         queue_id: u32,
         offset: u64,
     ) -> Result<CommitOutcome, Error> {
-        let offset = offset_to_commit(&self.replica, topic, queue_id, offset);
+        let offset = GroupPlace { replica: &self.replica, group, topic, queue_id }.offset_to_commit(offset);
         self.offsets.commit_offset(group, topic, queue_id, offset)
     }
 

@@ -7,6 +7,7 @@
 //! | [`reader`] | reads from the log, from parcels and from the archive |
 //! | `sources` | the places from which a scan takes messages |
 //! | [`denied_topics`] | the topics that the reader of a light queue must not get |
+//! | `stale_offsets` | the offsets that consumers have kept from a deleted queue |
 //! | [`copies`] | what a copy of a message keeps |
 //! | [`child_reader`] | the same for a lite topic or a light queue |
 //! | `archived` | the parts of the archive that readers may see |
@@ -27,5 +28,6 @@ pub mod queues;
 pub mod reader;
 pub(crate) mod retry_names;
 pub(crate) mod sources;
+pub(crate) mod stale_offsets;
 
 pub use kind::QueueKind;

@@ -8,7 +8,6 @@ use raftmq_message::record::store_timestamp_ms;
 use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
 
 use crate::consume::offsets::NewGroupQueue;
-use crate::consume::retry_queues::is_retry_queue;
 use crate::error::Error;
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
@@ -149,16 +148,6 @@ impl QueueLookup {
         let queue = self.reader(topic, queue_id);
         Some(queue.offset_from(consumed.min(unconsumed)).unwrap_or_else(|_| queue.unexpired().start))
     }
-}
-
-/// Returns the offset to store for a consumer's commit. One beyond the end of a retry queue is from before
-/// the deletion of that queue, and would hide the next retries from the group's other consumers.
-pub(crate) fn offset_to_commit(replica: &Replica, topic: &str, queue_id: u32, offset: u64) -> u64 {
-    if !is_retry_queue(topic) || !replica.store().has_dispatched_all() {
-        return offset;
-    }
-    let stored = QueueReader::new(replica, topic, queue_id).unexpired();
-    if offset > stored.end { stored.start } else { offset }
 }
 
 /// Returns the units of the unexpired messages in a range, each with its offset.

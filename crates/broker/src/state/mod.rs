@@ -53,6 +53,7 @@ mod offsets;
 mod pops;
 mod producer_keys;
 mod recalls;
+mod recent_deletions;
 mod removals;
 mod request_modes;
 mod rescues;
@@ -90,6 +91,7 @@ pub use offsets::{AppliedReset, OffsetCommand, OffsetCommit, Offsets, OffsetsIma
 pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, RETRIES_FEATURE_LEVEL, Receipt};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
+pub use recent_deletions::RecentDeletions;
 pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
 pub use rescues::{CLAIMS_FEATURE_LEVEL, Rescues};

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::by_queue::QueueMap;
 use super::child_offsets::{ChildOffsets, is_child};
+use super::recent_deletions::OffsetsByGroup;
 use super::topics::Topics;
 
 /// The offset of a consumer group in one queue.
@@ -142,6 +143,12 @@ impl Offsets {
     /// Returns the groups that have committed an offset for `topic`.
     pub fn groups_with_offsets(&self, topic: &str) -> Vec<String> {
         self.committed.read().groups_with(topic).map(str::to_owned).collect()
+    }
+
+    pub(super) fn of_topic(&self, topic: &str) -> OffsetsByGroup {
+        let committed = self.committed.read();
+        let with_offsets = |group: &str| Some((group.to_owned(), committed.of_topic(group, topic)?.clone()));
+        committed.groups_with(topic).filter_map(with_offsets).collect()
     }
 
     /// Returns the number of committed offsets of all groups.

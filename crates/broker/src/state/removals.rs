@@ -12,6 +12,7 @@ use super::locks::Locks;
 use super::named::NamedCommand;
 use super::offsets::Offsets;
 use super::pops::Pops;
+use super::recent_deletions::RecentDeletions;
 use super::topics::Topics;
 
 /// A command that removes entries from several tables.
@@ -36,6 +37,7 @@ pub struct Removals {
     locks: Arc<Locks>,
     pops: Arc<Pops>,
     archived: Arc<Archived>,
+    pub recent: RecentDeletions,
 }
 
 impl Removals {
@@ -47,10 +49,11 @@ impl Removals {
         pops: Arc<Pops>,
         archived: Arc<Archived>,
     ) -> Self {
-        Self { topics, offsets, locks, pops, archived }
+        Self { topics, offsets, locks, pops, archived, recent: RecentDeletions::default() }
     }
 
     fn forget_consumers_of(&self, topic: &str) {
+        self.recent.record(topic, self.offsets.of_topic(topic));
         self.offsets.forget_topic(topic);
         self.locks.forget_topic(topic);
         self.pops.forget_topic(topic);

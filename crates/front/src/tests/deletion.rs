@@ -158,3 +158,54 @@ async fn sends_during_topic_deletion_are_deleted_or_refused() {
     }
     f.stop().await;
 }
+
+/// Returns the offset to which an answer moves its consumer.
+fn moved_to(answer: &Command) -> i64 {
+    assert_eq!(answer.code, response::PULL_OFFSET_MOVED, "{:?}", answer.remark);
+    PullResponse::decode(answer).unwrap().next_begin_offset
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_pull_moves_to_the_start_when_its_topic_is_emptied() {
+    let f = Fixture::start().await;
+    let mut producer = f.client().await;
+    let mut consumer = f.client().await;
+    producer.call_ok(create_topic_request()).await;
+    send_and_get_offset(&mut producer, "old").await;
+    consumer.write([pull("T", 1, 20_000, "*")]).await;
+    f.wait_until(|f| f.broker.stats().held_pulls == 1).await;
+    f.broker.context.broker.config_manager.empty_topic("T").await.unwrap();
+    assert_eq!(moved_to(&consumer.read_answer().await), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offsets_from_a_deleted_topic_hide_no_message_of_the_new_one() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    let committed = || f.state.offsets.get("G", "T", 0);
+    client.call_ok(put_group_with_reader("G", 0)).await;
+    client.call_ok(create_topic_request()).await;
+    for _ in 0..2 {
+        send_and_get_offset(&mut client, "old").await;
+    }
+    client.call_ok(offset_request(request::UPDATE_CONSUMER_OFFSET, Some("2"))).await;
+    client.call_ok(delete_topic_request()).await;
+    client.call_ok(create_topic_request()).await;
+    // The consumer comes back while the new queue is shorter than its offset, as long, and longer.
+    for end in 1..=3 {
+        send_and_get_offset(&mut client, "new").await;
+        assert_eq!(max_offset(&mut client).await, end);
+        client.call_ok(offset_request(request::UPDATE_CONSUMER_OFFSET, Some("2"))).await;
+        assert_eq!(committed(), Some(0));
+        assert_eq!(moved_to(&client.call(pull("T", 2, 0, "*")).await), 0);
+    }
+    assert_eq!(pull_from_start(&mut client).await.len(), 3);
+    client.call_ok(pull("T", 2, 0, "*")).await;
+    for offset in ["2", "9"] {
+        client.call_ok(offset_request(request::UPDATE_CONSUMER_OFFSET, Some(offset))).await;
+        assert_eq!(committed(), Some(2));
+    }
+    assert_eq!(moved_to(&client.call(pull("T", 9, 0, "*")).await), 2);
+    f.stop().await;
+}

@@ -39,9 +39,9 @@ use crate::limits::{
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::tasks::Task;
 use crate::observe::traffic::Traffic;
-use crate::queue::queues::offset_to_commit;
 use crate::queue::reader::QueueReader;
 use crate::queue::sources::Obstacle;
+use crate::queue::stale_offsets::GroupPlace;
 use crate::replica::{ReadRole, Replica};
 use crate::state::SubscriptionGroup;
 
@@ -170,7 +170,7 @@ impl PullService {
         if reader == ReadRole::Leader {
             // This must come before `find_reset`. The commit offset in this pull may be from before an operator's offset reset.
             // Such a commit is ignored only while the reset is pending, and `find_reset` may mark the reset as done.
-            self.commit_offset(pull, valid_pull.queue_id)?;
+            self.commit_offset(pull, &valid_pull)?;
         }
         let hold = pull.hold.min(PULL_HOLD_MAX);
         let may_hold = !hold.is_zero();
@@ -374,13 +374,14 @@ impl PullService {
 
     /// Commits the offset that a pull request carries. An offset below the committed one is ignored, because pulls can
     /// overtake each other.
-    fn commit_offset(&self, pull: &PullRequest<'_>, queue_id: u32) -> Result<(), Error> {
+    fn commit_offset(&self, pull: &PullRequest<'_>, valid_pull: &ValidPull) -> Result<(), Error> {
         self.offsets.record_pull(&pull.group.name, pull.topic, pull.hold);
         let Some(offset) = pull.commit_offset.and_then(|offset| u64::try_from(offset).ok()) else {
             return Ok(());
         };
-        let (group, topic) = (&pull.group.name, pull.topic);
-        let offset = offset_to_commit(&self.validator.replica, topic, queue_id, offset);
+        let place = self.place_of(valid_pull);
+        let GroupPlace { group, topic, queue_id, .. } = place;
+        let offset = self.restart_of(valid_pull).unwrap_or_else(|| place.offset_to_commit(offset));
         if self.offsets.get(group, topic, queue_id).is_none_or(|committed| committed < offset) {
             if !self.validator.replica.is_device_group(group) {
                 validate_group(group)?;
@@ -391,9 +392,24 @@ impl PullService {
         Ok(())
     }
 
+    fn place_of<'a>(&'a self, valid_pull: &'a ValidPull) -> GroupPlace<'a> {
+        let ValidPull { group, topic, queue_id, .. } = valid_pull;
+        GroupPlace {
+            replica: &self.validator.replica,
+            group: &group.name,
+            topic: &topic.name,
+            queue_id: *queue_id,
+        }
+    }
+
+    /// Returns the offset at which a pull has to go on if its own offset is from a deleted queue.
+    fn restart_of(&self, valid_pull: &ValidPull) -> Option<u64> {
+        self.place_of(valid_pull).restart_of_pull(valid_pull.offset.try_into().ok()?)
+    }
+
     /// If an operator has reset the group's offset and the client has not been told yet, returns an `OffsetReset` result with the
     /// new offset. Only the leader can record that the client was told, so on a follower this result later becomes a redirect to
-    /// the leader.
+    /// the leader. The deletion of a topic counts as a reset to the start of the next topic with its name.
     fn find_reset(&self, connection: u64, valid_pull: &ValidPull, reader: ReadRole) -> Option<ScanResult> {
         let ValidPull { group, topic, queue_id, offset, .. } = valid_pull;
         let replica = &self.validator.replica;
@@ -405,7 +421,8 @@ impl PullService {
                 let pending = replica.state().offsets.pending_reset(&group.name, &topic.name, *queue_id);
                 pending.map(|reset| reset.offset)
             }
-        }?;
+        };
+        let offset = offset.or_else(|| self.restart_of(valid_pull))?;
         let stored = QueueReader::new(replica, &topic.name, *queue_id).unexpired();
         Some(ScanResult::empty(
             PullStatus::OffsetReset,
@@ -417,7 +434,12 @@ impl PullService {
 
     fn find_messages(&self, valid_pull: &ValidPull, reach: Reach) -> Result<ScanResult, Obstacle> {
         let started = Instant::now();
-        let found = find(&self.validator.replica, &valid_pull.search(), reach)?;
+        let mut found = find(&self.validator.replica, &valid_pull.search(), reach)?;
+        if found.status == PullStatus::OffsetOverflowBadly
+            && let Some(offset) = self.place_of(valid_pull).restart_beyond_end()
+        {
+            found.next_offset = offset.cast_signed();
+        }
         Ok(ScanResult { elapsed: started.elapsed(), ..found })
     }
 
@@ -443,9 +465,11 @@ impl PullService {
         let mut work = 0;
         loop {
             let HeldPull { waiter, valid_pull, deadline_ms, .. } = &held;
-            let (connection, deadline_ms) = (waiter.connection(), *deadline_ms);
-            let (topic, group, queue_id) =
-                (valid_pull.topic.clone(), valid_pull.group.clone(), valid_pull.queue_id);
+            let connection = waiter.connection();
+            let deadline_ms = *deadline_ms;
+            let topic = valid_pull.topic.clone();
+            let group = valid_pull.group.clone();
+            let queue_id = valid_pull.queue_id;
             let offset = u64::try_from(valid_pull.offset).unwrap_or(0);
             let key =
                 HoldKey { topic: &topic.name, queue_id, offset, connection, deadline_ms, extra_capacity: 0 };
@@ -461,7 +485,13 @@ impl PullService {
             let max_offset = QueueReader::new(replica, &topic.name, queue_id).unexpired().end;
             let is_reset = self.offsets.is_reset(&group.name, &topic.name, queue_id);
             let is_gone = || self.hold_table.lock().get(id).is_some_and(|held| held.waiter.is_client_gone());
-            if max_offset <= offset && !is_reset && replica.read_role(&group).is_ok() && !is_gone() {
+            let is_waiting = match replica.read_role(&group) {
+                // The leader's queue ends before a held pull only if it was deleted.
+                Ok(ReadRole::Leader) => max_offset == offset,
+                Ok(ReadRole::Follower) => max_offset <= offset,
+                Err(_) => false,
+            };
+            if is_waiting && !is_reset && !is_gone() {
                 return work;
             }
             let taken = self.hold_table.lock().take(id);
@@ -539,7 +569,19 @@ impl PullService {
                 }
             }));
         }
-        tokio::join!(biased; self.watch_held_pulls(), self.resume_disk_reads());
+        tokio::join!(biased; self.watch_held_pulls(), self.resume_disk_reads(), self.answer_after_deletions());
+    }
+
+    /// Answers the held pulls of each deleted topic or light queue, whose offsets mean nothing in a new one.
+    async fn answer_after_deletions(self: &Arc<Self>) {
+        let replica = &self.validator.replica;
+        loop {
+            let names = replica.state().removals.recent.next_names().await;
+            // A light queue goes only when its removal is dispatched.
+            replica.wait_until_visible().await;
+            let held = self.hold_table.lock().take_where(|held| names.contains(&held.valid_pull.topic.name));
+            self.serve(Vec::new(), held).await;
+        }
     }
 
     async fn watch_held_pulls(self: &Arc<Self>) {

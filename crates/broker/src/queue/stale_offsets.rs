@@ -1,0 +1,67 @@
+//! Recognizes the offsets that running consumers have kept from a deleted queue. In a new queue with the same name,
+//! such an offset would hide the first messages. A consumer is sent back instead, which at worst repeats messages.
+//!
+//! Other offsets beyond the end of a queue are treated as in RocketMQ, because tools commit them on purpose.
+
+use std::ops::Range;
+
+use super::kind::QueueKind;
+use super::reader::QueueReader;
+use crate::replica::Replica;
+
+/// The place of a consumer group in one queue.
+pub(crate) struct GroupPlace<'a> {
+    pub(crate) replica: &'a Replica,
+    pub(crate) group: &'a str,
+    pub(crate) topic: &'a str,
+    pub(crate) queue_id: u32,
+}
+
+impl GroupPlace<'_> {
+    fn stored(&self) -> Range<u64> {
+        QueueReader::new(self.replica, self.topic, self.queue_id).unexpired()
+    }
+
+    /// Returns the offset up to which the consumer group is known to have consumed the present queue.
+    fn proven_offset(&self, stored: &Range<u64>) -> u64 {
+        let committed = self.replica.state().offsets.get(self.group, self.topic, self.queue_id);
+        committed.filter(|offset| *offset <= stored.end).unwrap_or(0).max(stored.start)
+    }
+
+    fn old_offset(&self) -> Option<u64> {
+        self.replica.state().removals.recent.old_offset(self.group, self.topic, self.queue_id)
+    }
+
+    /// Returns the offset at which a pull has to go on, if the consumer group has not begun the new queue and asks
+    /// for the place that it had reached in the deleted one. The new queue may have grown beyond that place already.
+    pub(crate) fn restart_of_pull(&self, offset: u64) -> Option<u64> {
+        let old_offset = self.old_offset()?;
+        let stored = self.stored();
+        if offset >= old_offset && offset > stored.start && self.proven_offset(&stored) == stored.start {
+            return Some(stored.start);
+        }
+        self.replica.state().removals.recent.forget_offset(self.group, self.topic, self.queue_id);
+        None
+    }
+
+    /// Returns the offset for a pull from beyond the end, if an earlier queue with this name was deleted.
+    pub(crate) fn restart_beyond_end(&self) -> Option<u64> {
+        self.replica.state().removals.recent.has(self.topic).then(|| self.proven_offset(&self.stored()))
+    }
+
+    /// Returns the offset to store for a consumer's commit.
+    pub(crate) fn offset_to_commit(&self, offset: u64) -> u64 {
+        if self.replica.state().removals.recent.has(self.topic) {
+            let stored = self.stored();
+            let proven = self.proven_offset(&stored);
+            let is_stale = offset > stored.end || proven == stored.start && self.old_offset() == Some(offset);
+            return if is_stale { proven } else { offset };
+        }
+        // No tool commits ahead in a retry queue, so this needs no memory of its deletion.
+        if QueueKind::of_topic(self.topic).is_retries() && self.replica.store().has_dispatched_all() {
+            let stored = self.stored();
+            return if offset > stored.end { stored.start } else { offset };
+        }
+        offset
+    }
+}
