@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the checks read the source files")]
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use raftmq_layering::{
@@ -209,6 +210,49 @@ fn no_front_imports_another() {
     }
     violations.extend(trees_of("service").iter().flat_map(|tree| forbidden_uses(tree, FORBIDDEN_IN_SERVICE)));
     assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+/// Returns the lines of the crate `name` that contain one of `patterns`, except those of tests and those below `exempt_folders`.
+fn lines_with(name: &str, patterns: &[&str], exempt_folders: &[&str]) -> Vec<String> {
+    let mut lines = Vec::new();
+    let files: BTreeSet<PathBuf> = trees_of(name)
+        .iter()
+        .flat_map(|tree| tree.file_dependencies().into_keys())
+        .map(|(file, _)| file)
+        .collect();
+    assert!(!files.is_empty());
+    for file in files.iter().filter(|file| !exempt_folders.iter().any(|folder| file.starts_with(folder))) {
+        let source = std::fs::read_to_string(workspace_dir().join(file)).expect("a file of the crate");
+        let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let found = code.lines().filter(|line| patterns.iter().any(|pattern| line.contains(pattern)));
+        lines.extend(found.map(|line| format!("{}: {}", file.display(), line.trim())));
+    }
+    lines
+}
+
+#[test]
+fn only_the_leader_folder_proposes() {
+    let proposals = [
+        ".propose_for(",
+        ".propose_freeing_space(",
+        "group().propose(",
+        "group.propose(",
+        "group().submit(",
+        "group.submit(",
+    ];
+    assert!(!lines_with("broker", &proposals, &[]).is_empty(), "the methods that propose have new names");
+    let violations = ["broker", "front", "service", "src"]
+        .map(|name| lines_with(name, &proposals, &["crates/broker/src/leader"]))
+        .concat();
+    assert!(violations.is_empty(), "write through a `Leadership` instead:\n{}", violations.join("\n"));
+}
+
+#[test]
+fn only_the_queue_and_state_folders_take_names_apart() {
+    let prefixes = ["RETRY_PREFIX", "DLQ_PREFIX", "(LIGHT_QUEUE_PREFIX)", "\"%RETRY%", "\"%DLQ%", "\"%LMQ%"];
+    assert!(!lines_with("broker", &prefixes, &[]).is_empty(), "the prefixes have new names");
+    let violations = lines_with("broker", &prefixes, &["crates/broker/src/queue", "crates/broker/src/state"]);
+    assert!(violations.is_empty(), "ask `QueueKind` instead:\n{}", violations.join("\n"));
 }
 
 #[test]

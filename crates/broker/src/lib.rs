@@ -9,7 +9,7 @@
 //! | [`queue`] | the kinds of queues; reading and searching, wherever a message is stored |
 //! | [`retain`] | claims, expiry, carrying and archiving |
 //! | [`observe`] | lag, traffic and tasks |
-//! | `leader` | the leader's writes to the log |
+//! | [`leader`] | the one way to write to the log |
 //! | [`state`] | replicated tables, and the ConsumeQueues and indexes derived from the commit log |
 //! | [`clients`] | connected producers and consumers by group, with their subscriptions |
 //! | [`replica`] | this member's role in the Raft group, its store and its state |
@@ -27,7 +27,7 @@ pub mod clients;
 pub mod consume;
 pub mod env;
 pub mod error;
-mod leader;
+pub mod leader;
 pub mod limits;
 pub mod metadata;
 pub mod observe;

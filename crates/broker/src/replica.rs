@@ -1,39 +1,21 @@
 //! [`Replica`]: the local member of a Raft group. Provides the role in which it serves clients, and access to the log and
-//! the replicated state.
+//! the replicated state. It only reads; [`crate::leader`] writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use raftmq_archive::{Archive, ArchiveOptions, on_thread_with_loads};
-use raftmq_raft::{
-    BatchCompletion, Change, FeatureLevel, Group, MessageBatch, MessagePosition, Outcomes, ProposeError,
-    Purpose, Role, RoleState, Table,
-};
+use raftmq_raft::{FeatureLevel, Group, ProposeError, Role, RoleState};
 use raftmq_store::Store;
 use raftmq_world::Threads;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::error::{Error, NotServing};
+use crate::leader::term::LatestTerm;
 use crate::limits::{ARCHIVE_WAIT_MAX, MESSAGE_VISIBILITY_WAIT_MAX};
 use crate::observe::tasks::TaskMonitor;
 use crate::state::{CONFIRMATION_FEATURE_LEVEL, State, SubscriptionGroup};
-
-/// A proposal that takes longer than this gets the result "outcome unknown", as clients do not wait longer
-/// for a response.
-pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Messages, and possibly a change of the replicated state, that become one log entry.
-#[derive(Debug, Default)]
-pub(crate) struct TermEntry {
-    /// Encoded records, back to back.
-    pub(crate) records: BytesMut,
-    /// Number of records.
-    pub(crate) count: u32,
-    /// Change of the replicated tables that is committed together with the records.
-    pub(crate) change: Option<Change>,
-}
 
 /// Role in which a member serves a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,16 +26,6 @@ pub enum ReadRole {
     Follower,
 }
 
-/// Sends the outcome of a write to the task that waits for it.
-struct ChannelCompletion(oneshot::Sender<Result<Vec<MessagePosition>, ProposeError>>);
-
-impl BatchCompletion for ChannelCompletion {
-    fn complete(self: Box<Self>, decided: Result<&[MessagePosition], &ProposeError>) {
-        // The receiver may have been dropped when the broker stopped.
-        let _ = self.0.send(decided.map(<[MessagePosition]>::to_vec).map_err(Clone::clone));
-    }
-}
-
 /// The local member of a Raft group, with the operations that the broker's services need.
 pub struct Replica {
     group: Group,
@@ -61,6 +33,7 @@ pub struct Replica {
     role: watch::Receiver<RoleState>,
     node_id: u64,
     stopping: AtomicBool,
+    latest_term: LatestTerm,
     tasks: TaskMonitor,
     archive: Archive,
     threads: Arc<dyn Threads>,
@@ -83,6 +56,7 @@ impl Replica {
             group,
             state,
             stopping: AtomicBool::new(false),
+            latest_term: LatestTerm::default(),
         }
     }
 
@@ -94,6 +68,10 @@ impl Replica {
     /// Returns the replicated state, as far as this member has applied it.
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    pub(crate) fn latest_term(&self) -> &LatestTerm {
+        &self.latest_term
     }
 
     /// Returns the progress of the background tasks.
@@ -253,83 +231,11 @@ impl Replica {
         )))
     }
 
-    /// Submits messages to the log. The batch's `completion` callback receives the outcome.
-    pub fn submit(&self, batch: MessageBatch) {
-        self.group.submit(batch);
-    }
-
-    /// Appends an entry and waits for its outcome. With `term`, it is appended only in that term.
-    pub(crate) async fn submit_and_wait(
-        &self,
-        entry: TermEntry,
-        term: Option<u64>,
-    ) -> Result<Vec<MessagePosition>, ProposeError> {
-        let TermEntry { records, count, change } = entry;
-        let (sender, decided) = oneshot::channel();
-        self.submit(MessageBatch {
-            records,
-            count,
-            change,
-            term,
-            completion: Box::new(ChannelCompletion(sender)),
-        });
-        decided.await.unwrap_or(Err(ProposeError::OutcomeUnknown))
-    }
-
-    /// Stores messages, given as records back to back.
-    ///
-    /// # Errors
-    /// The messages are not stored, or the outcome is unknown.
-    pub async fn store_messages(&self, records: BytesMut, count: u32) -> Result<Vec<MessagePosition>, Error> {
-        let stored = self.submit_and_wait(TermEntry { records, count, change: None }, None).await;
-        stored.map_err(|error| self.store_error(&error))
-    }
-
     /// Converts the reason why messages were not stored into a broker error.
     pub fn store_error(&self, error: &ProposeError) -> Error {
         match error {
             ProposeError::NotLeader { leader } => self.not_leader(*leader).into(),
             error => error.into(),
-        }
-    }
-
-    /// Changes a replicated table through the Raft log. Returns after this member has applied the change.
-    pub async fn change_table<T: Table>(&self, command: &T::Command) -> Result<T::Outcome, Error> {
-        self.change_table_in_term::<T>(Purpose::Ordinary, self.leader_term()?, command).await
-    }
-
-    /// Changes a replicated table, but only while `term` is the current term, because a decision that was right in that term
-    /// may be wrong in the next one.
-    pub async fn change_table_in_term<T: Table>(
-        &self,
-        purpose: Purpose,
-        term: u64,
-        command: &T::Command,
-    ) -> Result<T::Outcome, Error> {
-        let outcomes = self.propose_for(purpose, term, Change::new::<T>(command)?).await?;
-        outcomes.first::<T>().ok_or_else(|| Error::OutcomeUnknown("it is of another change".to_owned()))
-    }
-
-    /// Proposes a change of one or more replicated tables. It is appended only while `term` is the current term.
-    pub async fn propose_for(&self, purpose: Purpose, term: u64, change: Change) -> Result<Outcomes, Error> {
-        self.await_outcome(Box::pin(self.group.propose_for(purpose, term, change))).await
-    }
-
-    /// Proposes a change that lets disk space be freed. It is appended only while `term` is the current term. Members accept
-    /// it even if their disks are full.
-    pub async fn propose_freeing_space(&self, term: u64, change: Change) -> Result<Outcomes, Error> {
-        self.propose_for(Purpose::FreeingSpace, term, change).await
-    }
-
-    /// Runs a proposal and waits at most `PROPOSE_TIMEOUT` for its outcome. Fails at once unless this member serves as leader.
-    async fn await_outcome(
-        &self,
-        proposed: impl Future<Output = Result<Outcomes, ProposeError>>,
-    ) -> Result<Outcomes, Error> {
-        self.leader_term()?;
-        match tokio::time::timeout(PROPOSE_TIMEOUT, proposed).await {
-            Ok(outcome) => outcome.map_err(|error| self.store_error(&error)),
-            Err(_) => Err(Error::OutcomeUnknown(format!("not committed in {PROPOSE_TIMEOUT:?}"))),
         }
     }
 

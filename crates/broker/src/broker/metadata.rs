@@ -12,17 +12,17 @@ impl<C: Connection> Broker<C> {
     /// Deletes a topic or a light queue. Succeeds if there is none of this name.
     ///
     /// # Errors
-    /// The topic holds pop retries that a consumer group is owed, or this member does not lead in `term`.
-    pub async fn delete_topic(&self, term: u64, deletion: TopicDeletion<'_>) -> Result<(), Error> {
-        self.deletions.delete_topic(term, deletion).await
+    /// The topic holds pop retries that a consumer group is owed, or this member does not lead.
+    pub async fn delete_topic(&self, deletion: TopicDeletion<'_>) -> Result<(), Error> {
+        self.deletions.delete_topic(deletion).await
     }
 
     /// Removes the remaining messages of topics that do not exist any more.
     ///
     /// # Errors
-    /// This member does not lead in `term`, or the log takes no change.
-    pub async fn delete_remains_of_topics(&self, term: u64) -> Result<(), Error> {
-        self.deletions.delete_remains_of_topics(term).await
+    /// This member does not lead, or the log takes no change.
+    pub async fn delete_remains_of_topics(&self) -> Result<(), Error> {
+        self.deletions.delete_remains_of_topics().await
     }
 
     /// Lets all present messages of a topic expire, and keeps the topic.
@@ -36,9 +36,9 @@ impl<C: Connection> Broker<C> {
     /// Deletes a consumer group. Succeeds if there is none of this name.
     ///
     /// # Errors
-    /// This member does not lead in `term`, or the log takes no change.
-    pub async fn delete_group(&self, term: u64, deletion: GroupDeletion<'_>) -> Result<(), Error> {
-        self.deletions.delete_group(term, deletion).await
+    /// This member does not lead, or the log takes no change.
+    pub async fn delete_group(&self, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+        self.deletions.delete_group(deletion).await
     }
 
     /// Stores a consumer group's request mode. After a change to pull, its retries move ahead of its consumers.

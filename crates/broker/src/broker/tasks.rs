@@ -8,6 +8,9 @@ use raftmq_raft::Role;
 
 use super::Broker;
 use crate::clients::Connection;
+use crate::consume::lite::LiteCleaner;
+use crate::consume::pop::PopTask;
+use crate::leader::{LeaderTask, Leadership, run_while_leading};
 use crate::observe::tasks::Task;
 use crate::produce::delay::TIMER_DROP_INTERVAL;
 
@@ -25,17 +28,22 @@ impl<C: Connection> Broker<C> {
         vec![
             broker_task(broker(), |broker| Box::pin(broker.pull_service.run())),
             broker_task(broker(), |broker| Box::pin(broker.serve_pops())),
-            broker_task(broker(), |broker| Box::pin(broker.retries.run())),
+            broker_task(broker(), |broker| Box::pin(run_while_leading(&broker.replica, &broker.retries))),
             broker_task(broker(), |broker| Box::pin(broker.offsets.run(&broker.replica))),
-            broker_task(broker(), |broker| Box::pin(broker.delay.run())),
+            broker_task(broker(), |broker| Box::pin(run_while_leading(&broker.replica, &broker.delay))),
             broker_task(broker(), |broker| Box::pin(broker.transactions.run())),
             broker_task(broker(), |broker| Box::pin(broker.follow_role())),
+            broker_task(broker(), |broker| {
+                Box::pin(async { run_while_leading(&broker.replica, &SystemTopicsTask(broker)).await })
+            }),
             broker_task(broker(), |broker| Box::pin(broker.drop_delivered_timers())),
             broker_task(broker(), |broker| Box::pin(broker.retention.run(&broker.transactions))),
             broker_task(broker(), |broker| Box::pin(broker.archiver.run())),
-            broker_task(broker(), |broker| Box::pin(broker.group_cleaner.run())),
+            broker_task(broker(), |broker| {
+                Box::pin(run_while_leading(&broker.replica, &broker.group_cleaner))
+            }),
             broker_task(broker(), |broker| Box::pin(broker.clean_lite_topics())),
-            broker_task(broker(), |broker| Box::pin(broker.table_usage.run())),
+            broker_task(broker(), |broker| Box::pin(run_while_leading(&broker.replica, &broker.table_usage))),
             broker_task(broker(), |broker| Box::pin(broker.watch_tasks())),
         ]
     }
@@ -58,12 +66,14 @@ impl<C: Connection> Broker<C> {
     }
 
     async fn clean_lite_topics(&self) {
-        self.lite.run(&self.retention, &|group| self.clients.consumer_ids(group)).await;
+        let members_of = &|group: &str| self.clients.consumer_ids(group);
+        let cleaner = LiteCleaner { service: &self.lite, retention: &self.retention, members_of };
+        run_while_leading(&self.replica, &cleaner).await;
     }
 
     async fn serve_pops(&self) {
-        let members_of = |group: &str| self.clients.consumer_ids(group);
-        self.pop_service.run(&members_of).await;
+        let members_of = &|group: &str| self.clients.consumer_ids(group);
+        run_while_leading(&self.replica, &PopTask { service: &self.pop_service, members_of }).await;
     }
 
     /// Periodically drops the timer entries of delivered messages.
@@ -76,8 +86,8 @@ impl<C: Connection> Broker<C> {
         }
     }
 
-    /// Reacts to changes of this member's Raft role. A new leader creates missing system topics. A member that stops leading
-    /// discards the consumer offsets that it has not yet written to the log, and fails the waiting pulls that it can no longer
+    /// Reacts to changes of this member's Raft role. A member that stops leading discards
+    /// the consumer offsets that it has not yet written to the log, and fails the waiting pulls that it can no longer
     /// serve.
     async fn follow_role(&self) {
         let mut role = self.replica.watch_role();
@@ -93,35 +103,39 @@ impl<C: Connection> Broker<C> {
             if !is_leader {
                 self.pull_service.refuse_unserved_pulls();
             }
-            let mut complete = !(is_leader && now.ready);
-            let mut has_failed = false;
-            while !complete {
-                let step = self.replica.tasks().begin(Task::SystemTopics);
-                complete = tokio::select! {
-                    // The next iteration of the outer loop handles the new role.
-                    changed = role.changed() => {
-                        if changed.is_err() {
-                            return;
-                        }
-                        role.mark_changed();
-                        true
-                    }
-                    completed = self.system_topics.create_system_topics_and_groups(self.clients.consumer_groups()) => match completed {
-                        Ok(()) => true,
-                        Err(error) => {
-                            step.fail(&error);
-                            // The warning is logged once, because on a full disk every attempt fails until space is free.
-                            if !std::mem::replace(&mut has_failed, true) {
-                                tracing::warn!(%error, "system topics cannot be created yet");
-                            }
-                            tokio::time::sleep(SYSTEM_TOPICS_RETRY_DELAY).await;
-                            false
-                        }
-                    },
-                };
-            }
             if role.changed().await.is_err() {
                 return;
+            }
+        }
+    }
+}
+
+/// The leader's task that creates missing system topics, and the consumer groups of the connected clients.
+struct SystemTopicsTask<'a, C: Connection>(&'a Broker<C>);
+
+impl<C: Connection> LeaderTask for SystemTopicsTask<'_, C> {
+    async fn lead(&self, leadership: Leadership) {
+        let Self(broker) = self;
+        let mut role = broker.replica.watch_role();
+        let mut has_failed = false;
+        while leadership.wait_until_ready().await {
+            role.mark_unchanged();
+            let step = broker.replica.tasks().begin(Task::SystemTopics);
+            match broker.system_topics.create_system_topics_and_groups(broker.clients.consumer_groups()).await
+            {
+                Ok(()) => {
+                    drop(step);
+                    // Clients may connect while this leader lacks its leases, so it looks again after each change.
+                    let Ok(()) = role.changed().await else { return };
+                }
+                Err(error) => {
+                    step.fail(&error);
+                    // The warning is logged once, because on a full disk every attempt fails until space is free.
+                    if !std::mem::replace(&mut has_failed, true) {
+                        tracing::warn!(%error, "system topics cannot be created yet");
+                    }
+                    tokio::time::sleep(SYSTEM_TOPICS_RETRY_DELAY).await;
+                }
             }
         }
     }

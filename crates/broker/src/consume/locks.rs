@@ -18,6 +18,7 @@ use raftmq_world::hash::HashSet;
 use tokio::time::Instant;
 
 use crate::error::{Error, LimitReached};
+use crate::leader::{Entry, Leadership};
 use crate::limits::{CLIENT_ID_LEN_MAX, Limits, QUEUE_LOCK_LEASE, QUEUES_PER_LOCK_COMMAND_MAX};
 use crate::replica::Replica;
 use crate::state::{Locks, QueueLockRequest};
@@ -120,11 +121,14 @@ impl QueueLockManager {
         lease_ms: i64,
     ) -> Result<Vec<TopicQueue>, Error> {
         // Invariant 9: `now_ms` comes from this leader's lock clock, so the command must not be appended in any other term.
-        let term = self.replica.leader_term()?;
-        let now_ms = self.clock.now_ms(term, &self.replica.state().locks);
+        let leadership = Leadership::current(&self.replica)?;
+        let now_ms = self.clock.now_ms(leadership.term(), &self.replica.state().locks);
         let (group, client_id) = (group.to_owned(), client_id.to_owned());
         let request = QueueLockRequest { group, client_id, queues, now_ms, lease_ms };
-        self.replica.change_table_in_term::<Locks>(Purpose::Consumption, term, &request).await
+        leadership
+            .write(Entry::command::<Locks>(Purpose::Consumption, &request)?)
+            .result_in_time::<Locks>()
+            .await
     }
 
     /// Enforces the limit on the number of locks. If the request could take the total above `self.max`, `queues` is reduced to

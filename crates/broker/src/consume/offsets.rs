@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::consume::readers::{Protocol, Readers};
 use crate::consume::retry_queues::is_retry_queue_of;
 use crate::error::{Error, LimitReached};
+use crate::leader::{CommitLock, Entry, Leadership, in_time};
 use crate::limits::{Limits, OFFSETS_BATCH_DELAY, OFFSETS_COMMAND_BYTES};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::tasks::Task;
@@ -42,8 +43,6 @@ pub struct PendingOffsets {
     added: Notify,
     /// Notified to start the next round of proposals without waiting for `OFFSETS_BATCH_DELAY`.
     urgent: Notify,
-    /// Held during a round of proposals, so that only one runs at a time.
-    round_lock: tokio::sync::Mutex<()>,
     /// The replicated offsets.
     committed: Arc<Offsets>,
     dynamic_config: Arc<DynamicConfigStore>,
@@ -122,7 +121,6 @@ impl PendingOffsets {
             role,
             added: Notify::new(),
             urgent: Notify::new(),
-            round_lock: tokio::sync::Mutex::default(),
             committed,
             dynamic_config,
             max: limits.pending_offsets,
@@ -288,12 +286,6 @@ impl PendingOffsets {
         }
     }
 
-    /// Waits for the current round of proposals to end, and blocks further rounds until the guard is dropped. The offsets of the
-    /// current round therefore precede the caller's proposals in the log.
-    pub async fn pause_proposals(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.round_lock.lock().await
-    }
-
     /// Discards the pending offsets of a group.
     pub fn discard_group(&self, group: &str) {
         let mut table = self.table();
@@ -355,7 +347,7 @@ impl PendingOffsets {
     }
 
     /// Proposes pending offsets at regular intervals. Runs until the task is dropped.
-    pub async fn run(&self, replica: &Replica) {
+    pub async fn run(&self, replica: &Arc<Replica>) {
         loop {
             if self.is_idle() {
                 replica.tasks().rest(Task::Offsets);
@@ -372,13 +364,25 @@ impl PendingOffsets {
 
     /// Proposes all pending offsets. Those that fail stay pending while this member leads. An offset that is too large for
     /// a command is dropped.
-    pub async fn flush(&self, replica: &Replica) {
-        let _one_at_a_time = self.round_lock.lock().await;
+    pub async fn flush(&self, replica: &Arc<Replica>) {
+        let mut leadership = Leadership::current(replica);
+        let lock = match &mut leadership {
+            Ok(leadership) => in_time(leadership.lock_commits()).await,
+            Err(not_serving) => Err(not_serving.clone().into()),
+        };
         let ProposalRound { term, waiters, clears, commits } = self.next_proposal_round();
-        let outcome = self.propose_round(replica, term, clears, commits).await;
+        let outcome = match &lock {
+            _ if clears.is_empty() && commits.is_empty() => Ok(()),
+            Ok(lock) => self.propose_round(replica, lock, term, clears, commits).await,
+            Err(error) => Err(error.clone()),
+        };
         if let Err(error) = &outcome {
             replica.tasks().fail(Task::Offsets, error);
             tracing::debug!(%error, "consumer offsets cannot be committed yet");
+            // A leader that cannot reach the other members for a moment keeps its pending offsets.
+            if replica.role().role != Role::Leader {
+                self.clear();
+            }
         }
         for waiter in waiters {
             // The request that waits for the outcome may have been cancelled.
@@ -390,24 +394,19 @@ impl PendingOffsets {
     async fn propose_round(
         &self,
         replica: &Replica,
+        lock: &CommitLock<'_>,
         term: u64,
         clears: Vec<Vec<AppliedReset>>,
         commits: Vec<Vec<OffsetCommit>>,
     ) -> Result<(), Error> {
+        self.check_term(term)?;
         // Applied resets are cleared first, because the replicated table ignores commits for a queue with a pending reset.
         for batch in clears {
-            self.check_leading(replica, term)?;
-            replica
-                .change_table_in_term::<Offsets>(
-                    Purpose::Consumption,
-                    term,
-                    &OffsetCommand::ClearResets(batch),
-                )
-                .await?;
+            let clear = Entry::command::<Offsets>(Purpose::Consumption, &OffsetCommand::ClearResets(batch))?;
+            lock.write(clear).in_time().await?;
         }
         let mut outcome = Ok(());
         for batch in commits {
-            self.check_leading(replica, term)?;
             match commit_change(replica, batch.clone()) {
                 Err(error) => {
                     tracing::warn!(%error, offsets = batch.len(), "too large consumer offsets are dropped");
@@ -415,24 +414,13 @@ impl PendingOffsets {
                     outcome = Err(error.into());
                 }
                 // Invariant 8: clients get their acknowledgements only after this proposal has succeeded.
-                Ok(change) => match replica.propose_for(Purpose::Consumption, term, change).await {
+                Ok(change) => match lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await {
                     Ok(_) => self.remove_pending(&batch),
                     Err(error) => outcome = Err(error),
                 },
             }
         }
         outcome
-    }
-
-    /// Returns an error unless this member leads in `term`. Pending offsets are kept if this member still leads but cannot
-    /// reach the other members at the moment, and discarded if this member is not the leader any more.
-    fn check_leading(&self, replica: &Replica, term: u64) -> Result<(), Error> {
-        replica.leader_term().inspect_err(|_| {
-            if replica.role().role != Role::Leader {
-                self.clear();
-            }
-        })?;
-        self.check_term(term)
     }
 
     /// Fails if the current term is not `term`. *Invariant 8*: in another term a different leader may have committed newer

@@ -17,6 +17,7 @@ use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
 use crate::consume::retry_queues::{Pair, is_retry_queue};
 use crate::error::Error;
+use crate::leader::{Entry, Leadership};
 use crate::queue::queues::{QueueLookup, read_all};
 use crate::replica::Replica;
 use crate::state::{OffsetCommand, OffsetCommit, Offsets, Topic};
@@ -79,7 +80,7 @@ impl OffsetResetter {
     ) -> Result<Vec<(u32, u64)>, Error> {
         // A reset to the end must skip every message acknowledged so far, so wait until they are all in their ConsumeQueues.
         self.replica.wait_until_visible().await;
-        let term = self.replica.leader_term()?;
+        let mut leadership = Leadership::current(&self.replica)?;
         let queues = match queue_id {
             None => 0..topic.read_queues,
             Some(id) => {
@@ -95,8 +96,9 @@ impl OffsetResetter {
                 Box::pin(self.retries.prepare_skip(group)).await?;
             }
         }
-        let _copying = self.retries.copying.lock().await;
-        let (mut resets, mut new_offsets) = (Vec::new(), Vec::new());
+        let lock = leadership.lock_copies().await;
+        let mut resets = Vec::new();
+        let mut new_offsets = Vec::new();
         for queue_id in queues {
             let mut offset = self.target_offset(&topic.name, queue_id, target)?;
             let committed = self.offsets.get(group, &topic.name, queue_id);
@@ -111,10 +113,10 @@ impl OffsetResetter {
         }
         tracing::info!(group, topic = topic.name, ?target, queues = resets.len(), "consumer offsets reset");
         self.offsets.check_offset_limit(&resets)?;
-        self.reset_offsets(term, group, resets).await?;
+        self.reset_offsets(&lock, group, resets).await?;
         if may_skip && self.skips_retries(topic, target) {
-            let resets = Box::pin(self.retries.skip(term, Pair { group, topic: &topic.name })).await?;
-            self.reset_offsets(term, group, resets).await?;
+            let resets = Box::pin(self.retries.skip(&lock, Pair { group, topic: &topic.name })).await?;
+            self.reset_offsets(&lock, group, resets).await?;
         }
         Ok(new_offsets)
     }
@@ -175,15 +177,14 @@ impl OffsetResetter {
         Some(format!("{} consumes lite topics, whose offsets are not copied: reset to a time", bound.name))
     }
 
-    /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts. Fails if
-    /// `term` has ended.
+    /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts.
     pub async fn copy_offsets(
         &self,
-        term: u64,
         source: &str,
         destination: &str,
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<(), Error> {
+        let leadership = Leadership::current(&self.replica)?;
         // Writes the source group's pending offset commits to the log first, so that the replicated table contains them.
         self.offsets.flush(&self.replica).await;
         let commits = self.replica.state().offsets.of_group(source).into_iter();
@@ -192,22 +193,23 @@ impl OffsetResetter {
             selected.map(|commit| OffsetCommit { group: destination.to_owned(), ..commit }).collect();
         tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
         self.offsets.check_offset_limit(&resets)?;
-        self.reset_offsets(term, destination, resets).await
+        self.reset_offsets(&leadership, destination, resets).await
     }
 
-    /// Proposes resets. Fails if `term` has ended, as newer offsets may have been committed in the next term.
-    async fn reset_offsets(&self, term: u64, group: &str, resets: Vec<OffsetCommit>) -> Result<(), Error> {
+    /// Writes resets. Fails if the leadership has ended, as newer offsets may have been committed in the next term.
+    async fn reset_offsets(
+        &self,
+        leadership: &Leadership,
+        group: &str,
+        resets: Vec<OffsetCommit>,
+    ) -> Result<(), Error> {
         for batch in split_into_batches(resets.into_iter()) {
-            self.replica
-                .change_table_in_term::<Offsets>(
-                    Purpose::FreeingSpace,
-                    term,
-                    &OffsetCommand::Reset(batch.clone()),
-                )
-                .await?;
+            let reset =
+                Entry::command::<Offsets>(Purpose::FreeingSpace, &OffsetCommand::Reset(batch.clone()))?;
+            leadership.write(reset).in_time().await?;
             self.offsets.discard(&batch);
             batch.iter().for_each(|reset| self.offsets.readers.record_reset(group, &reset.topic));
-            self.retries.forget_void_leases(term, group).await?;
+            self.retries.forget_void_leases(leadership, group).await?;
             let reset = batch.iter().map(|reset| (reset.group.as_str(), reset.topic.as_str()));
             let reset = reset.collect();
             self.pulls.offsets_reset(&reset);

@@ -1,7 +1,26 @@
-//! The leader's writes to the log.
+//! The one way to write to the log. No other module of the broker or of its fronts proposes anything.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `term_entry` | log entries that must be appended in the Raft term in which they were prepared |
+//! | `leadership` | [`Leadership`]: the right to write during one term |
+//! | `entry` | what is written, and the three outcomes of a write |
+//! | `locks` | the locks that keep writers apart, in the only order in which they can be taken |
+//! | `task` | tasks that run while this member leads |
+//! | `sends` | the messages of producers, which are valid in any term |
+//! | `term` | the state that all writers of a term share |
 
-pub(crate) mod term_entry;
+mod entry;
+mod leadership;
+mod locks;
+mod sends;
+mod task;
+pub(crate) mod term;
+#[cfg(test)]
+mod tests;
+
+pub use entry::{Entry, MessageEntry, NotStored, WriteOutcome};
+pub(crate) use leadership::{CLIENT_PATIENCE, in_time};
+pub use leadership::{Leadership, PendingWrite};
+pub use locks::{CommitLock, Commits, Locked};
+pub(crate) use locks::{CopyLock, LeaseLock};
+pub(crate) use task::{LeaderTask, run_while_leading};

@@ -14,6 +14,7 @@ use super::perm::READ_WRITE;
 use super::topics::TopicRegistry;
 use crate::consume::retry_queues::{is_for_pops_only, queues_for_priorities};
 use crate::error::{Error, LimitReached};
+use crate::leader::{Entry, Leadership};
 use crate::replica::Replica;
 use crate::state::{
     CHILDREN_FEATURE_LEVEL, Removal, Removals, SubscriptionGroup, Topic, UnusedGroupCommand, UnusedGroups,
@@ -83,8 +84,8 @@ impl ConsumerGroupRegistry {
         // deleted.
         if state.unused_groups.has(name) {
             let used = UnusedGroupCommand::Forget(vec![name.to_owned()]);
-            let term = self.replica.leader_term()?;
-            self.replica.change_table_in_term::<UnusedGroups>(Purpose::Consumption, term, &used).await?;
+            let leadership = Leadership::current(&self.replica)?;
+            leadership.write(Entry::command::<UnusedGroups>(Purpose::Consumption, &used)?).in_time().await?;
         }
         let absent = || Error::NoGroup(name.to_owned());
         let group = match state.groups.get(name) {

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use raftmq_archive::RescueCommand;
 use raftmq_message::child::reserved_part;
 use raftmq_message::topic::is_system_topic;
-use raftmq_raft::{Change, Table};
+use raftmq_raft::{Change, Purpose, Table};
 
 use super::error::MetadataError;
 use super::topics::TopicRegistry;
-use crate::consume::lite::LiteService;
+use crate::consume::lite::remove_children;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{Retries, topics_of};
 use crate::consume::retry_queues::{Pair, is_retry_queue_of, is_shared};
 use crate::error::{Error, NotServing};
+use crate::leader::{CopyLock, Entry, Leadership};
 use crate::replica::Replica;
 use crate::state::{
     CLAIMS_FEATURE_LEVEL, ExpiryCommand, ExpiryOffsets, GroupCommand, Groups, Named, NamedCommand,
@@ -52,56 +53,57 @@ pub struct GroupDeletion<'a> {
     pub with_offsets: bool,
 }
 
-/// Carries out deletions, each in the term that its caller names.
+/// Carries out deletions.
 pub(crate) struct Deletions {
     pub(crate) replica: Arc<Replica>,
     pub(crate) views: Views,
     pub(crate) topics: Arc<TopicRegistry>,
     pub(crate) offsets: Arc<PendingOffsets>,
     pub(crate) retries: Arc<Retries>,
-    pub(crate) lite: Arc<LiteService>,
 }
 
 impl Deletions {
     /// Succeeds if the topic does not exist.
-    pub(crate) async fn delete_topic(&self, term: u64, deletion: TopicDeletion<'_>) -> Result<(), Error> {
+    pub(crate) async fn delete_topic(&self, deletion: TopicDeletion<'_>) -> Result<(), Error> {
+        let mut leadership = Leadership::current(&self.replica)?;
         let TopicDeletion { name } = deletion;
         if self.replica.state().topics.has(name) || self.replica.is_light_queue(name) {
-            self.remove_topic(term, name).await?;
+            self.remove_topic(&mut leadership, name).await?;
         }
         Ok(())
     }
 
     /// Removes the remaining messages of topics that do not exist any more.
-    pub(crate) async fn delete_remains_of_topics(&self, term: u64) -> Result<(), Error> {
+    pub(crate) async fn delete_remains_of_topics(&self) -> Result<(), Error> {
+        let mut leadership = Leadership::current(&self.replica)?;
         for topic in self.views.derived.queues().topics() {
             if !self.replica.state().topics.has(&topic) && !self.topics.is_system_topic(&topic) {
-                self.remove_topic(term, &topic).await?;
+                self.remove_topic(&mut leadership, &topic).await?;
             }
         }
         Ok(())
     }
 
-    /// Removes a topic or a light queue while offset commits are paused.
-    async fn remove_topic(&self, term: u64, topic: &str) -> Result<(), Error> {
+    /// Removes a topic or a light queue. Offsets that are committed until then must not carry over to a new topic of the same
+    /// name, so they are discarded before and after.
+    async fn remove_topic(&self, leadership: &mut Leadership, topic: &str) -> Result<(), Error> {
         tracing::info!(topic, "deleting a topic");
-        // Consumer offsets committed before the deletion completes must not carry over to a new topic of the same name.
-        let _commit_pause = self.offsets.pause_proposals().await;
-        self.offsets.discard_topic(topic);
         // The remains of a topic with such a name still have their queues.
         let has_queues = || self.views.derived.queues().topics().into_iter().any(|name| *name == *topic);
-        let outcome = if self.replica.is_light_queue(topic) && !has_queues() {
-            self.lite.delete_light_queue(term, topic).await
-        } else {
-            Box::pin(self.remove_topic_and_retries(term, topic)).await
-        };
+        if self.replica.is_light_queue(topic) && !has_queues() {
+            let removing = remove_light_queue(leadership.clone(), self.offsets.clone(), topic.to_owned());
+            // Pops have to wait for the removal even if the caller has stopped waiting.
+            return raftmq_world::spawn(removing).await.unwrap_or(Err(NotServing::Stopping.into()));
+        }
+        let lock = leadership.lock_copies_and_commits().await;
+        self.offsets.discard_topic(topic);
+        let outcome = Box::pin(self.remove_topic_and_retries(&lock, topic)).await;
         self.offsets.discard_topic(topic);
         outcome
     }
 
     /// Removes a topic with its pop retries. Fails if the topic itself holds pop retries that a consumer group is owed.
-    async fn remove_topic_and_retries(&self, term: u64, topic: &str) -> Result<(), Error> {
-        let _copying = self.retries.copying.lock().await;
+    async fn remove_topic_and_retries(&self, lock: &CopyLock<'_>, topic: &str) -> Result<(), Error> {
         let state = self.replica.state();
         self.replica.wait_until_visible().await;
         let name = topic.to_owned();
@@ -112,15 +114,16 @@ impl Deletions {
         groups.sort_unstable();
         for group in &groups {
             for name in (Pair { group, topic }).queues(state) {
-                self.discard_retries(term, group, &name).await?;
+                self.discard_retries(lock, group, &name).await?;
             }
             tokio::task::consume_budget().await;
         }
-        self.store_topic_removal(term, topic).await
+        self.store_topic_removal(lock, topic).await
     }
 
     /// Succeeds if the consumer group does not exist.
-    pub(crate) async fn delete_group(&self, term: u64, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+    pub(crate) async fn delete_group(&self, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+        let mut leadership = Leadership::current(&self.replica)?;
         let GroupDeletion { name, with_offsets } = deletion;
         let state = self.replica.state();
         // A device's group consists of its offsets, which may all be pending.
@@ -130,9 +133,9 @@ impl Deletions {
             tracing::info!(group = name, clean_offsets, "deleting a subscription group");
             // An offset commit that reached the log after the deletion would recreate the group. Acknowledged commits are in the log
             // already. Wait for those being written, and discard the rest, including any that arrive during the deletion.
-            let _commit_pause = self.offsets.pause_proposals().await;
+            let lock = leadership.lock_copies_and_commits().await;
             self.offsets.discard_group(name);
-            let outcome = Box::pin(self.remove_group(term, name, clean_offsets)).await;
+            let outcome = Box::pin(self.remove_group(&lock, name, clean_offsets)).await;
             self.offsets.discard_group(name);
             outcome?;
         }
@@ -140,35 +143,38 @@ impl Deletions {
     }
 
     /// Removes a consumer group, and its offsets, leases and retries if `with_offsets` is set.
-    async fn remove_group(&self, term: u64, group: &str, with_offsets: bool) -> Result<(), Error> {
+    async fn remove_group(&self, lock: &CopyLock<'_>, group: &str, with_offsets: bool) -> Result<(), Error> {
         if !with_offsets {
-            self.retries.keep_apart(term, group).await?;
-            return self.store_group_removal(term, group, None).await;
+            self.retries.keep_apart(lock, group).await?;
+            return self.store_group_removal(lock, group, None).await;
         }
-        let _copying = self.retries.copying.lock().await;
-        self.retries.cancel_waiting(term, group, None).await?;
+        self.retries.cancel_waiting(lock, group, None).await?;
         let mut kept = Vec::new();
         for name in topics_of(&self.replica, group).iter().filter(|name| is_retry_queue_of(group, name)) {
-            kept.extend(self.discard_retries(term, group, name).await?);
+            kept.extend(self.discard_retries(lock, group, name).await?);
         }
-        self.store_group_removal(term, group, Some(kept)).await?;
-        self.retries.forget_void_leases(term, group).await
+        self.store_group_removal(lock, group, Some(kept)).await?;
+        self.retries.forget_void_leases(lock, group).await
     }
 
     /// Removes a retry queue. If it has other owners, the group only moves to its end. It has to keep the
     /// returned offsets, as they protect its old messages from the others.
-    async fn discard_retries(&self, term: u64, group: &str, name: &str) -> Result<Vec<OffsetCommit>, Error> {
+    async fn discard_retries(
+        &self,
+        lock: &CopyLock<'_>,
+        group: &str,
+        name: &str,
+    ) -> Result<Vec<OffsetCommit>, Error> {
         if is_shared(self.replica.state(), group, name) {
-            return self.retries.move_to_end(term, group, name).await;
+            return self.retries.move_to_end(lock, group, name).await;
         }
-        self.store_topic_removal(term, name).await.map(|()| Vec::new())
+        self.store_topic_removal(lock, name).await.map(|()| Vec::new())
     }
 
-    /// Stores the removal of a consumer group, and of all its offsets but `kept` if that is given. Does nothing unless this
-    /// member still leads in `term`.
+    /// Stores the removal of a consumer group, and of all its offsets but `kept` if that is given.
     async fn store_group_removal(
         &self,
-        term: u64,
+        leadership: &Leadership,
         name: &str,
         kept: Option<Vec<OffsetCommit>>,
     ) -> Result<(), Error> {
@@ -188,26 +194,26 @@ impl Deletions {
             change = change
                 .with_command::<RequestModes>(&NamedCommand::Delete { name: mode.name().to_owned() })?;
         }
-        self.replica.propose_freeing_space(term, change).await.map(drop)
+        leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
     }
 
     /// Stores the removal of a topic with its messages and its consumer offsets.
-    pub(crate) async fn store_topic_removal(&self, term: u64, name: &str) -> Result<(), Error> {
+    pub(crate) async fn store_topic_removal(&self, leadership: &Leadership, name: &str) -> Result<(), Error> {
         let change = self.with_rescue::<Removals>(name, &Removal::Topic(name.to_owned()))?;
-        self.replica.propose_freeing_space(term, change).await.map(drop)
+        leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
     }
 
     /// Lets all present messages of a topic expire. The topic keeps its settings and its offsets go on, so a
     /// running consumer skips none of the later messages.
     pub(crate) async fn empty_topic(&self, name: &str) -> Result<(), Error> {
-        let term = self.replica.leader_term()?;
+        let leadership = Leadership::current(&self.replica)?;
         if !self.replica.wait_until_visible().await {
             return Err(NotServing::NotReady.into());
         }
         let below = self.replica.store().dispatched_physical_offset();
         let change =
             self.with_rescue::<ExpiryOffsets>(name, &ExpiryCommand::Topics(vec![(name.to_owned(), below)]))?;
-        self.replica.propose_freeing_space(term, change).await.map(drop)
+        leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
     }
 
     /// Returns the change for a command that takes all messages from a topic. An archive keeps them for a rescue.
@@ -219,6 +225,19 @@ impl Deletions {
         let rescue = RescueCommand::Begin { topic: topic.to_owned(), now_ms: group.clock().now_ms() };
         Ok(Change::new::<Rescues>(&rescue)?.with_command::<T>(command)?)
     }
+}
+
+/// Removes a light queue with its offsets and leases. Its messages stay in their topics.
+async fn remove_light_queue(
+    mut leadership: Leadership,
+    offsets: Arc<PendingOffsets>,
+    name: String,
+) -> Result<(), Error> {
+    let mut lock = leadership.lock_copies_and_commits().await;
+    offsets.discard_topic(&name);
+    let outcome = remove_children(&mut lock, &Removal::LightQueue(name.clone())).await;
+    offsets.discard_topic(&name);
+    outcome
 }
 
 #[cfg(test)]

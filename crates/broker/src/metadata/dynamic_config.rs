@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use raftmq_raft::Change;
+use raftmq_raft::{Change, Purpose};
 use raftmq_store::FRAME_PAYLOAD_BYTES_MAX;
 
 use crate::error::Error;
+use crate::leader::{Entry, Leadership};
 use crate::limits::{TIMER_DELAY_MAX, TableLimits};
 use crate::metadata::perm;
 use crate::metadata::setting_format::Format::{self, Choice, HoursOfDay, Number, Seconds, Size, Time};
@@ -397,7 +398,7 @@ impl DynamicConfigStore {
     /// A setting does not exist, a value is invalid, or this member is not the leader. No setting is changed then.
     pub(crate) async fn change_settings(
         &self,
-        replica: &Replica,
+        replica: &Arc<Replica>,
         requested: &[(&str, &str)],
     ) -> Result<(), Error> {
         let mut trial = self.startup_config.clone();
@@ -406,10 +407,13 @@ impl DynamicConfigStore {
             let value = trial.set(name, value)?;
             commands.push(ConfigOverrideCommand::Put(ConfigOverride { name: name.into(), value }));
         }
-        match Change::from_commands::<ConfigOverrides>(commands)? {
-            // This proposal is accepted even on a full disk, because a shorter retention time can free space.
-            Some(change) => replica.propose_freeing_space(replica.leader_term()?, change).await.map(drop),
-            None => Ok(()),
+        if let Some(change) = Change::from_commands::<ConfigOverrides>(commands)? {
+            // This change is accepted even on a full disk, because a shorter retention time can free space.
+            Leadership::current(replica)?
+                .write(Entry::Change(Purpose::FreeingSpace, change))
+                .in_time()
+                .await?;
         }
+        Ok(())
     }
 }

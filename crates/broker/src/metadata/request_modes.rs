@@ -1,7 +1,5 @@
 //! Whether a consumer group pulls or pops a topic, if its consumers let the broker assign their queues.
 
-use raftmq_message::topic::RETRY_PREFIX;
-
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::entries::put_entry;
 use super::error::MetadataError;
@@ -33,7 +31,7 @@ impl ConsumerGroupRegistry {
     /// # Errors
     /// The topic is missing or holds retries, or the name of the consumer group is invalid.
     pub fn check_request_mode(&self, group: &str, topic: &str) -> Result<(), Error> {
-        if topic.starts_with(RETRY_PREFIX) {
+        if is_retry_queue(topic) {
             return Err(MetadataError::RequestModeOfRetries(topic.to_owned()).into());
         }
         if !self.replica.state().topics.has(topic) && !self.replica.is_light_queue(topic) {

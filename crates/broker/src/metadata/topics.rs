@@ -12,6 +12,7 @@ use super::perm::{self, READ_WRITE};
 use super::topic_change::TopicChange;
 use crate::consume::retry_queues::queues_for_priorities;
 use crate::error::{Error, LimitReached};
+use crate::leader::{Entry, Leadership};
 use crate::limits::{Limits, REGISTRATION_BYTES_MAX};
 use crate::replica::Replica;
 use crate::state::{CHILDREN_FEATURE_LEVEL, PopCommand, Pops, Topic, TopicCommand, Topics};
@@ -131,7 +132,10 @@ impl TopicRegistry {
                 None => TopicCommand::Add { value, max: max.try_into().unwrap_or(u32::MAX) },
             };
             let change = start.iter().try_fold(Change::new::<Topics>(&add)?, Change::with_command::<Pops>)?;
-            self.replica.propose_for(Purpose::Delivery, self.replica.leader_term()?, change).await?;
+            Leadership::current(&self.replica)?
+                .write(Entry::Change(Purpose::Delivery, change))
+                .in_time()
+                .await?;
         }
         if topics.has(name) { Ok(()) } else { Err(LimitReached::Topics(topics.count()).into()) }
     }

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_world::Clock;
-
+use crate::leader::{LeaderTask, Leadership};
 use crate::limits::{CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, REGISTRATION_BYTES_MAX};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::replica::Replica;
@@ -35,27 +34,15 @@ impl TableUsage {
 pub(crate) struct TableUsageMonitor {
     replica: Arc<Replica>,
     dynamic_config: Arc<DynamicConfigStore>,
-    clock: Arc<dyn Clock>,
 }
 
-impl TableUsageMonitor {
-    pub(crate) fn new(
-        replica: Arc<Replica>,
-        dynamic_config: Arc<DynamicConfigStore>,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        Self { replica, dynamic_config, clock }
-    }
-
-    /// Checks periodically until the task is aborted. Warns once about each nearly full table, and again only if its usage
-    /// has dropped below the threshold in between.
-    pub(crate) async fn run(&self) {
+impl LeaderTask for TableUsageMonitor {
+    /// Warns once in a term about each nearly full table, and again only if its usage has dropped
+    /// below the threshold in between.
+    async fn lead(&self, leadership: Leadership) {
         let mut warned = Vec::new();
         loop {
-            tokio::time::sleep(self.clock.until_next_tick(USAGE_CHECK_INTERVAL)).await;
-            if !self.replica.is_serving_leader() {
-                continue;
-            }
+            leadership.next_tick(USAGE_CHECK_INTERVAL).await;
             for TableUsage { what, count, limit, remedy } in
                 tables_with_new_high_usage(&self.usages(), &mut warned)
             {
@@ -67,6 +54,12 @@ impl TableUsageMonitor {
                 );
             }
         }
+    }
+}
+
+impl TableUsageMonitor {
+    pub(crate) fn new(replica: Arc<Replica>, dynamic_config: Arc<DynamicConfigStore>) -> Self {
+        Self { replica, dynamic_config }
     }
 
     fn usages(&self) -> [TableUsage; 8] {

@@ -34,12 +34,13 @@ use raftmq_archive::{
     BucketError, CacheStatus, CatalogCommand, Class, FirstOffsets, Folder, Object, ObjectBuilder, ObjectId,
     PartSender,
 };
-use raftmq_raft::{Change, GroupId, Purpose, Role};
+use raftmq_raft::{Change, GroupId, Purpose};
 use raftmq_world::{Clock, Mutation, Threads};
 use tokio::time::sleep;
 
 use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
+use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::replica::Replica;
 use crate::retain::claims::{Rules, Stored, decide};
@@ -208,14 +209,14 @@ impl Archiver {
     /// Lets a restored or recovered group delete the expired objects of its predecessors. The operator knows
     /// that neither they nor a copy of them will run again. It also replaces a lost file `owner`.
     pub async fn take_over(&self) -> Result<(), Error> {
-        let term = self.replica.leader_term()?;
+        let leadership = &Leadership::current(&self.replica)?;
         let folder = folder_of(&self.replica)?;
         if folder.group.parse().is_ok_and(GroupId::is_copy) {
             let why = "this group is a copy, and its original needs the objects: restore without --as-copy";
             return Err(Error::ChangeRejected(why.to_owned()));
         }
         folder.claim().await?;
-        self.change(term, &CatalogCommand::TakeOver(folder.group)).await
+        self.change(leadership, &CatalogCommand::TakeOver(folder.group)).await
     }
 
     /// Runs until it is dropped.
@@ -334,10 +335,10 @@ impl Archiver {
     /// Archives the next segment. Returns false if there is none, or this member does not lead.
     pub(crate) async fn archive_next(&self) -> Result<bool, Error> {
         // From the first attempt on, even a leader without an archive deletes nothing unarchived.
-        if let Some(term) =
-            self.replica.leader_term().ok().filter(|_| !self.replica.archive().catalog().is_in_use())
+        if let Ok(leadership) = &Leadership::current(&self.replica)
+            && !self.replica.archive().catalog().is_in_use()
         {
-            self.begin(term, Segment::next_start(&self.replica)).await?;
+            self.begin(leadership, Segment::next_start(&self.replica)).await?;
         }
         // Only a leader has more to do once the waiting segment is known.
         if self.lag_bytes() == 0 || !self.replica.is_serving_leader() && self.waiting_segment().is_some() {
@@ -346,8 +347,9 @@ impl Archiver {
         let waiting = self.replica.read(Segment::next).await?;
         self.outcomes.lock().waiting = waiting;
         let Some(segment) = waiting else { return Ok(false) };
-        let Ok(term) = self.replica.leader_term() else { return Ok(false) };
-        let (folder, attempt) = self.begin(term, segment.start).await?;
+        let Ok(leadership) = &Leadership::current(&self.replica) else { return Ok(false) };
+        let term = leadership.term();
+        let (folder, attempt) = self.begin(leadership, segment.start).await?;
         let plan = self.replica.read(move |replica| segment.plan(replica, term, attempt)).await??;
         let joins = plan.joins.into_iter().flat_map(|(topic, class, first_offsets)| {
             split(first_offsets).map(move |first_offsets| CatalogCommand::Join {
@@ -358,27 +360,27 @@ impl Archiver {
             })
         });
         let joins = joins.collect();
-        change_topics(&self.replica, term, joins).await?;
+        change_topics(leadership, joins).await?;
         let mut objects = Vec::new();
         for (id, sources) in plan.objects {
             let packer = Box::new(Packer::new(id, segment, sources));
-            let Some(object) = self.upload(&folder, id, packer).await? else { return Ok(false) };
+            let Some(object) = self.upload(leadership, &folder, id, packer).await? else { return Ok(false) };
             objects.push(object);
         }
         if let Some((id, packer)) = self.plan_child_index(segment, term, attempt).await? {
-            let Some(object) = self.upload(&folder, id, packer).await? else { return Ok(false) };
+            let Some(object) = self.upload(leadership, &folder, id, packer).await? else { return Ok(false) };
             objects.push(object);
         }
         // This comes last, so that it has the topics that were deleted during the other uploads.
         if let Some((id, packer)) = self.plan_rescue(segment, term, attempt).await? {
-            let Some(object) = self.upload(&folder, id, packer).await? else { return Ok(false) };
+            let Some(object) = self.upload(leadership, &folder, id, packer).await? else { return Ok(false) };
             objects.push(object);
         }
         let ids: Vec<_> = objects.iter().map(|object| object.id).collect();
         let add = CatalogCommand::Add { attempt, end: segment.end, objects };
-        let added = self.change(term, &add).await;
+        let added = self.change(leadership, &add).await;
         if Mutation::DeleteUnconfirmedObject.is_on() && added.is_err()
-            || Mutation::DeleteRepeatedObject.is_on() && self.change(term, &add).await.is_err()
+            || Mutation::DeleteRepeatedObject.is_on() && self.change(leadership, &add).await.is_err()
         {
             delete_all(&folder, ids).await?;
         }
@@ -388,7 +390,8 @@ impl Archiver {
     /// Uploads a lost object again from the log. Returns false if there is none that this member can replace.
     async fn replace_lost(&self) -> Result<bool, Error> {
         let Some(lost) = self.outcomes.lock().lost.pop() else { return Ok(false) };
-        let Ok(term) = self.replica.leader_term() else { return Ok(false) };
+        let Ok(leadership) = &Leadership::current(&self.replica) else { return Ok(false) };
+        let term = leadership.term();
         if self.replica.group().feature_level() < CONFIRMATION_FEATURE_LEVEL {
             return Ok(false);
         }
@@ -396,7 +399,7 @@ impl Archiver {
         let repair =
             self.replica.read(move |replica| repair::plan(replica, lost, term, planned_attempt)).await??;
         let Some(Repair { segment, mut packer }) = repair else { return Ok(false) };
-        let (folder, attempt) = self.begin(term, Segment::next_start(&self.replica)).await?;
+        let (folder, attempt) = self.begin(leadership, Segment::next_start(&self.replica)).await?;
         if attempt != planned_attempt {
             return Ok(false);
         }
@@ -405,33 +408,33 @@ impl Archiver {
         }
         let mut copy = None;
         if let Some((id, packer)) = packer {
-            let Some(object) = self.upload(&folder, id, packer).await? else { return Ok(false) };
+            let Some(object) = self.upload(leadership, &folder, id, packer).await? else { return Ok(false) };
             copy = Some(object);
         }
         // The copy lacks the topics that were deleted since the first upload.
         let mut rescue = None;
         if let Some((id, packer)) = self.plan_rescue(segment, term, attempt).await? {
-            let Some(object) = self.upload(&folder, id, packer).await? else { return Ok(false) };
+            let Some(object) = self.upload(leadership, &folder, id, packer).await? else { return Ok(false) };
             rescue = Some(object);
         }
         let key = self.replica.archive().catalog().objects().key(lost);
-        self.change(term, &CatalogCommand::Replace { attempt, lost, copy, rescue }).await?;
+        self.change(leadership, &CatalogCommand::Replace { attempt, lost, copy, rescue }).await?;
         tracing::warn!(event = "archive-damaged", "the object {key} was lost, and is replaced from the log");
         folder.delete(lost).await?;
         Ok(true)
     }
 
-    /// Returns `None` if this member has stopped leading in the term of the object.
+    /// Returns `None` if this member has lost its leadership.
     async fn upload(
         &self,
+        leadership: &Leadership,
         folder: &Folder<'_>,
         id: ObjectId,
         packer: Box<Packer>,
     ) -> Result<Option<Object>, Error> {
-        let mut role = self.replica.watch_role();
         let object = tokio::select! {
             biased;
-            _ = role.wait_for(|role| role.role != Role::Leader || role.term != id.term) => return Ok(None),
+            () = leadership.ended() => return Ok(None),
             object = folder.upload(id, |parts| self.pack(packer, parts)) => object?,
         };
         self.outcomes.lock().uploads += 1;
@@ -483,14 +486,17 @@ impl Archiver {
     }
 
     /// Opens an attempt to archive the segment at `start`, and returns its number.
-    async fn begin(&self, term: u64, start: u64) -> Result<(Folder<'_>, u64), Error> {
+    async fn begin(&self, leadership: &Leadership, start: u64) -> Result<(Folder<'_>, u64), Error> {
         self.replica.require_feature_level(ARCHIVE_FEATURE_LEVEL, "an archive").await?;
         let folder = folder_of(&self.replica)?;
         folder.check_owner(true).await?;
         let attempt = self.replica.archive().catalog().next_attempt();
         let group = folder.group.clone();
-        self.change(term, &CatalogCommand::Begin { attempt, start, folder: folder.name.clone(), group })
-            .await?;
+        self.change(
+            leadership,
+            &CatalogCommand::Begin { attempt, start, folder: folder.name.clone(), group },
+        )
+        .await?;
         Ok((folder, attempt))
     }
 
@@ -508,9 +514,9 @@ impl Archiver {
     }
 
     /// All changes of the catalog may use the reserve, as no segment can be deleted without them.
-    async fn change(&self, term: u64, command: &CatalogCommand) -> Result<(), Error> {
-        let has_effect =
-            self.replica.change_table_in_term::<Archived>(Purpose::FreeingSpace, term, command).await?;
+    async fn change(&self, leadership: &Leadership, command: &CatalogCommand) -> Result<(), Error> {
+        let entry = Entry::command::<Archived>(Purpose::FreeingSpace, command)?;
+        let has_effect = leadership.write(entry).result_in_time::<Archived>().await?;
         has_effect.then_some(()).ok_or(NotServing::NotReady.into())
     }
 
@@ -520,7 +526,7 @@ impl Archiver {
         let mut next_sweep = Duration::ZERO;
         loop {
             sleep(self.clock.until_next_tick(CHECK_INTERVAL)).await;
-            let Ok(term) = self.replica.leader_term() else {
+            let Ok(leadership) = &Leadership::current(&self.replica) else {
                 self.record(Job::Deletion, Ok(()));
                 self.replica.archive().forget_missing();
                 swept = None;
@@ -529,21 +535,26 @@ impl Archiver {
             let Ok(folder) = folder_of(&self.replica) else { continue };
             // Each of these events may leave garbage.
             let predecessors = self.replica.archive().catalog().objects().predecessors(&folder.group).len();
-            let events = Some((term, self.outcomes.lock().failed_uploads, predecessors));
+            let events = Some((leadership.term(), self.outcomes.lock().failed_uploads, predecessors));
             let sweeps = swept != events || next_sweep <= self.clock.monotonic();
             if sweeps {
                 let is_quiet = swept == events && self.replica.archive().cache_status().damages.is_empty();
                 interval = if is_quiet { (2 * interval).min(SWEEP_INTERVALS[1]) } else { SWEEP_INTERVALS[0] };
                 next_sweep = self.clock.monotonic() + interval;
             }
-            let outcome = Box::pin(self.delete_unneeded(term, &folder, sweeps)).await;
+            let outcome = Box::pin(self.delete_unneeded(leadership, &folder, sweeps)).await;
             swept = if self.record(Job::Deletion, outcome) { events } else { None };
         }
     }
 
     /// An object leaves the list before it leaves the store.
-    async fn delete_unneeded(&self, term: u64, folder: &Folder<'_>, sweeps: bool) -> Result<(), Error> {
-        let mut garbage = self.release_unclaimed(term).await?;
+    async fn delete_unneeded(
+        &self,
+        leadership: &Leadership,
+        folder: &Folder<'_>,
+        sweeps: bool,
+    ) -> Result<(), Error> {
+        let mut garbage = self.release_unclaimed(leadership).await?;
         if sweeps {
             garbage = folder.find_garbage().await?;
         }
@@ -551,7 +562,7 @@ impl Archiver {
     }
 
     /// Removes objects without claimed messages from the list, and returns them.
-    pub(crate) async fn release_unclaimed(&self, term: u64) -> Result<Vec<ObjectId>, Error> {
+    pub(crate) async fn release_unclaimed(&self, leadership: &Leadership) -> Result<Vec<ObjectId>, Error> {
         let version = self.dynamic_config.version();
         let rules = Rules::now(&self.replica, self.dynamic_config.current().retention.clone());
         let Some(rules) = rules.filter(|rules| decide(&Stored::Object, rules, &[]).goes()) else {
@@ -560,12 +571,12 @@ impl Archiver {
         // No topic can have a message in these objects, so they go without a look at their directories.
         let mut released = self.replica.read(|replica| replica.archive().catalog().unneeded()).await?;
         if !released.is_empty() {
-            self.change(term, &CatalogCommand::Release).await?;
+            self.change(leadership, &CatalogCommand::Release).await?;
         }
         if self.replica.group().feature_level() >= CLAIMS_FEATURE_LEVEL {
             let unclaimed = self.review.lock().await.find_unclaimed(&self.replica, &rules).await;
             if !unclaimed.is_empty() && self.dynamic_config.version() == version {
-                self.change(term, &CatalogCommand::ReleaseObjects(unclaimed.clone())).await?;
+                self.change(leadership, &CatalogCommand::ReleaseObjects(unclaimed.clone())).await?;
                 released.extend(unclaimed);
             }
         }
@@ -590,8 +601,7 @@ pub(crate) fn split(offsets: FirstOffsets) -> impl ExactSizeIterator<Item = Firs
 
 /// Proposes commands about topics in their order, in as many changes as they need.
 pub(crate) async fn change_topics(
-    replica: &Replica,
-    term: u64,
+    leadership: &Leadership,
     commands: Vec<CatalogCommand>,
 ) -> Result<(), Error> {
     let mut commands = commands.into_iter();
@@ -602,7 +612,7 @@ pub(crate) async fn change_topics(
         {
             change = change.with_command::<Archived>(&next)?;
         }
-        replica.propose_freeing_space(term, change).await?;
+        leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
     }
     Ok(())
 }

@@ -27,6 +27,7 @@ use crate::consume::owed::{self, Backlog};
 use crate::consume::retry_queues::{is_retry_queue_of, is_shared};
 use crate::env::BrokerEnv;
 use crate::error::Error;
+use crate::leader::{Entry, LeaderTask, Leadership};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::tasks::{TIME_UNKNOWN, Task, TaskStep};
 use crate::queue::reader::QueueReader;
@@ -75,6 +76,25 @@ struct UnusedGroupNames {
     expired: Vec<String>,
 }
 
+impl<C: Connection> LeaderTask for GroupCleaner<C> {
+    async fn lead(&self, mut leadership: Leadership) {
+        loop {
+            let retention_time = self.retention_time();
+            leadership.next_tick(scan_interval(retention_time.unwrap_or(Duration::MAX))).await;
+            let step = self.replica.tasks().begin(Task::UnusedGroups);
+            let Some(retention_time) = retention_time else { continue };
+            // Without the Raft group's time (computed from the voters' clocks), it is unknown how long a consumer group has
+            // been unused.
+            let Some(rules) = Rules::now(&self.replica, self.dynamic_config.current().retention.clone())
+            else {
+                step.fail(TIME_UNKNOWN);
+                continue;
+            };
+            self.find_and_delete_unused_groups(&step, &mut leadership, retention_time, rules).await;
+        }
+    }
+}
+
 impl<C: Connection> GroupCleaner<C> {
     pub(crate) fn new(
         replica: Arc<Replica>,
@@ -87,27 +107,6 @@ impl<C: Connection> GroupCleaner<C> {
         Self { replica, dynamic_config, offsets, clients, clock, threads }
     }
 
-    /// Searches for unused groups at regular intervals. Runs until the task is dropped.
-    pub(crate) async fn run(&self) {
-        loop {
-            let retention_time = self.retention_time();
-            let pause = scan_interval(retention_time.unwrap_or(Duration::MAX));
-            tokio::time::sleep(self.clock.until_next_tick(pause)).await;
-            let step = self.replica.tasks().begin(Task::UnusedGroups);
-            let (Some(retention_time), Ok(term)) = (retention_time, self.replica.leader_term()) else {
-                continue;
-            };
-            // Without the Raft group's time (computed from the voters' clocks), it is unknown how long a consumer group has
-            // been unused.
-            let Some(rules) = Rules::now(&self.replica, self.dynamic_config.current().retention.clone())
-            else {
-                step.fail(TIME_UNKNOWN);
-                continue;
-            };
-            self.find_and_delete_unused_groups(&step, term, retention_time, rules).await;
-        }
-    }
-
     /// Returns the time after which unused groups are deleted; `None` if unused groups are kept.
     fn retention_time(&self) -> Option<Duration> {
         let config = self.dynamic_config.current();
@@ -118,7 +117,7 @@ impl<C: Connection> GroupCleaner<C> {
     async fn find_and_delete_unused_groups(
         &self,
         step: &TaskStep<'_>,
-        term: u64,
+        leadership: &mut Leadership,
         retention_time: Duration,
         rules: Rules,
     ) {
@@ -133,17 +132,20 @@ impl<C: Connection> GroupCleaner<C> {
         found.new.retain(|group| self.has_no_consumers(group));
         for groups in found.new.chunks(UNUSED_GROUPS_PER_CHANGE_MAX) {
             let command = UnusedGroupCommand::Add { since_ms: self.clock.now_ms(), groups: groups.to_vec() };
-            let marked =
-                self.replica.change_table_in_term::<UnusedGroups>(Purpose::Ordinary, term, &command).await;
-            marked.unwrap_or_else(|error| step.fail(error));
+            let mark = async {
+                leadership.write(Entry::command::<UnusedGroups>(Purpose::Ordinary, &command)?).in_time().await
+            };
+            if let Err(error) = mark.await {
+                step.fail(error);
+            }
             step.advance();
         }
         for group in &found.expired {
             if self.has_no_consumers(group)
-                && let Err(error) = self.delete_group(term, group).await
+                && let Err(error) = self.delete_group(leadership, group).await
             {
                 step.fail(format_args!("the consumer group {group}: {error}"));
-                if self.replica.leader_term() != Ok(term) {
+                if leadership.check().is_err() {
                     return;
                 }
             }
@@ -155,8 +157,8 @@ impl<C: Connection> GroupCleaner<C> {
         self.clients.consumer_ids(group).is_empty()
     }
 
-    /// Deletes a consumer group with its offsets, retry topic and dead-letter topic, provided this member still leads in `term`.
-    async fn delete_group(&self, term: u64, group: &str) -> Result<(), Error> {
+    /// Deletes a consumer group with its offsets, retry topic and dead-letter topic.
+    async fn delete_group(&self, leadership: &mut Leadership, group: &str) -> Result<(), Error> {
         let state = self.replica.state();
         let is_removed = |topic: &String| state.topics.has(topic) && !is_shared(state, group, topic);
         let mut change = Change::new::<Offsets>(&OffsetCommand::ForgetGroup(group.to_owned()))?;
@@ -170,14 +172,14 @@ impl<C: Connection> GroupCleaner<C> {
             .with_command::<Groups>(&GroupCommand::Delete { name: group.to_owned() })?;
         // No offset of this group may enter the log after the deletion. So no offsets are proposed meanwhile, and the
         // group's pending offsets are discarded before and after the deletion.
-        let _rounds_paused = self.offsets.pause_proposals().await;
+        let lock = leadership.lock_commits().await;
         // A message, a consumer or a pause may have arrived since the search.
         let is_paused = self.dynamic_config.current().retention.is_paused;
         if is_paused || !self.has_no_consumers(group) || !has_only_empty_queues(&self.replica, group) {
             return Ok(());
         }
         self.offsets.discard_group(group);
-        let outcome = self.replica.propose_for(Purpose::Consumption, term, change).await;
+        let outcome = lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await;
         self.offsets.discard_group(group);
         outcome?;
         tracing::info!(group, "an unused consumer group is deleted");

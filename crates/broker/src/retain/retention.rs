@@ -48,9 +48,9 @@ use raftmq_raft::{Change, DiskReport, Purpose, Table};
 use raftmq_world::{Clock, Threads};
 use tokio::sync::Notify;
 
-use crate::consume::owed::Retries;
 use crate::env::BrokerEnv;
 use crate::error::{Error, LimitReached, NotServing};
+use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::{DynamicConfigStore, RetentionSettings};
 use crate::observe::tasks::{TIME_UNKNOWN, Task, TaskStep};
 use crate::produce::transactions::{OpenTransactions, Transactions};
@@ -101,7 +101,6 @@ pub struct Retention {
     dynamic_config: Arc<DynamicConfigStore>,
     timers: Arc<WaitingTimers>,
     waiting_room: Arc<WaitingRoom>,
-    retries: Arc<Retries>,
     carrier: Carrier,
     clock: Arc<dyn Clock>,
     threads: Arc<dyn Threads>,
@@ -119,9 +118,9 @@ struct RetentionStatus {
     losses: BTreeMap<(String, String), u64>,
 }
 
-/// The term, the version of the settings and the rules by which a scan has decided.
+/// The leadership, the version of the settings and the rules by which a scan has decided.
 struct Mandate {
-    term: u64,
+    leadership: Leadership,
     version: u64,
     rules: Rules,
 }
@@ -144,7 +143,6 @@ impl Retention {
         dynamic_config: Arc<DynamicConfigStore>,
         timers: Arc<WaitingTimers>,
         waiting_room: Arc<WaitingRoom>,
-        retries: Arc<Retries>,
         store_host: SocketAddr,
         env: &BrokerEnv,
     ) -> Self {
@@ -152,7 +150,6 @@ impl Retention {
         Self {
             carrier: Carrier { replica: replica.clone(), store_host, threads: threads.clone() },
             waiting_room,
-            retries,
             replica,
             dynamic_config,
             timers,
@@ -241,12 +238,13 @@ impl Retention {
             let settings = self.dynamic_config.current().retention.clone();
             let is_requested = self.wait_for_scan(&settings, is_urgent).await;
             self.take_census(&open).await;
-            let Ok(term) = self.replica.leader_term() else { continue };
+            let Ok(leadership) = Leadership::current(&self.replica) else { continue };
+            let term = leadership.term();
             if settings.is_paused && paused_term.replace(term) != Some(term) {
                 tracing::info!("nothing expires until `raftmq settings set expiry_paused false`");
             }
             if is_requested || self.clock.monotonic() >= history.rests_until {
-                Box::pin(self.scan(term, is_requested, &open, &mut history)).await;
+                Box::pin(self.scan(leadership, is_requested, &open, &mut history)).await;
             }
         }
     }
@@ -254,7 +252,7 @@ impl Retention {
     /// Deletes everything that no claim keeps. `is_requested` is true if an operator asked for the scan.
     pub(crate) async fn scan(
         &self,
-        term: u64,
+        leadership: Leadership,
         is_requested: bool,
         open: &OpenTransactions,
         history: &mut ScanHistory,
@@ -267,11 +265,11 @@ impl Retention {
             return step.fail(TIME_UNKNOWN);
         };
         rules.is_deletion_time |= is_requested;
-        let scan_time = ScanTime { term, monotonic: self.clock.monotonic() };
+        let scan_time = ScanTime { term: leadership.term(), monotonic: self.clock.monotonic() };
         let forced_by =
             history.full_disks.update_full_disks(scan_time, &VoterDisks::of(&self.replica), &rules.settings);
         let survey = Survey { forced_by, ..self.survey(rules, open) };
-        let mandate = Mandate { term, version, rules: survey.rules.clone() };
+        let mut mandate = Mandate { leadership, version, rules: survey.rules.clone() };
         let in_log = survey.clone();
         let decided = self.threads.run(move || in_log.decide_expiry()).await;
         // Discard the result if the settings changed during the scan, because the new ones may keep more messages.
@@ -298,8 +296,8 @@ impl Retention {
         history.rests_until = self.clock.monotonic() + PAUSE_PER_KEPT_MESSAGE * decision.kept_messages;
         history.is_moving = mandate.rules.has_archive && !decision.steps.is_empty()
             || decision.hold.as_ref().is_some_and(|hold| hold.by == UNARCHIVED_HOLD);
-        Box::pin(self.apply_decision(&step, &mandate, decision, open)).await;
-        if let Err(error) = Box::pin(self.expire_archived(&mandate, survey)).await {
+        Box::pin(self.apply_decision(&step, &mut mandate, decision, open)).await;
+        if let Err(error) = Box::pin(self.expire_archived(&mut mandate, survey)).await {
             step.fail(error);
         }
     }
@@ -363,7 +361,7 @@ impl Retention {
     async fn apply_decision(
         &self,
         task: &TaskStep<'_>,
-        mandate: &Mandate,
+        mandate: &mut Mandate,
         decision: ExpiryDecision,
         open: &OpenTransactions,
     ) {
@@ -406,11 +404,10 @@ impl Retention {
     /// *Invariant 14* of ARCHITECTURE.md: carries the pending messages of a step, and then lets it expire.
     async fn expire_segments(
         &self,
-        mandate: &Mandate,
+        mandate: &mut Mandate,
         step: &ExpiryStep,
         open: &OpenTransactions,
     ) -> Result<(), Error> {
-        let term = mandate.term;
         let end = step.end;
         self.wait_for_freed_space().await;
         if !step.fits(self.replica.store()) {
@@ -421,22 +418,22 @@ impl Retention {
         self.replica.group().allow_term_entries_on_full_disk(false);
         let open = open.clone();
         let waiting = self.carrier.read(move |replica| pending::waiting(replica, &open, end)).await?;
-        let recalled = self.carrier.carry(term, waiting).await?;
+        let recalled = self.carrier.carry(&mandate.leadership, waiting).await?;
         let catalog = self.replica.archive().catalog();
         if catalog.is_in_use() {
             let expired = self.replica.read(move |replica| follow_expired_topics(replica, end)).await?;
-            change_topics(&self.replica, term, expired).await?;
+            change_topics(&mandate.leadership, expired).await?;
         }
         Box::pin(recheck_below(&self.replica, end)).await?;
         let archived_end = catalog.end();
         let in_flight = move |replica: &Replica| pending::in_flight(replica, end);
         // No topic is deleted from here on. Pops go on during the first pass, and wait for the short second.
-        let copying = self.retries.copying.lock().await;
-        self.carrier.carry(term, self.carrier.read(in_flight).await?).await?;
+        let mut copy_lock = mandate.leadership.lock_copies().await;
+        self.carrier.carry(&copy_lock, self.carrier.read(in_flight).await?).await?;
         let losses =
             self.carrier.read(move |replica| count_unconsumed(replica, archived_end, |_| Some(end))).await?;
-        let turn = self.retries.turn.lock().await;
-        self.carrier.carry(term, self.carrier.read(in_flight).await?).await?;
+        let lease_lock = copy_lock.lock_leases().await;
+        self.carrier.carry(&lease_lock, self.carrier.read(in_flight).await?).await?;
         if self.dynamic_config.version() != mandate.version {
             return Ok(());
         } else if !checks::may_expire_segments(&self.replica, &mandate.rules, end) {
@@ -450,19 +447,18 @@ impl Retention {
         if is_given_up && self.replica.group().feature_level() >= ARCHIVE_FEATURE_LEVEL {
             change = change.with_command::<Archived>(&CatalogCommand::Skip(end))?;
         }
-        // There is no timeout, as a later pop must not overtake an expiry that may still be committed.
-        let expired = self.replica.group().propose_for(Purpose::FreeingSpace, term, change).await;
-        drop((turn, copying));
-        expired.map_err(|error| self.replica.store_error(&error))?;
+        lease_lock.write(Entry::Change(Purpose::FreeingSpace, change)).await.stored()?;
+        drop(lease_lock);
+        drop(copy_lock);
         if is_given_up {
             let reason = "messages are deleted although they are not archived, as `delete_unarchived` allows";
             tracing::warn!(event = "early-deletion", physical_offset = end, "{reason}");
         }
         self.add_losses(losses);
-        self.forget_recalls(term, recalled).await
+        self.forget_recalls(&mandate.leadership, recalled).await
     }
 
-    async fn expire_archived(&self, mandate: &Mandate, survey: Survey) -> Result<(), Error> {
+    async fn expire_archived(&self, mandate: &mut Mandate, survey: Survey) -> Result<(), Error> {
         let catalog = self.replica.archive().catalog();
         if !catalog.is_in_use() && catalog.deleted_topics().is_empty() {
             return Ok(());
@@ -473,17 +469,17 @@ impl Retention {
             expiry.rescues_end_ms.filter(|_| self.dynamic_config.version() == mandate.version)
         {
             let change = Change::new::<Rescues>(&RescueCommand::End { cutoff_ms })?;
-            self.replica.propose_freeing_space(mandate.term, change).await?;
+            mandate.leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
         }
         if !expiry.commands.is_empty() {
             let expiring = std::mem::take(&mut expiry.expiring);
             let in_children =
                 self.replica.read(move |replica| count_archived_in_children(replica, &expiring)).await?;
             // Pops wait for a second look at the leases, which finds in memory what the first has loaded.
-            let _turn = self.retries.turn.lock().await;
+            let lock = mandate.leadership.lock_leases().await;
             expiry = self.carrier.read(move |replica| Ok(decide(replica))).await?;
             if self.dynamic_config.version() == mandate.version {
-                change_topics(&self.replica, mandate.term, expiry.commands).await?;
+                change_topics(&lock, expiry.commands).await?;
                 self.add_losses(expiry.losses);
                 self.add_losses(in_children);
             }
@@ -503,13 +499,13 @@ impl Retention {
         }
     }
 
-    async fn forget_recalls(&self, term: u64, recalls: Vec<Recall>) -> Result<(), Error> {
+    async fn forget_recalls(&self, leadership: &Leadership, recalls: Vec<Recall>) -> Result<(), Error> {
         if self.replica.group().feature_level() < CARRY_FEATURE_LEVEL {
             return Ok(());
         }
         for recalls in recalls.chunks(RECALLS_PER_CHANGE_MAX) {
             let change = Change::new::<Carried>(&CarryCommand::ForgetRecalls(recalls.to_vec()))?;
-            self.replica.propose_for(Purpose::Consumption, term, change).await?;
+            leadership.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
         }
         Ok(())
     }
@@ -531,7 +527,7 @@ impl Retention {
                 continue;
             }
             let change = Change::new::<ExpiryOffsets>(&ExpiryCommand::Topics(topics.clone()))?;
-            self.replica.propose_for(Purpose::Ordinary, mandate.term, change).await?;
+            mandate.leadership.write(Entry::Change(Purpose::Ordinary, change)).in_time().await?;
             let names: BTreeSet<_> = topics.iter().map(|(name, _)| name).collect();
             self.add_losses(losses.extract_if(.., |loss| names.contains(&loss.topic)).collect());
         }

@@ -33,11 +33,13 @@ impl GroupContext {
     }
 
     pub(crate) async fn delete_topic(&self, deletion: TopicDeletion<'_>) -> Result<(), Error> {
-        self.change_topics(self.broker.delete_topic(self.leader_term()?, deletion)).await
+        self.leader_term()?;
+        self.change_topics(self.broker.delete_topic(deletion)).await
     }
 
     pub(crate) async fn delete_group(&self, deletion: GroupDeletion<'_>) -> Result<(), Error> {
-        self.broker.delete_group(self.leader_term()?, deletion).await
+        self.leader_term()?;
+        self.broker.delete_group(deletion).await
     }
 
     /// Stores a consumer group's mode for a topic, and tells its consumers.

@@ -8,9 +8,10 @@ use raftmq_access::{
     AccessControl, AclKey, Action, Actions, Directory, DirectoryChange, Edit, EditError, Editor, Need,
 };
 use raftmq_broker::Error;
+use raftmq_broker::leader::{Entry, Leadership};
 use raftmq_broker::state::{UserCommand, Users};
 use raftmq_message::record::RecordView;
-use raftmq_raft::{CHANGE_BYTES_MAX, Change};
+use raftmq_raft::{CHANGE_BYTES_MAX, Change, Purpose};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, signature};
 use tokio::time::{Instant, sleep};
@@ -171,8 +172,8 @@ impl GroupContext {
         let key = &self.config.access.as_ref().ok_or(UserChangeError::NoKey)?.key;
         let lock = self.user_change_lock.lock().await;
         self.replica.group().wait_for_first_feature_level().await;
-        let term = self.replica.leader_term().map_err(Error::from)?;
-        Ok(UserTurn { context: self, key, term, _lock: lock })
+        let leadership = Leadership::current(&self.replica).map_err(Error::from)?;
+        Ok(UserTurn { context: self, key, leadership, _lock: lock })
     }
 
     /// Asks all broker groups of the cluster for their users.
@@ -221,7 +222,7 @@ impl GroupContext {
 struct UserTurn<'a> {
     context: &'a GroupContext,
     key: &'a AclKey,
-    term: u64,
+    leadership: Leadership,
     _lock: tokio::sync::MutexGuard<'a, ()>,
 }
 
@@ -308,7 +309,7 @@ impl UserTurn<'_> {
         let change = DirectoryChange { base_version: self.directory().version(), now_ms, edits };
         let change = Change::new::<Users>(&UserCommand::Change(change)).map_err(Error::from)?;
         // A full disk must not keep an operator from revoking a right.
-        let outcomes = context.replica.propose_freeing_space(self.term, change).await?;
+        let outcomes = self.leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
         // The leader's own table is the newest one, so nothing has to stand in for it.
         context.config.stand_in_users.end();
         context.close_revoked_connections();

@@ -142,7 +142,7 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
     let cluster =
         TestCluster::start_configured(Limits::default(), |_| World::system(), |_| (), configure).await;
     let at = cluster.leader().await;
-    let (leader, group) = &cluster.members[at];
+    let (leader, _) = &cluster.members[at];
     let broker = &leader.context.broker;
     let client = &mut cluster.client(at).await;
     let first = store(client, "T", "a").await;
@@ -192,7 +192,7 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
         let has_expired = || broker.queues().offset_bounds("Short", 0) == (1, 1);
         wait_until(|| broker.retention().request_scan().is_ok() && has_expired()).await;
     }
-    broker.delete_topic(group.role().term, TopicDeletion::new("T").unwrap()).await.unwrap();
+    broker.delete_topic(TopicDeletion::new("T").unwrap()).await.unwrap();
     store(client, "T", "new").await;
     archive_all(leader, client).await;
     assert_eq!(read(client, pull("T", 0, 0, "*")).await, "new");

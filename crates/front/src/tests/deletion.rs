@@ -174,7 +174,7 @@ async fn held_pull_moves_to_the_start_when_its_topic_is_emptied() {
     send_and_get_offset(&mut producer, "old").await;
     consumer.write([pull("T", 1, 20_000, "*")]).await;
     f.wait_until(|f| f.broker.stats().held_pulls == 1).await;
-    f.broker.context.broker.config_manager.empty_topic("T").await.unwrap();
+    f.broker.context.broker.empty_topic("T").await.unwrap();
     assert_eq!(moved_to(&consumer.read_answer().await), 0);
     f.stop().await;
 }

@@ -42,7 +42,7 @@ async fn reader_of_a_light_queue_stops_before_a_denied_topic() {
     let client = &mut f.client().await;
     for topic in ["News", "Payroll", "News"] {
         let settings = raftmq_broker::state::Topic::new(topic, 1, 6);
-        f.broker.context.broker.config_manager.put_topic(settings).await.unwrap();
+        store_topic(&f.broker.context.broker, settings).await.unwrap();
         let header = SendHeader {
             properties: format!("INNER_MULTI_DISPATCH\u{1}{QUEUE}").into(),
             ..send_header(topic)

@@ -315,7 +315,8 @@ async fn pending_offsets_are_deleted_with_their_group() {
     assert_eq!(joined, response::SUCCESS);
     let context = f.broker.context.clone();
     // Act as the task that writes pending offsets to the log: take its lock now, and propose an offset while the deletion waits.
-    let round = context.broker.offsets().pause_proposals().await;
+    let mut leadership = raftmq_broker::leader::Leadership::current(&context.replica).unwrap();
+    let round = leadership.lock_commits().await;
     let fields = [("groupName", "G"), ("cleanOffset", "true")];
     let delete = Command::request(request::DELETE_SUBSCRIPTIONGROUP, fields.into_iter().collect());
     let mut deleting =

@@ -356,7 +356,7 @@ async fn pop_passes_over_many_queues_with_the_longest_names() {
     let (f, mut client) = start_with(&[]).await;
     let topic = "t".repeat(127);
     let settings = raftmq_broker::state::Topic::new(&topic, QUEUES.cast_unsigned(), 6);
-    f.broker.context.broker.config_manager.put_topic(settings).await.unwrap();
+    store_topic(&f.broker.context.broker, settings).await.unwrap();
     let tagged = |queue_id: i32, tag: &'static str| {
         let properties = format!("TAGS\u{1}{tag}\u{2}").into();
         let header = SendHeader { queue_id, properties, ..send_header(&topic) };

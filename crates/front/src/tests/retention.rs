@@ -144,8 +144,7 @@ async fn full_disk_allows_shorter_retention_and_topic_deletion() {
     let broker = &member.broker.context.broker;
     broker.change_settings(&[("fileReservedTime", "1s")]).await.unwrap();
     wait_until(|| member.group.store().min_physical_offset() > 0).await;
-    let term = member.group.role().term;
-    broker.delete_topic(term, TopicDeletion::new("T").unwrap()).await.unwrap();
+    broker.delete_topic(TopicDeletion::new("T").unwrap()).await.unwrap();
     assert!(member.group.check_disk_space().is_err());
     stop_members(members).await;
 }

@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_raft::{Change, Purpose};
+use raftmq_raft::Purpose;
 use raftmq_store::{NO_PARENT, StoreError};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::service::LiteService;
 use crate::consume::owed::{ChildBacklog, is_owed};
 use crate::consume::pop::MembersOf;
 use crate::error::Error;
+use crate::leader::{CopyLock, Entry, LeaderTask, Leadership};
 use crate::limits::CHILDREN_PER_COMMAND_MAX;
 use crate::observe::tasks::{Task, TaskStep};
 use crate::queue::child_reader::ChildReader;
@@ -98,30 +99,37 @@ impl ExpiryRule {
     }
 }
 
-impl LiteService {
-    /// Runs until the task is dropped.
-    pub(crate) async fn run(&self, retention: &Retention, members_of: MembersOf<'_>) {
-        let clock = self.replica.group().clock();
+/// The leader's task that removes lite topics and subscriptions.
+pub(crate) struct LiteCleaner<'a> {
+    pub(crate) service: &'a LiteService,
+    pub(crate) retention: &'a Retention,
+    pub(crate) members_of: MembersOf<'a>,
+}
+
+impl LeaderTask for LiteCleaner<'_> {
+    async fn lead(&self, mut leadership: Leadership) {
+        let Self { service, retention, members_of } = *self;
+        // An absence counts only from the beginning of this term.
+        service.absent_since.lock().clear();
         loop {
-            sleep(clock.until_next_tick(SCAN_INTERVAL)).await;
-            let Ok(term) = self.replica.leader_term() else {
-                self.absent_since.lock().clear();
-                continue;
-            };
-            let step = self.replica.tasks().begin(Task::LiteTopics);
-            let mut outcome = self.remove_absent_subscribers(term, members_of, &step).await;
-            for (parent, _) in self.replica.store().children().parents() {
+            leadership.next_tick(SCAN_INTERVAL).await;
+            let step = service.replica.tasks().begin(Task::LiteTopics);
+            let mut outcome = service.remove_absent_subscribers(&leadership, members_of, &step).await;
+            for (parent, _) in service.replica.store().children().parents() {
                 if *parent != *NO_PARENT {
-                    outcome = outcome.and(Box::pin(self.expire(term, parent, retention, &step)).await);
+                    outcome = outcome
+                        .and(Box::pin(service.expire(&mut leadership, parent, retention, &step)).await);
                 }
             }
             outcome.unwrap_or_else(|error| step.fail(error));
         }
     }
+}
 
+impl LiteService {
     async fn remove_absent_subscribers(
         &self,
-        term: u64,
+        leadership: &Leadership,
         members_of: MembersOf<'_>,
         step: &TaskStep<'_>,
     ) -> Result<(), Error> {
@@ -143,8 +151,9 @@ impl LiteService {
         for subscriber in absent {
             if self.absent_since.lock().get(&subscriber).is_some_and(|since| since.elapsed() >= ABSENCE_MAX) {
                 let remove = LiteSubscriptionCommand::RemoveAll((*subscriber).clone());
-                self.replica
-                    .change_table_in_term::<LiteSubscriptions>(Purpose::Consumption, term, &remove)
+                leadership
+                    .write(Entry::command::<LiteSubscriptions>(Purpose::Consumption, &remove)?)
+                    .in_time()
                     .await?;
                 step.advance();
             }
@@ -169,7 +178,7 @@ impl LiteService {
 
     async fn expire(
         &self,
-        term: u64,
+        leadership: &mut Leadership,
         parent: Arc<str>,
         retention: &Retention,
         step: &TaskStep<'_>,
@@ -179,7 +188,7 @@ impl LiteService {
             if let Some(rule) = self.rule_for(&parent) {
                 self.load_archived(move |replica| rule.scan(replica, from)).await;
             }
-            let _ids_stay = self.retries.copying.lock().await;
+            let mut lock = leadership.lock_copies().await;
             let Some(rule) = self.rule_for(&parent) else { break };
             let expired = self.read(move |replica| rule.scan(replica, from)).await?;
             // This comes first, as the removal may be committed although this member gets no outcome.
@@ -187,8 +196,11 @@ impl LiteService {
                 tracing::warn!(group, topic = &*parent, messages, example, "unconsumed lite topics expire");
             }
             if !expired.ends.is_empty() {
-                self.remove(term, &Removal::LiteTopics { parent: parent.to_string(), ends: expired.ends })
-                    .await?;
+                remove_children(
+                    &mut lock,
+                    &Removal::LiteTopics { parent: parent.to_string(), ends: expired.ends },
+                )
+                .await?;
             }
             let loss = |(group, (messages, _))| UnconsumedLoss { group, topic: parent.to_string(), messages };
             retention.add_losses(expired.losses.into_iter().map(loss).collect());
@@ -197,19 +209,14 @@ impl LiteService {
         }
         Ok(())
     }
+}
 
-    /// *Invariant 15* of ARCHITECTURE.md: no round of pops runs until the tables and the view both lack these
-    /// children. The caller holds `Retries::copying`.
-    pub(super) async fn remove(&self, term: u64, removal: &Removal) -> Result<(), Error> {
-        let _alone = self.retries.turn.lock().await;
-        let removed = self
-            .replica
-            .group()
-            .propose_for(Purpose::Consumption, term, Change::new::<Removals>(removal)?)
-            .await;
-        while !self.replica.wait_until_visible().await && self.replica.role().term == term {}
-        removed.map(drop).map_err(|error| self.replica.store_error(&error))
-    }
+/// *Invariant 15* of ARCHITECTURE.md: no round of pops runs until the tables and the view both lack these children.
+pub(crate) async fn remove_children(copy_lock: &mut CopyLock<'_>, removal: &Removal) -> Result<(), Error> {
+    let lock = copy_lock.lock_leases().await;
+    let outcome = lock.write(Entry::command::<Removals>(Purpose::Consumption, removal)?).await;
+    lock.wait_until_dispatched().await;
+    outcome.stored().map(drop)
 }
 
 #[cfg(test)]

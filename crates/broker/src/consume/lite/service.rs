@@ -1,12 +1,12 @@
 //! Moves a group's offsets in lite topics.
 //!
 //! *Invariant 15* of ARCHITECTURE.md: a new child may get the id of a removed one. So an operation holds
-//! `Retries::copying` from its lookup of an id until its proposal, and every removal takes that lock too.
+//! the lock of the copies from its lookup of an id until its proposal, and every removal takes that lock too.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raftmq_raft::{Change, Purpose};
+use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 use raftmq_world::hash::HashMap;
 use tokio::time::Instant;
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::consume::owed::{ChildBacklog, Retries, child_backlogs};
 use crate::consume::pop::PopService;
 use crate::error::{ChildError, Error, LimitReached, NotServing};
+use crate::leader::{Entry, Leadership};
 use crate::limits::{CHILD_OFFSETS_MAX, CHILDREN_PER_COMMAND_MAX};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::replica::Replica;
@@ -104,12 +105,12 @@ impl LiteService {
         let lite = group.lite().ok_or_else(|| ChildError::Unbound(group.name.clone()))?;
         // A move to the end must pass every message that is acknowledged so far.
         self.replica.wait_until_visible().await;
-        let term = self.replica.leader_term()?;
+        let mut leadership = Leadership::current(&self.replica)?;
         let purpose = if names.is_some() { Purpose::Consumption } else { Purpose::FreeingSpace };
         let group = group.clone();
         let find = move |replica: &Replica| find_moves(replica, &group, names, position, is_force);
         self.load_archived(find.clone()).await;
-        let _ids_stay = self.retries.copying.lock().await;
+        let lock = leadership.lock_copies().await;
         let moves = self.read(find).await?;
         let offsets = &self.replica.state().offsets;
         let new = || moves.iter().filter(|own| offsets.get(lite.name, lite.parent, own.0).is_none()).count();
@@ -123,8 +124,7 @@ impl LiteService {
                 topic: lite.parent.into(),
                 offsets: moves.to_vec(),
             };
-            let outcome = self.replica.group().propose_for(purpose, term, Change::new::<Pops>(&seek)?).await;
-            outcome.map_err(|error| self.replica.store_error(&error))?;
+            lock.write(Entry::command::<Pops>(purpose, &seek)?).await.stored()?;
             self.pops.wake_children(lite, moves.iter().map(|(queue_id, _)| *queue_id));
         }
         Ok(moves.len())

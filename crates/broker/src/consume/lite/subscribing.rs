@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftmq_message::child::is_lite_name;
-use raftmq_raft::{Change, Purpose};
+use raftmq_raft::Purpose;
 use raftmq_world::hash::hash_of;
 
 use super::service::{ChildPosition, LiteService};
 use crate::consume::pop::MembersOf;
 use crate::error::{ChildError, Error, NotServing};
+use crate::leader::{Entry, Leadership};
 use crate::limits::{CHILDREN_PER_COMMAND_MAX, CLIENT_ID_LEN_MAX};
 use crate::state::{LiteGroup, LiteSubscriptionCommand, LiteSubscriptions, Subscriber, SubscriptionGroup};
 
@@ -39,7 +40,7 @@ impl LiteService {
         names: &[String],
         members_of: MembersOf<'_>,
     ) -> Result<Vec<Eviction>, Error> {
-        let term = self.replica.leader_term()?;
+        let leadership = Leadership::current(&self.replica)?;
         let group = self.group_of(subscriber)?;
         let turn = if group.lite().is_some_and(|lite| lite.is_exclusive) {
             Some(self.turns[hash_of(&group.name) as usize % self.turns.len()].clone().lock_owned().await)
@@ -53,7 +54,7 @@ impl LiteService {
         // The next request and the receives have to see the change even if the caller has stopped waiting.
         let changing = raftmq_world::spawn(async move {
             let _turn = turn;
-            Box::pin(own.apply(term, &subscriber, &group, change, difference)).await
+            Box::pin(own.apply(&leadership, &subscriber, &group, change, difference)).await
         });
         changing.await.unwrap_or(Err(NotServing::Stopping.into()))
     }
@@ -99,7 +100,7 @@ impl LiteService {
 
     async fn apply(
         self: &Arc<Self>,
-        term: u64,
+        leadership: &Leadership,
         subscriber: &Subscriber,
         group: &Arc<SubscriptionGroup>,
         change: SubscriptionChange,
@@ -107,11 +108,11 @@ impl LiteService {
     ) -> Result<Vec<Eviction>, Error> {
         let Difference { kept, added, removed, mut evictions } = difference;
         let lite = group.lite().ok_or_else(|| ChildError::Unbound(group.name.clone()))?;
-        self.unsubscribe(term, subscriber, &removed).await?;
+        self.unsubscribe(leadership, subscriber, &removed).await?;
         // Offsets move while no client has a name, so that the new one alone gets messages from the new
         // place.
         let wanted = [kept, added.clone()].concat();
-        let evicted = self.evict_rivals(term, subscriber, lite, &wanted).await?;
+        let evicted = self.evict_rivals(leadership, subscriber, lite, &wanted).await?;
         if let SubscriptionChange::Add(Some(position)) = change {
             self.seek(group, Some(wanted), position, true).await?;
         } else if lite.resets_on_eviction {
@@ -120,7 +121,7 @@ impl LiteService {
         }
         evictions.extend(evicted);
         for names in added.chunks(CHILDREN_PER_COMMAND_MAX) {
-            self.add(term, subscriber, lite, names).await?;
+            self.add(leadership, subscriber, lite, names).await?;
             self.pops.wake_children(lite, self.ids_of(lite, names));
         }
         if change == SubscriptionChange::Remove && lite.resets_on_unsubscribe {
@@ -135,12 +136,18 @@ impl LiteService {
             .filter_map(move |name| Some(self.replica.store().children().find(lite.parent, name)?.queue_id))
     }
 
-    async fn unsubscribe(&self, term: u64, subscriber: &Subscriber, names: &[String]) -> Result<(), Error> {
+    async fn unsubscribe(
+        &self,
+        leadership: &Leadership,
+        subscriber: &Subscriber,
+        names: &[String],
+    ) -> Result<(), Error> {
         for names in names.chunks(CHILDREN_PER_COMMAND_MAX) {
             let remove =
                 LiteSubscriptionCommand::Remove { subscriber: subscriber.clone(), names: names.to_vec() };
-            self.replica
-                .change_table_in_term::<LiteSubscriptions>(Purpose::Consumption, term, &remove)
+            leadership
+                .write(Entry::command::<LiteSubscriptions>(Purpose::Consumption, &remove)?)
+                .in_time()
                 .await?;
         }
         Ok(())
@@ -148,7 +155,7 @@ impl LiteService {
 
     async fn evict_rivals(
         &self,
-        term: u64,
+        leadership: &Leadership,
         subscriber: &Subscriber,
         lite: LiteGroup<'_>,
         names: &[String],
@@ -162,7 +169,7 @@ impl LiteService {
         let mut evictions = Vec::new();
         for (client_id, names) in by_rival {
             let rival = Subscriber { client_id, ..subscriber.clone() };
-            self.unsubscribe(term, &rival, &names).await?;
+            self.unsubscribe(leadership, &rival, &names).await?;
             let queue_ids = self.ids_of(lite, &names).collect();
             self.pops.limit_leases(&rival, queue_ids).await?;
             evictions
@@ -228,7 +235,7 @@ impl LiteService {
 
     async fn add(
         &self,
-        term: u64,
+        leadership: &Leadership,
         subscriber: &Subscriber,
         lite: LiteGroup<'_>,
         names: &[String],
@@ -240,10 +247,11 @@ impl LiteService {
             quota: lite.quota,
             max,
         };
-        let change = Change::new::<LiteSubscriptions>(&add)?;
         // There is no timeout, as the turn has to last while the command may still be committed.
-        let outcomes = self.replica.group().propose_for(Purpose::Consumption, term, change).await;
-        let outcomes = outcomes.map_err(|error| self.replica.store_error(&error))?;
+        let outcomes = leadership
+            .write(Entry::command::<LiteSubscriptions>(Purpose::Consumption, &add)?)
+            .await
+            .stored()?;
         if outcomes.first::<LiteSubscriptions>() == Some(true) {
             return Ok(());
         }

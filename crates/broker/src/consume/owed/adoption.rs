@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::retries::Retries;
 use crate::consume::retry_queues::is_shared;
 use crate::error::Error;
+use crate::leader::Leadership;
 use crate::observe::tasks::TaskStep;
 use crate::queue::retry_names::{Pair, possible_pairs};
 use crate::state::PopQueue;
@@ -27,7 +28,7 @@ impl Retries {
     pub(super) async fn adopt(
         self: &Arc<Self>,
         step: &TaskStep<'_>,
-        term: u64,
+        leadership: &Leadership,
         orphans: &mut Option<Vec<Orphan>>,
     ) -> bool {
         if orphans.is_none() {
@@ -37,7 +38,7 @@ impl Retries {
         let Some(orphans) = orphans else { return false };
         let mut has_more = false;
         for mut orphan in std::mem::take(orphans) {
-            match self.search(term, &orphan).await {
+            match self.search(leadership, &orphan).await {
                 Ok(next) => {
                     orphan.unsearched.start = next;
                     has_more |= !orphan.unsearched.is_empty();
@@ -54,7 +55,7 @@ impl Retries {
 
     /// Gives a pair its offset if the next part of the queue has a retry for it. Returns the offset at which
     /// the search goes on.
-    async fn search(self: &Arc<Self>, term: u64, orphan: &Orphan) -> Result<u64, Error> {
+    async fn search(self: &Arc<Self>, leadership: &Leadership, orphan: &Orphan) -> Result<u64, Error> {
         let Range { start, end } = orphan.unsearched;
         let part_end = end.min(start + self.read_max(&orphan.queue, start, SEARCHED_PER_STEP_MAX) as u64);
         let queue = orphan.queue.clone();
@@ -65,7 +66,7 @@ impl Retries {
         let Some(offset) = first_own.await? else { return Ok(part_end) };
         // A deleted group is owed nothing, but its rights still protect these messages.
         let is_owed = self.replica.state().offsets.has_begun(&orphan.queue.group, &orphan.popped_topic);
-        self.start(term, orphan.queue.key(), if is_owed { offset } else { end }).await?;
+        self.start(leadership, orphan.queue.key(), if is_owed { offset } else { end }).await?;
         Ok(end)
     }
 

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
-use raftmq_raft::Change;
+use raftmq_raft::{Change, Purpose};
 
 use super::backlog::Backlog;
 use super::retries::{Destination, Retries, consumed_topic};
 use crate::consume::retry_queues::{Pair, is_shared, popped_topic, popping_owners, retry_queue_count};
 use crate::error::Error;
+use crate::leader::{CopyLock, Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::state::{
     Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, RetryCutoff,
@@ -47,10 +48,10 @@ impl Retries {
 
     /// Keeps the retries that a deleted consumer group leaves from counting as those of their queue's other
     /// owner. Only an offset can do that.
-    pub(crate) async fn keep_apart(&self, term: u64, group: &str) -> Result<(), Error> {
+    pub(crate) async fn keep_apart(&self, leadership: &Leadership, group: &str) -> Result<(), Error> {
         let queue = PopQueue { group: group.to_owned(), topic: retry_topic(group), queue_id: 0 };
         if is_shared(self.replica.state(), group, &queue.topic) {
-            self.start(term, queue.key(), self.unread(&queue).start).await?;
+            self.start(leadership, queue.key(), self.unread(&queue).start).await?;
         }
         Ok(())
     }
@@ -58,14 +59,14 @@ impl Retries {
     /// Moves a consumer group to the end of a retry topic, and returns its new offsets.
     pub(crate) async fn move_to_end(
         &self,
-        term: u64,
+        leadership: &Leadership,
         group: &str,
         name: &str,
     ) -> Result<Vec<OffsetCommit>, Error> {
         let ends = self.ends_of(group, name);
         let reset = Change::new::<Offsets>(&OffsetCommand::Reset(ends.clone()))?;
-        self.replica.propose_freeing_space(term, reset).await?;
-        self.forget_void_leases(term, group).await?;
+        leadership.write(Entry::Change(Purpose::FreeingSpace, reset)).in_time().await?;
+        self.forget_void_leases(leadership, group).await?;
         Ok(ends)
     }
 
@@ -75,11 +76,11 @@ impl Retries {
     }
 
     /// Removes the leases that a reset or deletion has made void. A commit would make them count again.
-    pub(crate) async fn forget_void_leases(&self, term: u64, group: &str) -> Result<(), Error> {
+    pub(crate) async fn forget_void_leases(&self, leadership: &Leadership, group: &str) -> Result<(), Error> {
         for queues in self.replica.state().pops.void_queues(group).chunks(REMOVALS_PER_CHANGE_MAX) {
             let touch = |queue| PopCommand::Acknowledge { queue, receipts: Vec::new() };
             if let Some(change) = Change::from_commands::<Pops>(queues.iter().cloned().map(touch))? {
-                self.replica.propose_freeing_space(term, change).await?;
+                leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
             }
         }
         Ok(())
@@ -93,15 +94,15 @@ impl Retries {
         Ok(())
     }
 
-    /// Cancels a pair's waiting retries, and returns the resets that skip its due ones. The caller holds
-    /// `copying` until it has stored them.
+    /// Cancels a pair's waiting retries, and returns the resets that skip its due ones. The caller has to
+    /// store them under the same lock.
     pub(crate) async fn skip(
         self: &Arc<Self>,
-        term: u64,
+        lock: &CopyLock<'_>,
         pair: Pair<'_>,
     ) -> Result<Vec<OffsetCommit>, Error> {
         let Pair { group, topic } = pair;
-        self.cancel_waiting(term, group, Some(topic)).await?;
+        self.cancel_waiting(lock, group, Some(topic)).await?;
         let popped = pair.queues(self.replica.state());
         let mut resets: Vec<_> = popped.flat_map(|name| self.ends_of(group, &name)).collect();
         for queue in self.queues_of(group, &retry_topic(group)) {
@@ -121,7 +122,7 @@ impl Retries {
                 let copies = self.copy(&queue, unread.clone(), others).await?;
                 unread.start = copies.end;
                 if copies.entry.count > 0 {
-                    self.append(term, copies.entry).await?;
+                    lock.write(Entry::Messages(copies.entry)).await.stored()?;
                 }
             }
             resets.push(commit_of(queue, unread.end));
@@ -176,7 +177,7 @@ impl Retries {
     /// visible afterwards.
     pub(crate) async fn cancel_waiting(
         &self,
-        term: u64,
+        leadership: &Leadership,
         group: &str,
         topic: Option<&str>,
     ) -> Result<(), Error> {
@@ -188,7 +189,7 @@ impl Retries {
         let deletions = obsolete.map(|old| NamedCommand::Delete { name: old.name().to_owned() });
         let change = Change::from_commands::<RetryCutoffs>(deletions.chain([NamedCommand::Put(cutoff)]))?;
         if let Some(change) = change {
-            self.replica.propose_freeing_space(term, change).await?;
+            leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
         }
         self.replica.wait_until_visible().await;
         Ok(())

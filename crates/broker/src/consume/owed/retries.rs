@@ -9,18 +9,18 @@ use raftmq_message::properties::names;
 use raftmq_message::topic::{dlq_topic, retry_topic};
 use raftmq_raft::Purpose;
 use raftmq_world::Threads;
-use tokio::sync::Mutex;
 
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::retry_queues::{Pair, addressee, is_retry_queue, retry_queue_count};
 use crate::error::Error;
+use crate::leader::{Entry, Leadership, MessageEntry};
 use crate::limits::LEASE_END_BYTES_MAX;
 use crate::metadata::TopicRegistry;
 use crate::produce::send::{FailedDelivery, SendEncoder};
 use crate::queue::kind::QueueKind;
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
-use crate::replica::{Replica, TermEntry};
+use crate::replica::Replica;
 use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
 
 /// One entry moves at most this many messages.
@@ -37,11 +37,6 @@ pub struct Retries {
     threads: Arc<dyn Threads>,
     /// An entry takes no more copies once it has this many bytes.
     pub(crate) entry_bytes: usize,
-    /// Held while retries are made, moved or ended, so that no copy lands in a queue that was just emptied.
-    pub(crate) copying: Mutex<()>,
-    /// Held from the planning of a change of leases or cursors until its outcome is known. It is taken after
-    /// `copying`.
-    pub(crate) turn: Mutex<()>,
 }
 
 /// The place to which the retries of a queue are copied.
@@ -56,7 +51,7 @@ pub(super) enum Destination {
 /// The copies of consecutive messages of a retry queue.
 #[derive(Default)]
 pub(super) struct Copies {
-    pub(super) entry: TermEntry,
+    pub(super) entry: MessageEntry,
     /// The offset after the last message that was looked at.
     pub(super) end: u64,
     queues: BTreeSet<(String, u32)>,
@@ -71,16 +66,7 @@ impl Retries {
         threads: Arc<dyn Threads>,
         entry_bytes: usize,
     ) -> Self {
-        Self {
-            replica,
-            topics,
-            offsets,
-            encoder,
-            threads,
-            entry_bytes,
-            copying: Mutex::default(),
-            turn: Mutex::default(),
-        }
+        Self { replica, topics, offsets, encoder, threads, entry_bytes }
     }
 
     /// Returns false while the group may return to a release that knows no spare names and no cutoffs.
@@ -111,10 +97,15 @@ impl Retries {
     }
 
     /// Gives a group an offset in a queue, unless it has one.
-    pub(super) async fn start(&self, term: u64, queue: (&str, &str, u32), offset: u64) -> Result<(), Error> {
+    pub(super) async fn start(
+        &self,
+        leadership: &Leadership,
+        queue: (&str, &str, u32),
+        offset: u64,
+    ) -> Result<(), Error> {
         if self.replica.state().offsets.get(queue.0, queue.1, queue.2).is_none() {
             let start = start_command(queue.0, queue.1, vec![(queue.2, offset)]);
-            self.replica.change_table_in_term::<Pops>(Purpose::Consumption, term, &start).await?;
+            leadership.write(Entry::command::<Pops>(Purpose::Consumption, &start)?).in_time().await?;
         }
         Ok(())
     }
@@ -128,8 +119,8 @@ impl Retries {
         self.replica.read(move |_| read(&own)).await?
     }
 
-    /// Loads the next unread retries of a queue if they are archived. A caller does this before it takes
-    /// `copying`, so that a store which is away holds up no other group.
+    /// Loads the next unread retries of a queue if they are archived. A caller does this before it takes a
+    /// lock, so that a store which is away holds up no other group.
     pub(super) async fn load_unread(self: &Arc<Self>, queue: &PopQueue) -> Result<(), Error> {
         let unread = self.unread(queue);
         if self.reader(queue).is_archived(unread.start) {
@@ -224,11 +215,6 @@ impl Retries {
                 None => dlq_topic(group),
             }),
         }
-    }
-
-    pub(super) async fn append(&self, term: u64, entry: TermEntry) -> Result<(), Error> {
-        let outcome = self.replica.submit_and_wait(entry, Some(term)).await;
-        outcome.map(drop).map_err(|error| self.replica.store_error(&error))
     }
 
     /// Returns the queues of a retry topic.

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_message::topic::retry_topic;
-use raftmq_raft::{Change, Role};
+use raftmq_raft::Change;
 use tokio::time::{Instant, sleep};
 
 use super::retries::{Destination, Retries};
 use crate::consume::readers::{GroupReads, Protocol};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
+use crate::leader::{Entry, LeaderTask, Leadership, MessageEntry};
 use crate::observe::tasks::Task;
-use crate::replica::TermEntry;
 use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops};
 
 const ROUTING_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,6 +23,12 @@ const ROUTING_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_PULL_WAIT: Duration = Duration::from_secs(3);
 /// Clients ask for their request mode at this interval.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(20);
+
+impl LeaderTask for Arc<Retries> {
+    async fn lead(&self, mut leadership: Leadership) {
+        self.route(&mut leadership).await;
+    }
+}
 
 impl Retries {
     /// Lets the retries of a group that has changed from pop to pull move ahead of its consumers.
@@ -32,21 +38,7 @@ impl Retries {
         self.offsets.record_pull(group, &retry_topic(group), REBALANCE_INTERVAL);
     }
 
-    /// Works whenever this member leads, until the task is dropped.
-    pub(crate) async fn run(self: &Arc<Self>) {
-        let mut role = self.replica.watch_role();
-        while let Ok(term) =
-            role.wait_for(|role| role.role == Role::Leader && role.ready).await.map(|role| role.term)
-        {
-            tokio::select! {
-                biased;
-                _ = role.wait_for(|role| role.role != Role::Leader || role.term != term) => {}
-                () = self.lead(term) => {}
-            }
-        }
-    }
-
-    async fn lead(self: &Arc<Self>, term: u64) {
+    async fn route(self: &Arc<Self>, leadership: &mut Leadership) {
         let began = Instant::now();
         let mut orphans = None;
         loop {
@@ -54,12 +46,12 @@ impl Retries {
             let readers = self.offsets.readers.present();
             let mut has_more = false;
             if self.replica.group().feature_level() >= POP_FEATURE_LEVEL {
-                has_more = self.adopt(&step, term, &mut orphans).await;
+                has_more = self.adopt(&step, leadership, &mut orphans).await;
                 for (group, reads) in &readers {
                     let fail = |error: Error| step.fail(format!("the consumer group {group}: {error}"));
                     self.reopen(group).await.unwrap_or_else(fail);
                     for (queue, to) in self.misplaced(group, reads, began.elapsed() >= FIRST_PULL_WAIT) {
-                        has_more |= self.move_next(term, queue, to).await.map_err(fail) == Ok(true);
+                        has_more |= self.move_next(leadership, queue, to).await.map_err(fail) == Ok(true);
                         step.advance();
                     }
                     tokio::task::consume_budget().await;
@@ -114,23 +106,29 @@ impl Retries {
     }
 
     /// Moves the next retries of a queue with one entry. Returns true if more are left.
-    async fn move_next(self: &Arc<Self>, term: u64, queue: PopQueue, to: Destination) -> Result<bool, Error> {
+    async fn move_next(
+        self: &Arc<Self>,
+        leadership: &mut Leadership,
+        queue: PopQueue,
+        to: Destination,
+    ) -> Result<bool, Error> {
         self.load_unread(&queue).await?;
-        let _copying = self.copying.lock().await;
+        let mut copy_lock = leadership.lock_copies().await;
         let pops = &self.replica.state().pops;
         let unread = self.unread(&queue);
         if !self.needs_reader(&queue) {
             return Ok(false);
         }
-        self.start(term, queue.key(), unread.start).await?;
+        self.start(&copy_lock, queue.key(), unread.start).await?;
         let copies = self.copy(&queue, unread.clone(), to).await?;
-        let _turn = self.turn.lock().await;
+        let lease_lock = copy_lock.lock_leases().await;
         let Some(from) = pops.cursor(&queue).filter(|_| self.unread(&queue).start == unread.start) else {
             return Ok(false);
         };
         // No consumer takes the leased messages from here again, so they have to become retries.
         let passing = PopCommand::pass(queue, from..copies.end, false);
-        self.append(term, TermEntry { change: Some(Change::new::<Pops>(&passing)?), ..copies.entry }).await?;
+        let entry = MessageEntry { change: Some(Change::new::<Pops>(&passing)?), ..copies.entry };
+        lease_lock.write(Entry::Messages(entry)).await.stored()?;
         Ok(copies.end < unread.end)
     }
 }

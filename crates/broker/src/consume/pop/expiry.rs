@@ -4,11 +4,11 @@
 //! appended between two rounds, so no acknowledgement can come between the check of a lease and its end.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftmq_archive::optional;
 use raftmq_raft::Change;
 use raftmq_world::Mutation;
 use tokio::sync::{Notify, mpsc};
@@ -18,11 +18,12 @@ use super::expiry_scan::{Ended, Scan};
 use super::inbox::{DeadLetterRequest, TermsChange};
 use super::parts::RoundParts;
 use crate::error::{Error, LimitReached};
-use crate::leader::term_entry::{TermEntryOutcome, append_in_term};
+use crate::leader::{CopyLock, Entry, Leadership, MessageEntry, NotStored, WriteOutcome};
 use crate::limits::LEASE_END_BYTES_MAX;
 use crate::observe::tasks::{TIME_UNKNOWN, Task};
 use crate::produce::send::MessageCopy;
-use crate::replica::{Replica, TermEntry};
+use crate::queue::reader::QueueReader;
+use crate::replica::Replica;
 use crate::state::{PopCommand, PopQueue, Pops, Receipt, short_id};
 
 /// While there are leases, scans are between these times apart.
@@ -40,31 +41,17 @@ pub(super) struct ExpirySchedule {
     /// No lease ends before this time.
     next_ms: AtomicI64,
     has_moved: Notify,
-    /// After an entry with an unknown outcome, the tables cannot be trusted for the rest of the term.
-    is_outcome_unknown: AtomicBool,
 }
 
 impl ExpirySchedule {
     pub(super) fn new() -> Self {
-        Self {
-            next_ms: AtomicI64::new(0),
-            has_moved: Notify::new(),
-            is_outcome_unknown: AtomicBool::new(false),
-        }
+        Self { next_ms: AtomicI64::new(0), has_moved: Notify::new() }
     }
 
     pub(super) fn scan_by(&self, time_ms: i64) {
         if self.next_ms.fetch_min(time_ms, Ordering::Relaxed) > time_ms {
             self.has_moved.notify_one();
         }
-    }
-
-    pub(super) fn set_outcome_unknown(&self) {
-        self.is_outcome_unknown.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn is_outcome_unknown(&self) -> bool {
-        self.is_outcome_unknown.load(Ordering::Relaxed)
     }
 }
 
@@ -75,7 +62,6 @@ pub(super) struct Expiry<'a> {
     rounds: &'a RoundParts,
     members_of: MembersOf<'a>,
     schedule: &'a ExpirySchedule,
-    term: u64,
     began: Instant,
     /// The time at which each owner's leases end, unless it is seen again.
     release_at: BTreeMap<(String, u32), Instant>,
@@ -88,13 +74,11 @@ impl<'a> Expiry<'a> {
         rounds: &'a RoundParts,
         members_of: MembersOf<'a>,
         schedule: &'a ExpirySchedule,
-        term: u64,
     ) -> Self {
         Self {
             rounds,
             members_of,
             schedule,
-            term,
             began: Instant::now(),
             release_at: BTreeMap::new(),
             failure: String::new(),
@@ -102,12 +86,13 @@ impl<'a> Expiry<'a> {
     }
 
     /// Runs until it is dropped.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, mut leadership: Leadership) {
         loop {
             self.wait_for_scan().await;
             let step = self.rounds.sources.replica.tasks().begin(Task::LeaseExpiry);
-            let (replica, now) = (self.rounds.sources.replica.clone(), self.rounds.clock.now());
-            if !now.is_group_time || replica.leader_term() != Ok(self.term) {
+            let replica = self.rounds.sources.replica.clone();
+            let now = self.rounds.clock.now();
+            if !now.is_group_time || leadership.check().is_err() {
                 step.fail(TIME_UNKNOWN);
                 continue;
             }
@@ -129,7 +114,7 @@ impl<'a> Expiry<'a> {
             join_all(scan.proven.iter().map(|group| self.store_proofs(group))).await;
             self.release_absent_owners(scan.owners).await;
             let mut ended = VecDeque::from(scan.ended);
-            while !ended.is_empty() && self.end_next_leases(&mut ended).await.is_some() {
+            while !ended.is_empty() && self.end_next_leases(&mut leadership, &mut ended).await.is_some() {
                 step.advance();
             }
         }
@@ -138,16 +123,22 @@ impl<'a> Expiry<'a> {
     /// Makes dead letters of the messages that consumers give up. Runs until it is dropped.
     pub(super) async fn serve_dead_letters(
         mut self,
+        mut leadership: Leadership,
         mut requests: mpsc::UnboundedReceiver<DeadLetterRequest>,
     ) {
         while let Some((queue, receipt, reply)) = requests.recv().await {
             // The consumer may have stopped waiting.
-            let _ = reply.send(self.make_dead_letter(queue, receipt).await);
+            let _ = reply.send(self.make_dead_letter(&mut leadership, queue, receipt).await);
         }
     }
 
     /// Returns false if the message is not in flight from that delivery.
-    async fn make_dead_letter(&mut self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
+    async fn make_dead_letter(
+        &mut self,
+        leadership: &mut Leadership,
+        queue: PopQueue,
+        receipt: Receipt,
+    ) -> Result<bool, Error> {
         let replica = self.rounds.sources.replica.clone();
         let present_terms = || replica.state().pops.terms_of(&queue, receipt);
         // The rest of an orderly batch has to stay with its consumer if the leader changes.
@@ -158,14 +149,14 @@ impl<'a> Expiry<'a> {
         // The lease may change while the message is copied.
         while let terms @ Some(_) = present_terms() {
             let ended = Ended { queue: queue.clone(), offset: receipt.offset, terms, is_last: true };
-            match self.end_next_leases(&mut VecDeque::from([ended])).await {
+            match self.end_next_leases(leadership, &mut VecDeque::from([ended])).await {
                 Some(1..) => return Ok(true),
                 Some(0) if present_terms() != terms => {}
-                _ if self.schedule.is_outcome_unknown() => {
+                _ if leadership.has_ended() => {
                     return Err(Error::OutcomeUnknown("the leader may have changed".to_owned()));
                 }
                 _ => {
-                    replica.leader_term()?;
+                    leadership.check()?;
                     return Err(LimitReached::Log(format!(
                         "the dead letter cannot be stored now. {}",
                         self.failure
@@ -247,20 +238,25 @@ impl<'a> Expiry<'a> {
 
     /// Ends the first leases of `ended` with one entry, and takes them out. Returns how many it has ended, or `None` if the
     /// others have to wait for the next scan.
-    async fn end_next_leases(&mut self, ended: &mut VecDeque<Ended>) -> Option<usize> {
-        let _copying = self.rounds.retries.copying.lock().await;
+    async fn end_next_leases(
+        &mut self,
+        leadership: &mut Leadership,
+        ended: &mut VecDeque<Ended>,
+    ) -> Option<usize> {
         let replica = self.rounds.sources.replica.clone();
-        let retries = self.rounds.retries.clone();
-        let mut bytes_left = retries.entry_bytes;
         let next: Vec<_> = ended.iter().take(ENDED_PER_ENTRY_MAX).cloned().collect();
-        let copying = replica.read(move |replica| {
+        load_archived(&replica, &next).await;
+        let mut lock = leadership.lock_copies().await;
+        let copying = self.rounds.retries.on_thread(move |retries| {
+            let replica = &*replica;
+            let mut bytes_left = retries.entry_bytes;
             let mut copies = Vec::new();
             let copy_limit = copy_limit(replica);
             for ended in next {
                 let copy = if copy_limit.is_some_and(|limit| is_stored_from(replica, &ended, limit)) {
                     Err("the disks are full".to_owned())
                 } else {
-                    optional(|| ended.copy(replica, &retries)).map_err(|error| error.to_string())
+                    ended.copy(replica, retries).map_err(|error| error.to_string())
                 };
                 let bytes =
                     LEASE_END_BYTES_MAX + copy.iter().flatten().map(|copy| copy.record.len()).sum::<usize>();
@@ -270,7 +266,7 @@ impl<'a> Expiry<'a> {
                 bytes_left = bytes_left.saturating_sub(bytes);
                 copies.push(copy);
             }
-            copies
+            Ok(copies)
         });
         let copies = copying.await.ok()?;
         let mut ready = Vec::new();
@@ -295,7 +291,7 @@ impl<'a> Expiry<'a> {
                 Err(reason) => self.log_failure(reason),
             }
         }
-        self.append(ready).await
+        self.append(&mut lock, ready).await
     }
 
     fn is_unchanged(&self, Ended { queue, offset, terms, .. }: &Ended) -> bool {
@@ -313,10 +309,14 @@ impl<'a> Expiry<'a> {
     }
 
     /// Appends the copies of the messages whose leases are unchanged since the scan. Returns their number, or `None` if that fails.
-    async fn append(&mut self, ready: Vec<(Ended, Option<MessageCopy>)>) -> Option<usize> {
+    async fn append(
+        &mut self,
+        copies: &mut CopyLock<'_>,
+        ready: Vec<(Ended, Option<MessageCopy>)>,
+    ) -> Option<usize> {
         let replica = &self.rounds.sources.replica;
-        let _alone = self.rounds.retries.turn.lock().await;
-        let mut entry = TermEntry::default();
+        let lock = copies.lock_leases().await;
+        let mut entry = MessageEntry::default();
         let mut commands = Vec::new();
         let mut queues = Vec::new();
         for (ended, copy) in ready {
@@ -330,25 +330,36 @@ impl<'a> Expiry<'a> {
         }
         let count = commands.len();
         let outcome = match Change::from_commands::<Pops>(commands) {
-            _ if self.schedule.is_outcome_unknown() => return None,
             Ok(None) => return Some(0),
-            Ok(change) => {
-                append_in_term(replica, Task::LeaseExpiry, self.term, TermEntry { change, ..entry }).await
-            }
-            Err(error) => TermEntryOutcome::Refused(error.to_string()),
+            Ok(change) => lock.write(Entry::Messages(MessageEntry { change, ..entry })).await,
+            Err(error) => WriteOutcome::NotStored(NotStored::Invalid(error.to_string())),
         };
+        outcome.error().inspect(|error| replica.tasks().fail(Task::LeaseExpiry, error));
         match outcome {
-            TermEntryOutcome::Done => {
+            WriteOutcome::Stored(_) => {
                 // An orderly queue goes on with its next message, and there may be more to end.
                 self.rounds.inbox.unblock(queues);
                 self.schedule.scan_by(0);
                 return Some(count);
             }
-            TermEntryOutcome::NotAppended => {}
-            TermEntryOutcome::Refused(reason) => self.log_failure(reason),
-            TermEntryOutcome::Unknown => self.schedule.set_outcome_unknown(),
+            WriteOutcome::NotStored(NotStored::Invalid(reason)) => self.log_failure(reason),
+            WriteOutcome::NotStored(NotStored::ForNow(_)) | WriteOutcome::Unknown(_) => {}
         }
         None
+    }
+}
+
+/// Loads those of these messages that are in the archive. Their copies are made under a lock, where nobody may wait for the
+/// archive. A message that cannot be loaded fails there, and stays in flight.
+async fn load_archived(replica: &Arc<Replica>, ended: &[Ended]) {
+    if replica.archive().catalog().is_in_use() {
+        let ended = ended.to_vec();
+        let load = move |replica: &Replica| {
+            for Ended { queue, offset, .. } in &ended {
+                drop(QueueReader::new(replica, &queue.topic, queue.queue_id).message_at(*offset));
+            }
+        };
+        let _ = replica.read(load).await;
     }
 }
 

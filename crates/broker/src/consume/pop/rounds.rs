@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use raftmq_raft::{Change, ProposeError, Purpose, Role};
+use raftmq_raft::{Change, Purpose};
 use raftmq_world::Mutation;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -17,6 +17,7 @@ use super::request::Receive;
 use super::waiting::{OVERTAKING_MAX, Receivers, Subscription, Waiter, Waiting};
 use crate::consume::retry_queues::is_retry_queue;
 use crate::error::{Error, LimitReached, NotServing};
+use crate::leader::{Entry, Leadership, LeaseLock, WriteOutcome};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, RECEIVES_PER_LINE_MAX};
 use crate::observe::tasks::Task;
 use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
@@ -27,7 +28,6 @@ const NOT_READY_PAUSE: Duration = Duration::from_millis(5);
 pub(super) struct Rounds<'a> {
     parts: &'a RoundParts,
     expiry: &'a ExpirySchedule,
-    term: u64,
     waiting: Waiting,
     settlements: VecDeque<Settlement>,
     /// The settlements of operators.
@@ -50,11 +50,10 @@ struct Participants {
 }
 
 impl<'a> Rounds<'a> {
-    pub(super) fn new(parts: &'a RoundParts, expiry: &'a ExpirySchedule, term: u64) -> Self {
+    pub(super) fn new(parts: &'a RoundParts, expiry: &'a ExpirySchedule) -> Self {
         Self {
             parts,
             expiry,
-            term,
             waiting: Waiting::default(),
             settlements: VecDeque::new(),
             interventions: VecDeque::new(),
@@ -63,12 +62,16 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Runs rounds until this member stops or no longer leads in its term. Requests that are left get no outcome.
-    pub(super) async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<Input>) {
+    /// Runs rounds until this member stops or the leadership ends. Requests that are left get no outcome.
+    pub(super) async fn run(
+        mut self,
+        mut leadership: Leadership,
+        mut inputs: mpsc::UnboundedReceiver<Input>,
+    ) {
         let replica = &self.parts.sources.replica;
-        let (mut role, mut next_sweep, term) = (replica.watch_role(), Instant::now(), self.term);
-        let is_over = |role: &raftmq_raft::RoleState| role.role != Role::Leader || role.term != term;
-        while !is_over(&replica.role()) && !replica.is_stopping() && !self.expiry.is_outcome_unknown() {
+        let mut role = replica.watch_role();
+        let mut next_sweep = Instant::now();
+        while !leadership.has_ended() && !replica.is_stopping() {
             let is_settled = self.settlements.is_empty() && self.interventions.is_empty();
             if is_settled && self.revisions.is_empty() && self.waiting.due_count() == 0 {
                 tokio::select! {
@@ -82,7 +85,7 @@ impl<'a> Rounds<'a> {
             tokio::task::yield_now().await;
             // Clients get the errors of a round, so only a round that hangs is a stall.
             let _step = replica.tasks().begin(Task::Pops);
-            let _alone = self.parts.retries.turn.lock().await;
+            let lock = leadership.lock_leases().await;
             while let Ok(input) = inputs.try_recv() {
                 self.accept(input);
             }
@@ -91,10 +94,10 @@ impl<'a> Rounds<'a> {
                 next_sweep = Instant::now() + HELD_PULL_CHECK_INTERVAL;
             }
             let now = self.parts.clock.now();
-            if now.is_group_time && replica.leader_term() == Ok(term) && !self.expiry.is_outcome_unknown() {
-                self.run_revisions(now.time.now_ms()).await;
-                if !self.expiry.is_outcome_unknown() {
-                    self.run_round(now.time.now_ms()).await;
+            if now.is_group_time && lock.check().is_ok() {
+                self.run_revisions(&lock, now.time.now_ms()).await;
+                if !lock.has_ended() {
+                    self.run_round(&lock, now.time.now_ms()).await;
                 }
             } else {
                 sleep(NOT_READY_PAUSE).await;
@@ -137,15 +140,17 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    async fn run_revisions(&mut self, now_ms: i64) {
+    async fn run_revisions(&mut self, lock: &LeaseLock<'_>, now_ms: i64) {
         let revisions = std::mem::take(&mut self.revisions);
-        let outcome = self.revise(&revisions, now_ms).await;
+        let outcome = self.revise(lock, &revisions, now_ms).await;
         revisions.into_iter().for_each(|revision| drop(revision.reply.send(outcome.clone())));
     }
 
-    async fn revise(&self, revisions: &[Revision], now_ms: i64) -> Result<(), Error> {
+    async fn revise(&self, lock: &LeaseLock<'_>, revisions: &[Revision], now_ms: i64) -> Result<(), Error> {
         let mut by_group: BTreeMap<&str, Vec<&TermsChange>> = BTreeMap::new();
-        revisions.iter().for_each(|own| by_group.entry(&own.group).or_default().push(&own.change));
+        revisions
+            .iter()
+            .for_each(|revision| by_group.entry(&revision.group).or_default().push(&revision.change));
         let new_round = || RoundPlan::new(now_ms, self.parts.bytes_max);
         let mut round = new_round();
         for (group, changes) in by_group {
@@ -164,17 +169,17 @@ impl<'a> Rounds<'a> {
                     }
                     if round.is_full() {
                         let full = std::mem::replace(&mut round, new_round());
-                        self.propose(Purpose::Consumption, full.commands).await?;
+                        self.write(lock, Purpose::Consumption, full.commands).await?;
                     }
                 }
             }
         }
-        self.propose(Purpose::Consumption, round.commands).await.map(drop)
+        self.write(lock, Purpose::Consumption, round.commands).await.map(drop)
     }
 
-    async fn run_round(&mut self, now_ms: i64) {
-        let (mut round, mut participants) =
-            (RoundPlan::new(now_ms, self.parts.bytes_max), Participants::default());
+    async fn run_round(&mut self, lock: &LeaseLock<'_>, now_ms: i64) {
+        let mut round = RoundPlan::new(now_ms, self.parts.bytes_max);
+        let mut participants = Participants::default();
         let purpose =
             if self.interventions.is_empty() { Purpose::Consumption } else { Purpose::FreeingSpace };
         self.plan_settlements(purpose, &mut round, &mut participants);
@@ -185,7 +190,7 @@ impl<'a> Rounds<'a> {
             }
             unfinished.extend(self.plan_next_subscription(&mut round, &mut participants));
         }
-        let outcomes = self.propose(purpose, std::mem::take(&mut round.commands)).await;
+        let outcomes = self.write(lock, purpose, std::mem::take(&mut round.commands)).await;
         // A lite topic has left its list when it was planned, so it returns there even if the round has
         // failed.
         for queue in round.changed.iter().filter(|queue| outcomes.is_ok() || is_child(queue.queue_id)) {
@@ -308,21 +313,22 @@ impl<'a> Rounds<'a> {
     }
 
     /// Returns the outcome of each command. There is no timeout: the next round must not be planned before the outcome is known.
-    async fn propose(&self, purpose: Purpose, commands: Vec<PopCommand>) -> Result<Vec<bool>, Error> {
-        let replica = &self.parts.sources.replica;
+    async fn write(
+        &self,
+        lock: &LeaseLock<'_>,
+        purpose: Purpose,
+        commands: Vec<PopCommand>,
+    ) -> Result<Vec<bool>, Error> {
         let earliest_ms = commands.iter().filter_map(visible_ms).min();
         let Some(change) = Change::from_commands::<Pops>(commands)? else { return Ok(Vec::new()) };
-        match Box::pin(replica.group().propose_for(purpose, self.term, change)).await {
-            Ok(outcomes) => {
+        match lock.write(Entry::Change(purpose, change)).await {
+            // Every request of a round can be repeated at the next leader.
+            WriteOutcome::Unknown(_) => Err(NotServing::NoLeader.into()),
+            outcome => {
+                let outcomes = outcome.stored()?;
                 self.expiry.scan_by(earliest_ms.unwrap_or(i64::MAX));
                 Ok(outcomes.all::<Pops>().collect())
             }
-            Err(ProposeError::OutcomeUnknown | ProposeError::Stopped(_)) => {
-                self.expiry.set_outcome_unknown();
-                // Every request of a round can be repeated at the next leader.
-                Err(NotServing::NoLeader.into())
-            }
-            Err(error) => Err(replica.store_error(&error)),
         }
     }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_raft::Role;
 use raftmq_store::{Arrival, LogSlice};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -26,6 +25,7 @@ use crate::consume::pull::{ColdReader, QueueSearch, Reach, find, readable_topic}
 use crate::consume::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
 use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
+use crate::leader::{CLIENT_PATIENCE, LeaderTask, Leadership, in_time};
 use crate::limits::{
     INVISIBLE_TIME_MAX, Limits, OFFSETS_COMMAND_BYTES, POP_MESSAGES_MAX, POP_WAIT_MAX, PULL_BYTES_MAX,
     PULL_DISK_THREADS_MAX, RECEIPTS_PER_COMMAND_MAX,
@@ -35,7 +35,7 @@ use crate::observe::traffic::{Traffic, TrafficCounts, TrafficKind};
 use crate::produce::group_clock::GroupClock;
 use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::queues::QueueLookup;
-use crate::replica::{PROPOSE_TIMEOUT, Replica};
+use crate::replica::Replica;
 use crate::state::{
     LeaseTerms, LiteGroup, POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, Subscriber, is_child, short_id,
 };
@@ -99,7 +99,7 @@ impl PopService {
             reply,
         }))?;
         // A round that takes this long may still lease messages, so the caller must not conclude that there are none.
-        let answer = timeout(wait + PROPOSE_TIMEOUT, answer).await.map_err(|_| NotServing::NotReady)?;
+        let answer = timeout(wait + CLIENT_PATIENCE, answer).await.map_err(|_| NotServing::NotReady)?;
         let popped = answer.unwrap_or(Err(NotServing::NoLeader.into()))?;
         for batch in popped.iter().flat_map(|popped| &popped.batches) {
             let got = TrafficCounts {
@@ -286,7 +286,7 @@ impl PopService {
             queue_id,
             reply,
         ))?;
-        timeout(PROPOSE_TIMEOUT, count).await.ok().and_then(Result::ok).ok_or(NotServing::NoLeader.into())
+        timeout(CLIENT_PATIENCE, count).await.ok().and_then(Result::ok).ok_or(NotServing::NoLeader.into())
     }
 
     /// Returns the next messages that a group has not popped, without leasing them, and the number of further ones. May block on
@@ -365,30 +365,30 @@ impl PopService {
     pub(crate) fn messages_arrived(&self, arrivals: &[Arrival]) {
         self.parts.inbox.messages_arrived(arrivals);
     }
+}
 
-    /// Serves whenever this member leads, until the task is dropped.
-    pub(crate) async fn run(&self, members_of: MembersOf<'_>) {
-        let (mut role, mut last_term) = (self.parts.sources.replica.watch_role(), 0);
-        while let Ok(term) = role
-            .wait_for(|role| role.role == Role::Leader && role.ready && role.term > last_term)
-            .await
-            .map(|role| role.term)
-        {
-            let (schedule, dead_letters) = (ExpirySchedule::new(), self.parts.inbox.open_dead_letters());
-            tokio::select! {
-                biased;
-                () = Rounds::new(&self.parts, &schedule, term).run(self.parts.inbox.open()) => {}
-                () = Expiry::new(&self.parts, members_of, &schedule, term).run() => {}
-                () = Expiry::new(&self.parts, members_of, &schedule, term).serve_dead_letters(dead_letters) => {}
-            }
-            last_term = term;
+/// The leader's task that serves pops and ends their leases.
+pub(crate) struct PopTask<'a> {
+    pub(crate) service: &'a PopService,
+    pub(crate) members_of: MembersOf<'a>,
+}
+
+impl LeaderTask for PopTask<'_> {
+    async fn lead(&self, leadership: Leadership) {
+        let parts = &self.service.parts;
+        let schedule = ExpirySchedule::new();
+        let expiry = || Expiry::new(parts, self.members_of, &schedule);
+        tokio::select! {
+            biased;
+            () = Rounds::new(parts, &schedule).run(leadership.clone(), parts.inbox.open()) => {}
+            () = expiry().run(leadership.clone()) => {}
+            () = expiry().serve_dead_letters(leadership.clone(), parts.inbox.open_dead_letters()) => {}
         }
     }
 }
 
 async fn committed_in_time<T>(outcome: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let unknown = |_| Error::OutcomeUnknown(format!("not committed in {PROPOSE_TIMEOUT:?}"));
-    timeout(PROPOSE_TIMEOUT, outcome).await.map_err(unknown)?
+    in_time(outcome).await?
 }
 
 fn check_request(topic: &str, max_messages: usize) -> Result<(), Error> {

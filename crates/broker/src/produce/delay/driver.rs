@@ -4,28 +4,28 @@
 //! *Invariant 7* of ARCHITECTURE.md: each delayed message is delivered exactly once. Every delivery must therefore be planned
 //! from the latest *progress*, the record of which messages have been delivered. A new leader reads the progress from the
 //! replicated state after it has applied all entries of earlier terms. From then on, it plans each delivery only after the
-//! previous one has been applied. If the outcome of a delivery is unknown, the schedule stops for the rest of the term. A
+//! previous one has been applied. If the outcome of a delivery is unknown, the leadership ends. A
 //! delivery is appended to the log only in the term in which it was planned.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::state::DelayTable;
-use raftmq_raft::{Change, Role, RoleState};
+use raftmq_raft::Change;
 use raftmq_store::StoreError;
 use raftmq_world::{Mutation, Threads};
-use tokio::sync::{Notify, RwLock, watch};
+use tokio::sync::{Notify, RwLock};
 
 use super::redelivery::Redelivery;
 use super::schedule::{
     Delivery, DeliveryAction, DeliveryLimit, DeliverySchedule, StoreSource, WaitCondition,
 };
-use crate::leader::term_entry::{self, TermEntryOutcome};
+use crate::leader::{Entry, Leadership, MessageEntry, NotStored, WriteOutcome};
 use crate::limits::DELAYED_DELIVERY_MESSAGES_MAX;
 use crate::observe::tasks::{TIME_UNKNOWN, Task};
 use crate::produce::group_clock::{ClockReading, GroupClock};
 use crate::produce::waiting_timers::WaitingTimers;
-use crate::replica::{self, Replica};
+use crate::replica::Replica;
 
 /// The pause between deliveries while there is no backlog, which lets due messages accumulate into a batch. At 10,000 messages
 /// per second, a batch has 100 messages.
@@ -50,24 +50,21 @@ pub(super) struct DeliveryDriver {
     pub(super) recall_lock: Arc<RwLock<()>>,
 }
 
-/// Delivers the messages of one schedule until this member is no longer the leader of `term`. `make` creates the schedule from
+/// Delivers the messages of one schedule until the leadership ends. `make` creates the schedule from
 /// the replicated progress. `wake` is notified when new delayed messages arrive.
 pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
     driver: DeliveryDriver,
     task: Task,
-    term: u64,
+    leadership: Leadership,
     make: impl Fn(&Replica) -> L,
     wake: Arc<Notify>,
 ) {
-    let mut role = driver.replica.watch_role();
-    if !wait_until_ready(&mut role, term).await {
-        return;
-    }
     let mut schedule = make(&driver.replica);
     let default_limit =
         DeliveryLimit { messages: DELAYED_DELIVERY_MESSAGES_MAX, bytes: driver.bytes, omit: false };
-    let (mut limit, mut has_failed) = (default_limit, false);
-    while wait_until_ready(&mut role, term).await {
+    let mut limit = default_limit;
+    let mut has_failed = false;
+    while leadership.wait_until_ready().await {
         let step = driver.replica.tasks().begin(task);
         let now = driver.clock.now();
         if !now.is_group_time {
@@ -99,7 +96,7 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
                 has_failed = false;
                 drop(no_recall);
                 drop(step);
-                sleep(&driver.clock, wait, &wake, &mut role).await;
+                sleep(&driver.clock, wait, &wake).await;
                 continue;
             }
             Err(error) => {
@@ -113,26 +110,28 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
             }
         };
         has_failed = false;
-        let (has_more, progress) = (delivery.has_more && limit == default_limit, delivery.progress);
+        let has_more = delivery.has_more && limit == default_limit;
+        let progress = delivery.progress;
         let has_light_queues = delivery.light_bytes > 0;
-        let outcome = append_delivery(&driver.replica, task, term, delivery).await;
+        let outcome = write_delivery(&leadership, delivery).await;
         drop(no_recall);
+        outcome.error().inspect(|error| step.fail(error));
         match outcome {
-            TermEntryOutcome::Done => {
+            WriteOutcome::Stored(_) => {
                 schedule.delivery_applied();
                 limit = default_limit;
                 // The space that light queues take is known only after a dispatch and the next measurement.
                 if has_light_queues {
-                    while !driver.replica.wait_until_visible().await && driver.replica.role().term == term {}
+                    leadership.wait_until_dispatched().await;
                 }
                 if !has_more || has_light_queues {
                     tokio::time::sleep(DELIVERY_BATCH_DELAY).await;
                 }
             }
-            TermEntryOutcome::NotAppended => tokio::time::sleep(DELIVERY_RETRY_DELAY).await,
+            WriteOutcome::NotStored(NotStored::ForNow(_)) => tokio::time::sleep(DELIVERY_RETRY_DELAY).await,
             // The log has refused the entry because of one of its messages. To isolate that message, retry with a single message.
-            TermEntryOutcome::Refused(_) if limit.messages > 1 => limit.messages = 1,
-            TermEntryOutcome::Refused(reason) => {
+            WriteOutcome::NotStored(NotStored::Invalid(_)) if limit.messages > 1 => limit.messages = 1,
+            WriteOutcome::NotStored(NotStored::Invalid(reason)) => {
                 tracing::error!(
                     event = "delayed-message-skipped",
                     ?progress,
@@ -142,26 +141,14 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
                 limit.omit = true;
                 tokio::time::sleep(DELIVERY_RETRY_DELAY).await;
             }
-            TermEntryOutcome::Unknown => {
+            WriteOutcome::Unknown(_) => {
                 tracing::info!(
                     ?progress,
-                    term,
+                    term = leadership.term(),
                     "the outcome of a delivery is unknown, so the next leader continues"
                 );
-                // The leader of the next term knows from its log whether the messages were delivered.
-                let _ = role.wait_for(|role| role.term != term).await;
-                return;
             }
         }
-    }
-}
-
-/// Waits until this member serves as leader in `term`. Returns `false` if it does not lead in that term any more.
-async fn wait_until_ready(role: &mut watch::Receiver<RoleState>, term: u64) -> bool {
-    let decided = |role: &RoleState| role.role != Role::Leader || role.term != term || role.ready;
-    match role.wait_for(decided).await {
-        Ok(role) => role.role == Role::Leader && role.term == term,
-        Err(_) => false,
     }
 }
 
@@ -182,35 +169,28 @@ async fn plan_blocking<L: DeliverySchedule + Send + 'static>(
     planning.await
 }
 
-/// Sleeps until the condition `wait` is met or this member's role changes. A wait for a due time ends after at most
+/// Sleeps until the condition `wait` is met. A wait for a due time ends after at most
 /// [`DELIVERY_SLEEP_MAX`].
-async fn sleep(
-    clock: &GroupClock,
-    wait: WaitCondition,
-    wake: &Notify,
-    role: &mut watch::Receiver<RoleState>,
-) {
+async fn sleep(clock: &GroupClock, wait: WaitCondition, wake: &Notify) {
     let left_ms =
         wait.until_ms.map(|until_ms| until_ms.saturating_sub(clock.now().time.now_ms()).max(0) as u64);
     let left = left_ms.map(|left_ms| Duration::from_millis(left_ms).min(DELIVERY_SLEEP_MAX));
     tokio::select! {
         () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => {}
         () = wake.notified(), if wait.for_arrivals => tokio::time::sleep(DELIVERY_BATCH_DELAY).await,
-        // The caller checks the role after this returns.
-        _ = role.changed() => {}
+        else => std::future::pending().await,
     }
 }
 
-/// Appends the delivered messages and the new progress as one log entry, provided that `term` is still the current term.
-async fn append_delivery(replica: &Replica, task: Task, term: u64, delivery: Delivery) -> TermEntryOutcome {
+/// Writes the delivered messages and the new progress as one log entry.
+async fn write_delivery(leadership: &Leadership, delivery: Delivery) -> WriteOutcome {
     let Delivery { records, count, progress, .. } = delivery;
     match Change::new::<DelayTable>(&progress) {
         Ok(change) => {
             let change = Some(change).filter(|_| !Mutation::DeliverWithoutProgress.is_on());
-            term_entry::append_in_term(replica, task, term, replica::TermEntry { records, count, change })
-                .await
+            leadership.write(Entry::Messages(MessageEntry { records, count, change })).await
         }
-        Err(error) => TermEntryOutcome::Refused(error.to_string()),
+        Err(error) => WriteOutcome::NotStored(NotStored::Invalid(error.to_string())),
     }
 }
 
@@ -260,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn schedule_survives_panic_and_delivery_of_old_term_is_refused() {
+    async fn schedule_survives_panic() {
         let dir = tempfile::tempdir().unwrap();
         let replica = start_single_member(dir.path()).await;
         let world = World::system();
@@ -277,27 +257,15 @@ mod tests {
             threads: world.threads,
             recall_lock: Arc::default(),
         };
-        let term = replica.leader_term().unwrap();
+        let leadership = Leadership::current(&replica).unwrap();
         let plans = Arc::<AtomicU32>::default();
-        let delivery = || Delivery {
-            light_bytes: 0,
-            records: BytesMut::new(),
-            count: 0,
-            progress: DelayProgress::Level { level: 7, from: 0, to: 5 },
-            has_more: false,
-        };
-        assert!(matches!(
-            append_delivery(&replica, Task::DelayLevel(7), term - 1, delivery()).await,
-            TermEntryOutcome::NotAppended
-        ));
-        assert_eq!(replica.state().delay.next_offset_of_level(7), 0);
-
         let made = Arc::clone(&plans);
         let make = move |replica: &Replica| PanickingSchedule {
             next: replica.state().delay.next_offset_of_level(7),
             plans: made.clone(),
         };
-        let driving = tokio::spawn(run_schedule(driver, Task::DelayLevel(7), term, make, Arc::default()));
+        let driving =
+            tokio::spawn(run_schedule(driver, Task::DelayLevel(7), leadership, make, Arc::default()));
         while replica.state().delay.next_offset_of_level(7) < 3 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

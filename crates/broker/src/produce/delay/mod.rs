@@ -31,7 +31,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
-use raftmq_raft::Role;
 use raftmq_store::Arrival;
 use raftmq_world::in_current_scope;
 use tokio::sync::Notify;
@@ -39,6 +38,7 @@ use tokio::task::JoinSet;
 
 use crate::env::BrokerEnv;
 use crate::error::Error;
+use crate::leader::{LeaderTask, Leadership};
 use crate::limits::DELAY_PROGRESS_BYTES_MAX;
 use crate::observe::tasks::Task;
 use crate::produce::group_clock::GroupClock;
@@ -99,9 +99,13 @@ impl DelayDelivery {
         self.driver.recall(message).await
     }
 
-    /// Like [`Self::recall`], for an operator, who has found the message in `term` and needs no proof.
-    pub async fn cancel(&self, term: u64, recall: crate::state::Recall) -> Result<RecallOutcome, Error> {
-        self.driver.cancel(term, recall).await
+    /// Like [`Self::recall`], for an operator, who has found the message in this leadership and needs no proof.
+    pub async fn cancel(
+        &self,
+        leadership: Leadership,
+        recall: crate::state::Recall,
+    ) -> Result<RecallOutcome, Error> {
+        self.driver.cancel(leadership, recall).await
     }
 
     /// Wakes the delivery tasks for which delayed messages have arrived. The store's dispatching thread calls this.
@@ -113,46 +117,6 @@ impl DelayDelivery {
                 }
             } else if **topic == *TIMER_TOPIC {
                 self.timer_wake.notify_one();
-            }
-        }
-    }
-
-    /// Delivers messages whenever this member leads. Runs until the task is dropped.
-    pub async fn run(&self) {
-        let mut role = self.driver.replica.watch_role();
-        loop {
-            let term = match role.wait_for(|role| role.role == Role::Leader && role.ready).await {
-                Ok(role) => role.term,
-                Err(_) => return,
-            };
-            // The delivery tasks end when this member stops leading in this term, or when this set is dropped.
-            let mut schedules = JoinSet::new();
-            for (level, wake) in (1..=DELAY_LEVELS_MAX).zip(&self.level_wakes) {
-                let delay_ms = self.levels.delay_ms(level);
-                let make = move |replica: &Replica| {
-                    LevelSchedule::new(level, delay_ms, replica.state().delay.next_offset_of_level(level))
-                };
-                schedules.spawn(in_current_scope(driver::run_schedule(
-                    // Only timer messages can be recalled, so a level excludes nobody.
-                    DeliveryDriver { recall_lock: Arc::default(), ..self.driver.clone() },
-                    Task::DelayLevel(level),
-                    term,
-                    make,
-                    wake.clone(),
-                )));
-            }
-            let make = |replica: &Replica| TimerSchedule::new(replica.state().delay.timer_progress());
-            schedules.spawn(in_current_scope(driver::run_schedule(
-                self.driver.clone(),
-                Task::Timers,
-                term,
-                make,
-                self.timer_wake.clone(),
-            )));
-            while let Some(ended) = schedules.join_next().await {
-                if let Err(error) = ended {
-                    tracing::error!(event = "internal-error", %error, "the delivery of delayed messages has ended unexpectedly");
-                }
             }
         }
     }
@@ -186,5 +150,39 @@ impl DelayDelivery {
         let mut info: BTreeMap<_, _> = (1..=self.levels.count()).map(progress).collect();
         info.insert("timerCongestNum".to_owned(), self.driver.timers.count().to_string());
         info
+    }
+}
+
+impl LeaderTask for DelayDelivery {
+    async fn lead(&self, leadership: Leadership) {
+        // The delivery tasks end when this set is dropped.
+        let mut schedules = JoinSet::new();
+        for (level, wake) in (1..=DELAY_LEVELS_MAX).zip(&self.level_wakes) {
+            let delay_ms = self.levels.delay_ms(level);
+            let make = move |replica: &Replica| {
+                LevelSchedule::new(level, delay_ms, replica.state().delay.next_offset_of_level(level))
+            };
+            schedules.spawn(in_current_scope(driver::run_schedule(
+                // Only timer messages can be recalled, so a level excludes nobody.
+                DeliveryDriver { recall_lock: Arc::default(), ..self.driver.clone() },
+                Task::DelayLevel(level),
+                leadership.clone(),
+                make,
+                wake.clone(),
+            )));
+        }
+        let make = |replica: &Replica| TimerSchedule::new(replica.state().delay.timer_progress());
+        schedules.spawn(in_current_scope(driver::run_schedule(
+            self.driver.clone(),
+            Task::Timers,
+            leadership.clone(),
+            make,
+            self.timer_wake.clone(),
+        )));
+        while let Some(ended) = schedules.join_next().await {
+            if let Err(error) = ended {
+                tracing::error!(event = "internal-error", %error, "the delivery of delayed messages has ended unexpectedly");
+            }
+        }
     }
 }

@@ -6,15 +6,16 @@
 use raftmq_message::properties::names;
 use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_message::{RecordView, timer};
-use raftmq_raft::{Change, ProposeError, Purpose};
+use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 use raftmq_world::Mutation;
 
 use super::driver::DeliveryDriver;
 use crate::error::{Error, LimitReached, NotServing};
+use crate::leader::{Entry, Leadership, in_time};
 use crate::limits::RECALLS_MAX;
 use crate::queue::reader::QueueReader;
-use crate::replica::{PROPOSE_TIMEOUT, Replica};
+use crate::replica::Replica;
 use crate::state::{Recall, RecallOutcome, Recalls};
 
 /// Names a timer message. Topic and key prove that the caller has sent it.
@@ -48,14 +49,18 @@ impl DeliveryDriver {
             return Err(NotServing::NotReady.into());
         }
         let found = self.threads.run(move || message.find(&replica)).await.ok_or(NotServing::Stopping)?;
-        let term = self.replica.leader_term()?;
+        let leadership = Leadership::current(&self.replica)?;
         let Some(recall) = found.map_err(|error| NotServing::Corrupt(error.to_string()))? else {
             return Ok(RecallOutcome::Unknown);
         };
-        self.cancel(term, recall).await
+        self.cancel(leadership, recall).await
     }
 
-    pub(super) async fn cancel(&self, term: u64, recall: Recall) -> Result<RecallOutcome, Error> {
+    pub(super) async fn cancel(
+        &self,
+        leadership: Leadership,
+        recall: Recall,
+    ) -> Result<RecallOutcome, Error> {
         let recalls = &self.replica.state().recalls;
         if let Some(outcome) = recalls.settled_outcome(recall) {
             return Ok(outcome);
@@ -63,23 +68,15 @@ impl DeliveryDriver {
         if recalls.waiting_count() >= RECALLS_MAX {
             return Err(LimitReached::Recalls(RECALLS_MAX).into());
         }
-        // The task goes on after a timeout, as the recall may still be committed.
-        let proposing =
-            raftmq_world::spawn(self.clone().propose_recall(term, Change::new::<Recalls>(&recall)?));
-        match tokio::time::timeout(PROPOSE_TIMEOUT, proposing).await {
-            Ok(Ok(outcome)) => outcome.map_err(|error| self.replica.store_error(&error)),
-            _ => Err(Error::OutcomeUnknown(format!("not committed in {PROPOSE_TIMEOUT:?}"))),
-        }
-    }
-
-    async fn propose_recall(self, term: u64, change: Change) -> Result<RecallOutcome, ProposeError> {
-        let _no_delivery =
-            if Mutation::RecallDuringDelivery.is_on() { None } else { Some(self.recall_lock.read().await) };
-        let proposed = self.replica.group().propose_for(Purpose::Consumption, term, change).await;
-        if matches!(proposed, Err(ProposeError::OutcomeUnknown)) {
-            // The role's channel closes only with the member.
-            let _ = self.replica.watch_role().wait_for(|role| role.term != term).await;
-        }
-        proposed?.first::<Recalls>().ok_or(ProposeError::OutcomeUnknown)
+        let entry = Entry::command::<Recalls>(Purpose::Consumption, &recall)?;
+        let recall_lock = self.recall_lock.clone();
+        // The task keeps the lock after a timeout, as the recall may still be committed.
+        let writing = raftmq_world::spawn(async move {
+            let _no_delivery =
+                if Mutation::RecallDuringDelivery.is_on() { None } else { Some(recall_lock.read().await) };
+            leadership.write(entry).await.stored()
+        });
+        let outcomes = in_time(writing).await?.map_err(|_| NotServing::Stopping)??;
+        outcomes.first::<Recalls>().ok_or_else(|| Error::OutcomeUnknown("it is of another change".to_owned()))
     }
 }

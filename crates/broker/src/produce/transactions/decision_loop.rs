@@ -20,11 +20,11 @@ use super::plan::{EntryLimit, TransactionPlan, UNREADABLE_RETRY_DELAY};
 use super::replay::TransactionState;
 use super::service::{TransactionCounts, Transactions};
 use crate::error::{Error, LimitReached};
-use crate::leader::term_entry::{self, TermEntryOutcome};
+use crate::leader::{Entry, Leadership, MessageEntry, NotStored, WriteOutcome};
 use crate::limits::{MESSAGE_VISIBILITY_WAIT_MAX, TRANSACTIONS_PER_ENTRY};
 use crate::observe::tasks::Task;
 use crate::produce::group_clock::ClockReading;
-use crate::replica::{Replica, TermEntry};
+use crate::replica::Replica;
 
 /// Pause before a retry when the log accepts no transaction decisions or the store cannot be read.
 const DECISION_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -34,15 +34,13 @@ const REPLAY_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// appear, so that expired requests get their error even if nothing wakes the loop.
 const REPLAY_PAUSE_MAX: Duration = MESSAGE_VISIBILITY_WAIT_MAX;
 
-/// The latest terms in which this member, as leader, completed a replay or stopped deciding transactions.
+/// The latest terms in which this member, as leader, completed a replay.
 #[derive(Default)]
 struct LeaderTerms {
     /// The last term in which a replay reached the end of both queues.
     replayed: Option<u64>,
     /// The last term in which a replay reached the end of both queues while the group's time was known.
     timed: Option<u64>,
-    /// A term in which this member decides nothing more, as the outcome of an entry is unknown.
-    abandoned: Option<u64>,
 }
 
 /// Changes of leadership that the next replay has to take into account.
@@ -66,12 +64,10 @@ enum ReplayProgress {
 /// The outcome of appending a log entry with transaction decisions and checks.
 enum PlanOutcome {
     Done,
-    /// Nothing was written; a later log entry can decide or check the same half messages.
+    /// A later log entry, of this leader or of the next one, can decide or check the same half messages.
     Retry,
     /// The log will never accept the plan's entry.
     Refused,
-    /// It is unknown whether the entry was committed, so this leader decides nothing more in its term.
-    Unknown,
 }
 
 impl LeaderTerms {
@@ -96,11 +92,14 @@ impl Transactions {
     /// the task is aborted.
     pub async fn run(&self) {
         let mut role = self.replica.watch_role();
-        let (mut terms, mut limit, mut has_failed) = (LeaderTerms::default(), self.full_limit, false);
+        let mut terms = LeaderTerms::default();
+        let mut limit = self.full_limit;
+        let mut has_failed = false;
         loop {
             // The term is read before the queues: once the leader is ready, they contain everything committed
             // in earlier terms.
-            let term = self.replica.leader_term().ok().filter(|term| terms.abandoned != Some(*term));
+            let leadership = Leadership::current(&self.replica).ok();
+            let term = leadership.as_ref().map(Leadership::term);
             if term.is_none() {
                 self.refuse_end_transactions();
             }
@@ -127,17 +126,16 @@ impl Transactions {
                 }
             };
             terms.record_replay(term, knows_time);
-            let Some(term) = term.filter(|_| !plan.is_empty()) else {
+            let Some(leadership) = leadership.filter(|_| !plan.is_empty()) else {
                 drop(step);
                 self.wait_for_work(&mut role, knows_time).await;
                 continue;
             };
-            match self.append_plan(term, plan).await {
+            match self.append_plan(&leadership, plan).await {
                 PlanOutcome::Done => limit = self.full_limit,
                 PlanOutcome::Retry => tokio::time::sleep(DECISION_RETRY_DELAY).await,
                 // Retry with a single half message in the entry, to separate the one that the log refuses from the others.
                 PlanOutcome::Refused => limit.half_messages = 1,
-                PlanOutcome::Unknown => terms.abandoned = Some(term),
             }
         }
     }
@@ -211,16 +209,18 @@ impl Transactions {
 
     /// Appends a planned entry, then answers its commit and rollback requests and queues its checks for sending to
     /// producers.
-    async fn append_plan(&self, term: u64, mut plan: TransactionPlan) -> PlanOutcome {
+    async fn append_plan(&self, leadership: &Leadership, mut plan: TransactionPlan) -> PlanOutcome {
         let mut entry = std::mem::take(&mut plan.entry);
         if Mutation::CommitWithoutNote.is_on() {
             let messages = split_off_messages(&mut entry, plan.ops_at);
             if messages.count > 0 {
-                term_entry::append_in_term(&self.replica, Task::Transactions, term, messages).await;
+                let _ = leadership.write(Entry::Messages(messages)).await;
             }
         }
-        match term_entry::append_in_term(&self.replica, Task::Transactions, term, entry).await {
-            TermEntryOutcome::Done => {
+        let outcome = leadership.write(Entry::Messages(entry)).await;
+        outcome.error().inspect(|error| self.replica.tasks().fail(Task::Transactions, error));
+        match outcome {
+            WriteOutcome::Stored(_) => {
                 self.count_decisions(&plan);
                 plan.complete_end_transactions(&Ok(()));
                 for check in plan.checks {
@@ -229,24 +229,24 @@ impl Transactions {
                 }
                 PlanOutcome::Done
             }
-            TermEntryOutcome::NotAppended => {
+            WriteOutcome::NotStored(NotStored::ForNow(_)) => {
                 self.release_plan(plan);
                 PlanOutcome::Retry
             }
-            TermEntryOutcome::Refused(reason) => {
+            WriteOutcome::NotStored(NotStored::Invalid(reason)) => {
                 self.postpone_plan(plan, reason);
                 PlanOutcome::Refused
             }
-            TermEntryOutcome::Unknown => {
+            WriteOutcome::Unknown(_) => {
                 tracing::info!(
-                    term,
+                    term = leadership.term(),
                     halves = plan.half_messages.len(),
                     "the outcome of an entry that decides transactions is unknown"
                 );
                 plan.complete_end_transactions(&Err(Error::OutcomeUnknown(
                     "the leader may have changed".to_owned(),
                 )));
-                PlanOutcome::Unknown
+                PlanOutcome::Retry
             }
         }
     }
@@ -324,8 +324,8 @@ fn replay_queues(
 
 /// Removes the messages before the op messages from an entry and returns them as an entry of their own. This is a deliberate
 /// bug for mutation testing, which the simulator has to detect.
-fn split_off_messages(entry: &mut TermEntry, (ops_at, count): (usize, u32)) -> TermEntry {
+fn split_off_messages(entry: &mut MessageEntry, (ops_at, count): (usize, u32)) -> MessageEntry {
     let ops =
-        TermEntry { records: entry.records.split_off(ops_at), count: entry.count - count, change: None };
-    TermEntry { count, ..std::mem::replace(entry, ops) }
+        MessageEntry { records: entry.records.split_off(ops_at), count: entry.count - count, change: None };
+    MessageEntry { count, ..std::mem::replace(entry, ops) }
 }

@@ -19,10 +19,11 @@ use super::op_message::{self, OFFSET_BYTES_MAX, OP_MESSAGE_BYTES_MAX, OpKind, Re
 use super::records::HalfMessage;
 use super::replay::TransactionState;
 use crate::error::Error;
+use crate::leader::MessageEntry;
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::group_clock::ClockReading;
 use crate::queue::reader::{QueueReader, record_at};
-use crate::replica::{Replica, TermEntry};
+use crate::replica::Replica;
 
 /// A half message whose producers have to be asked for a decision.
 #[derive(Debug)]
@@ -67,7 +68,7 @@ impl TransactionCheck {
 /// A log entry, with the requests and checks that depend on it.
 #[derive(Default)]
 pub(super) struct TransactionPlan {
-    pub(super) entry: TermEntry,
+    pub(super) entry: MessageEntry,
     /// Position of the op messages: their byte offset in the entry's records, and the number of records
     /// before them.
     pub(super) ops_at: (usize, u32),
@@ -342,7 +343,7 @@ impl PlanBuilder<'_> {
                 }
             }
         }
-        plan.entry = TermEntry { records, count, change: None };
+        plan.entry = MessageEntry { records, count, change: None };
         plan
     }
 }

@@ -20,6 +20,7 @@ use super::ledger::{Message, Observation};
 use super::{DEAD_LETTERS, DISPATCHED, GROUP, PARENT, QUEUES, RETRIES, Step, TOPICS};
 use crate::clients::Connection;
 use crate::env::BrokerEnv;
+use crate::leader::Leadership;
 use crate::metadata::dynamic_config::{DynamicConfig, RetentionSettings};
 use crate::queue::child_reader::ChildReader;
 use crate::queue::reader::QueueReader;
@@ -127,8 +128,8 @@ impl Subject {
         self.broker.replica()
     }
 
-    fn term(&self) -> u64 {
-        self.replica().leader_term().unwrap()
+    fn leadership(&self) -> Leadership {
+        Leadership::current(self.broker.replica()).unwrap()
     }
 
     fn topic(&self, name: &str) -> Topic {
@@ -159,7 +160,7 @@ impl Subject {
     }
 
     pub(super) async fn recreate(&self, name: &str) {
-        self.broker.deletions.store_topic_removal(self.term(), name).await.unwrap();
+        self.broker.deletions.store_topic_removal(&self.leadership(), name).await.unwrap();
         self.create(name).await;
     }
 
@@ -314,8 +315,8 @@ impl Subject {
             self.catch_up().await;
             while self.bucket.is_some() && self.uploads && Box::pin(archiver.archive_next()).await.unwrap() {}
             Box::pin(archiver.verify_all()).await;
-            Box::pin(retention.scan(self.term(), false, &open, &mut ScanHistory::default())).await;
-            Box::pin(archiver.release_unclaimed(self.term())).await.unwrap();
+            Box::pin(retention.scan(self.leadership(), false, &open, &mut ScanHistory::default())).await;
+            Box::pin(archiver.release_unclaimed(&self.leadership())).await.unwrap();
             if log_end == self.replica().store().max_physical_offset() {
                 return;
             }

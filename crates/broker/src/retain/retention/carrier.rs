@@ -15,9 +15,10 @@ use raftmq_world::Threads;
 
 use super::pending::{PendingQueue, PendingRun};
 use crate::error::{Error, NotServing};
+use crate::leader::{Entry, Leadership, MessageEntry};
 use crate::limits::SUBMIT_BATCH_BYTES;
 use crate::queue::parcel::{self, PLACE_BYTES, Place};
-use crate::replica::{Replica, TermEntry};
+use crate::replica::Replica;
 use crate::state::{Carried, CarryCommand, Parcel, Recall};
 
 /// The record, the command and the frame of a parcel add at most this many bytes to its messages.
@@ -57,6 +58,14 @@ fn unreadable(error: impl ToString) -> Error {
     Error::Store(error.to_string())
 }
 
+async fn write_parcels(leadership: &Leadership, entry: Result<MessageEntry, Error>) -> Result<(), Error> {
+    let entry = entry?;
+    if entry.count > 0 {
+        leadership.write(Entry::Messages(entry)).await.stored()?;
+    }
+    Ok(())
+}
+
 impl Carrier {
     /// Runs `work` on a thread that may wait for the disk.
     pub(super) async fn read<T: Send + 'static>(
@@ -69,7 +78,11 @@ impl Carrier {
 
     /// Carries the messages of these queues, and returns the recalled ones that it has left behind. Only one
     /// call may run at a time, because it numbers the parcels before the log does.
-    pub(super) async fn carry(&self, term: u64, queues: Vec<PendingQueue>) -> Result<Vec<Recall>, Error> {
+    pub(super) async fn carry(
+        &self,
+        leadership: &Leadership,
+        queues: Vec<PendingQueue>,
+    ) -> Result<Vec<Recall>, Error> {
         let mut load = Load { queues, left_over: None, next_number: self.dispatched(), recalled: Vec::new() };
         let mut outcome = Ok(());
         let mut stored = load.next_number;
@@ -77,9 +90,9 @@ impl Carrier {
             let carrier = self.clone();
             let entry;
             (entry, load) = self.read(move |_| Ok((carrier.next_entry(&mut load), load))).await?;
-            outcome = self.append(term, entry).await.inspect(|()| stored = load.next_number);
+            outcome = write_parcels(leadership, entry).await.inspect(|()| stored = load.next_number);
         }
-        while self.dispatched() < stored && self.replica.leader_term() == Ok(term) {
+        while self.dispatched() < stored && leadership.check().is_ok() {
             self.replica.wait_until_visible().await;
         }
         outcome.map(|()| load.recalled)
@@ -90,16 +103,7 @@ impl Carrier {
         self.replica.store().queue(PARCEL_TOPIC, 0).map_or(0, |queue| queue.max_offset())
     }
 
-    async fn append(&self, term: u64, entry: Result<TermEntry, Error>) -> Result<(), Error> {
-        let entry = entry?;
-        if entry.count == 0 {
-            return Ok(());
-        }
-        let stored = self.replica.submit_and_wait(entry, Some(term)).await;
-        stored.map(drop).map_err(|error| self.replica.store_error(&error))
-    }
-
-    fn next_entry(&self, load: &mut Load) -> Result<TermEntry, Error> {
+    fn next_entry(&self, load: &mut Load) -> Result<MessageEntry, Error> {
         let bytes_max = parcel_bytes(self.replica.store());
         let mut records = BytesMut::new();
         let mut commands = Vec::new();
@@ -124,7 +128,7 @@ impl Carrier {
         }
         let count = commands.len() as u32;
         let change = Change::from_commands::<Carried>(commands)?.map(Change::freeing_space);
-        Ok(TermEntry { records, count, change })
+        Ok(MessageEntry { records, count, change })
     }
 
     /// Appends the record of a parcel to `out`.

@@ -17,7 +17,7 @@ pub(crate) async fn clean_expired_queues(context: &GroupContext) -> HandlerResul
 
 /// Handles request 316: removes the remaining messages of topics that do not exist any more.
 pub(crate) async fn clean_unused_topics(context: &GroupContext) -> HandlerResult {
-    let term = context.leader_term()?;
-    context.change_topics(context.broker.delete_remains_of_topics(term)).await?;
+    context.leader_term()?;
+    context.change_topics(context.broker.delete_remains_of_topics()).await?;
     Reply::empty()
 }

@@ -57,7 +57,7 @@ fn reset_target(header: &ResetOffsetHeader) -> (Option<i32>, OffsetTarget) {
 
 /// Handles request 314: copies the offsets of one group to another.
 pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> HandlerResult {
-    let term = context.leader_term()?;
+    context.leader_term()?;
     let header = CloneOffsetsHeader::decode(command)?;
     let (source, destination) = (&header.source, &header.destination);
     if let Some(reason) = context.broker.resets().copy_refusal(source, destination) {
@@ -70,6 +70,6 @@ pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> 
         requested_topic.as_deref().is_none_or(|requested_topic| requested_topic == topic)
             && (header.offline || subscribed.is_empty() || subscribed.contains(topic))
     };
-    context.broker.resets().copy_offsets(term, source, destination, is_selected).await?;
+    context.broker.resets().copy_offsets(source, destination, is_selected).await?;
     Reply::empty()
 }

@@ -40,13 +40,13 @@ async fn expire_topic(f: &Fixture, topic: Topic) {
     let name = topic.name.clone();
     let mut attributes = topic.attributes.clone();
     attributes.insert("retention.ms".to_owned(), "1".to_owned());
-    broker.replica.change_table::<Topics>(&TopicCommand::Put(Topic { attributes, ..topic })).await.unwrap();
-    let has_expired = || broker.replica.archive().catalog().first_offset(&name, 0) > Some(0);
-    wait_until(|| broker.retention.request_scan().is_ok() && has_expired()).await;
+    broker.replica().change_table::<Topics>(&TopicCommand::Put(Topic { attributes, ..topic })).await.unwrap();
+    let has_expired = || broker.replica().archive().catalog().first_offset(&name, 0) > Some(0);
+    wait_until(|| broker.retention().request_scan().is_ok() && has_expired()).await;
 }
 
 async fn wait_for_loss(f: &Fixture, topic: &str, messages: u64) {
-    let retention = &f.broker.context.broker.retention;
+    let retention = f.broker.context.broker.retention();
     wait_until(|| {
         retention.unconsumed_losses().iter().any(|loss| loss.topic == topic && loss.messages == messages)
     })
@@ -103,8 +103,8 @@ async fn lite_topics_are_popped_and_reset_in_the_archive() {
     let mut group = SubscriptionGroup::new("G");
     group.attributes.insert("lite.bind.topic".into(), "T".into());
     group.attributes.insert("lite.sub.wildcard".into(), "true".into());
-    broker.config_manager.put_topic(parent.clone()).await.unwrap();
-    broker.config_manager.put_group(group).await.unwrap();
+    store_topic(broker, parent.clone()).await.unwrap();
+    store_group(broker, group).await.unwrap();
     let client = &mut f.client().await;
     for (child, body) in [("one", "a"), ("two", "b")] {
         client.call_ok(send_to_child("T", LITE_TOPIC, child, body)).await;
@@ -141,7 +141,7 @@ async fn denied_topic_is_not_read_from_the_archive_through_a_light_queue() {
     let broker = &f.broker.context.broker;
     let client = &mut f.client().await;
     for topic in ["Payroll", "Large"] {
-        broker.config_manager.put_topic(Topic::new(topic, 1, 6)).await.unwrap();
+        store_topic(broker, Topic::new(topic, 1, 6)).await.unwrap();
     }
     client.call_ok(by("hr", send_to_child("Payroll", MULTI_DISPATCH, QUEUE, "salary"))).await;
     for _ in 0..4 {
@@ -149,7 +149,8 @@ async fn denied_topic_is_not_read_from_the_archive_through_a_light_queue() {
         let send = Command::request(request::SEND_MESSAGE_V2, header.to_ext());
         client.call_ok(by("hr", send.with_body(vec![b'x'; LARGE_BYTES]))).await;
     }
-    wait_until(|| broker.retention.request_scan().is_ok() && broker.replica.store().expired_end() > 0).await;
+    wait_until(|| broker.retention().request_scan().is_ok() && broker.replica().store().expired_end() > 0)
+        .await;
     assert_eq!(client.call(by("other", pull(QUEUE, 0, 0, "*"))).await.code, response::NO_PERMISSION);
     assert_eq!(read(client, by("hr", pull(QUEUE, 0, 0, "*"))).await, "salary");
     f.stop().await;

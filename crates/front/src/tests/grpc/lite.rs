@@ -125,8 +125,7 @@ async fn wildcard_gets_old_and_new_children_and_a_new_parent_begins_anew() {
         assert_eq!(system(&received).message_id, expected, "children take turns");
         assert_eq!(client.acknowledge(handle(&received)).await, Code::Ok);
     }
-    let term = broker.context.replica.role().term;
-    broker.context.broker.delete_topic(term, TopicDeletion::new("T").unwrap()).await.unwrap();
+    broker.context.broker.delete_topic(TopicDeletion::new("T").unwrap()).await.unwrap();
     create_parent_and_group(broker, &[(WILDCARD, "true")]).await;
     client.send_lite(broker, "z0").await;
     assert_eq!(client.consume(1).await, "z0");

@@ -96,10 +96,7 @@ async fn operators_and_expiry_have_space_that_consumers_cannot_take() {
     assert!(broker.pop_service().release_as_operator(queue, receipt(1)).await.unwrap());
     let reset = [("timestamp", "0"), ("offset", "2"), ("isForce", "true")];
     client.call_ok(offset_request(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
-    broker
-        .delete_group(member.group.role().term, GroupDeletion { name: "I", with_offsets: true })
-        .await
-        .unwrap();
+    broker.delete_group(GroupDeletion { name: "I", with_offsets: true }).await.unwrap();
     assert_eq!(member.broker.state().offsets.get("H", "T", 0), Some(2));
     expire_segments(&member).await;
     wait_until(|| member.group.store().queue("%RETRY%G_T", 0).is_some()).await;

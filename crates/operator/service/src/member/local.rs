@@ -9,6 +9,7 @@ use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_broker::archive::on_thread_with_loads;
 use raftmq_broker::clients::Connection;
+use raftmq_broker::leader::Leadership;
 use raftmq_broker::state::{State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
 use raftmq_front::{BrokerServer, Refusal, RefusalReason};
@@ -103,8 +104,8 @@ impl LocalMember {
         self.broker().replica().is_serving_leader()
     }
 
-    pub(super) fn leader_term(&self) -> Result<u64, Problem> {
-        self.broker().replica().leader_term().map_err(|error| problem_of(error.into()))
+    pub(super) fn leadership(&self) -> Result<Leadership, Problem> {
+        Leadership::current(self.broker().replica()).map_err(|error| problem_of(error.into()))
     }
 
     /// Returns the time on the clock that stamps messages.

@@ -110,7 +110,7 @@ impl LocalMember {
     async fn act(&self, request: Request) -> Result<Value, Problem> {
         // Only the leader knows for sure whether something exists. Any member knows that it lacks a key.
         if !matches!(request, Request::PutUser(_) | Request::DeleteUser(_) | Request::ImportUsers(_)) {
-            self.leader_term()?;
+            self.leadership()?;
         }
         match request {
             Request::SetMember(change) => json_of(self.set_member(&change).await),

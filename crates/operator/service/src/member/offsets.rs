@@ -149,7 +149,7 @@ impl LocalMember {
     }
 
     pub(super) async fn copy_offsets(&self, copy: &CopyOffsets) -> Result<(), Problem> {
-        let term = self.leader_term()?;
+        self.leadership()?;
         let source = self.existing_group(&copy.source)?;
         copy.topic.as_deref().map(|topic| self.existing_topic(topic)).transpose()?;
         if let Some(reason) = self.broker().resets().copy_refusal(&copy.source, &copy.group) {
@@ -160,10 +160,6 @@ impl LocalMember {
             self.broker().consumer_groups().change_group(&creation).await.map_err(problem_of)?;
         }
         let is_selected = |topic: &str| copy.topic.as_deref().is_none_or(|only| only == topic);
-        self.broker()
-            .resets()
-            .copy_offsets(term, &source.name, &copy.group, is_selected)
-            .await
-            .map_err(problem_of)
+        self.broker().resets().copy_offsets(&source.name, &copy.group, is_selected).await.map_err(problem_of)
     }
 }

@@ -85,7 +85,7 @@ impl LocalMember {
                 ProblemKind::Invalid.with("name an application's topic; `offset reset` drops retries")
             );
         }
-        let term = self.leader_term()?;
+        let leadership = self.leadership()?;
         let found = self.on_thread(move |member| {
             let cursor = cancel.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst));
             let page = member.next_timers(cursor.transpose()?, CANCELLED_MESSAGES_MAX)?;
@@ -97,7 +97,10 @@ impl LocalMember {
             Ok((Vec::from_iter(recalls), page.after))
         });
         let (recalls, after) = found.await?;
-        let outcomes = join_all(recalls.into_iter().map(|own| self.broker().delay().cancel(term, own))).await;
+        let outcomes = join_all(
+            recalls.into_iter().map(|recall| self.broker().delay().cancel(leadership.clone(), recall)),
+        )
+        .await;
         let cancelled =
             outcomes.iter().filter(|own| matches!(own, Ok(RecallOutcome::Recalled))).count() as u64;
         match outcomes.into_iter().find_map(Result::err).map(problem_of) {

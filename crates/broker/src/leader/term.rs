@@ -1,0 +1,34 @@
+//! The state that all writers of one term share.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// One term in which this member leads. `locks.rs` says what each lock is for.
+#[derive(Default)]
+pub(super) struct Term {
+    pub(super) number: u64,
+    /// Becomes true when a write ends with an unknown outcome. The member may learn of its successor only later.
+    pub(super) is_lost: watch::Sender<bool>,
+    /// Each write holds a receiver of this channel until it has its outcome.
+    pub(super) open_writes: watch::Sender<()>,
+    pub(super) copies: Arc<tokio::sync::Mutex<()>>,
+    pub(super) commits: Arc<tokio::sync::Mutex<()>>,
+    pub(super) leases: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Remembers the latest term in which this member has led.
+#[derive(Default)]
+pub(crate) struct LatestTerm(Mutex<Arc<Term>>);
+
+impl LatestTerm {
+    /// Returns the state of the term with this number; `None` if a later term has begun.
+    pub(super) fn get(&self, number: u64) -> Option<Arc<Term>> {
+        let mut latest = self.0.lock();
+        if latest.number < number {
+            *latest = Arc::new(Term { number, ..Term::default() });
+        }
+        (latest.number == number).then(|| latest.clone())
+    }
+}
