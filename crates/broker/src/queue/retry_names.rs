@@ -6,8 +6,6 @@ use raftmq_message::topic::{
     CONSUMER_GROUP_LEN_MAX, group_of_retry_topic, pop_retry_origins, pop_retry_topic,
 };
 
-use crate::queue::kind::QueueKind;
-
 /// A spare name has a `%` and eight hexadecimal digits after the group.
 const SPARE_MARK_LEN: usize = 9;
 
@@ -19,7 +17,7 @@ pub struct Pair<'a> {
 }
 
 pub fn is_retry_queue(name: &str) -> bool {
-    QueueKind::of_topic(name).is_retries()
+    group_of_retry_topic(name).is_some()
 }
 
 /// Returns true if a group's retries of either kind can be in the topic `name`.

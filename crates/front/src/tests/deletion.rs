@@ -166,7 +166,7 @@ fn moved_to(answer: &Command) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn held_pull_moves_to_the_start_when_its_topic_is_emptied() {
+async fn held_pull_is_answered_when_its_topic_is_deleted() {
     let f = Fixture::start().await;
     let mut producer = f.client().await;
     let mut consumer = f.client().await;
@@ -174,8 +174,10 @@ async fn held_pull_moves_to_the_start_when_its_topic_is_emptied() {
     send_and_get_offset(&mut producer, "old").await;
     consumer.write([pull("T", 1, 20_000, "*")]).await;
     f.wait_until(|f| f.broker.stats().held_pulls == 1).await;
-    f.broker.context.broker.empty_topic("T").await.unwrap();
-    assert_eq!(moved_to(&consumer.read_answer().await), 0);
+    producer.call_ok(delete_topic_request()).await;
+    assert_eq!(consumer.read_answer().await.code, response::TOPIC_NOT_EXIST);
+    producer.call_ok(create_topic_request()).await;
+    assert_eq!(moved_to(&consumer.call(pull("T", 1, 20_000, "*")).await), 0);
     f.stop().await;
 }
 

@@ -5,12 +5,13 @@ use raftmq_remoting::header::PopHeader;
 
 use super::pop::pop_of;
 use super::shares::{SECRET, by};
+use super::test_cluster::TestCluster;
 use super::*;
 
 const QUEUE: &str = "%LMQ%hr";
 
 /// Lets `hr` use every topic, `other` all except Payroll, and `device` only the light queue.
-pub(super) fn secure(config: &mut BrokerConfig) {
+fn secure(config: &mut BrokerConfig) {
     let hr = PlainAccount {
         access_key: "hr".into(),
         secret_key: Some(SECRET.into()),
@@ -35,14 +36,28 @@ pub(super) fn secure(config: &mut BrokerConfig) {
         Some(Arc::new(PlainAcl { trusted_addresses: None, accounts: vec![hr, other, device] }));
 }
 
+/// Starts a broker group with these users, and returns it with its leader.
+pub(super) async fn start_secured(configure: impl Fn(&mut BrokerConfig)) -> (TestCluster, BrokerServer) {
+    let patient = |config: &mut GroupConfig| config.election_timeout_ms = (1500, 2000);
+    let configure = |config: &mut BrokerConfig| {
+        configure(config);
+        secure(config);
+    };
+    let cluster =
+        TestCluster::start_configured(Limits::default(), |_| World::system(), patient, configure).await;
+    let leader = cluster.members[cluster.leader().await].0.clone();
+    wait_until(|| leader.is_serving() && leader.state().users.directory().user("device").is_some()).await;
+    (cluster, leader)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reader_of_a_light_queue_stops_before_a_denied_topic() {
-    let f = Fixture::start_configured(secure).await;
-    f.wait_until(|f| f.state.users.directory().user("other").is_some()).await;
-    let client = &mut f.client().await;
+    let (cluster, leader) = start_secured(|_| ()).await;
+    let state = leader.state();
+    let client = &mut Client::connect(leader.address).await;
     for topic in ["News", "Payroll", "News"] {
         let settings = raftmq_broker::state::Topic::new(topic, 1, 6);
-        store_topic(&f.broker.context.broker, settings).await.unwrap();
+        store_topic(&leader.context.broker, settings).await.unwrap();
         let header = SendHeader {
             properties: format!("INNER_MULTI_DISPATCH\u{1}{QUEUE}").into(),
             ..send_header(topic)
@@ -51,7 +66,7 @@ async fn reader_of_a_light_queue_stops_before_a_denied_topic() {
             .call_ok(by("hr", Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(topic)))
             .await;
     }
-    while !f.broker.context.replica.wait_until_visible().await {}
+    while !leader.context.replica.wait_until_visible().await {}
     let bodies = |answer: Command| message_bodies(&answer.body).concat();
     // The device has only its default for either topic.
     for user in ["hr", "device"] {
@@ -60,8 +75,8 @@ async fn reader_of_a_light_queue_stops_before_a_denied_topic() {
     assert_eq!(bodies(client.call_ok(by("other", pull(QUEUE, 0, 0, "*"))).await), b"News");
     client.call_ok(by("other", pull(QUEUE, 2, 0, "*"))).await;
 
-    f.broker.context.broker.commit_offset("G", QUEUE, 0, 1).unwrap();
-    f.wait_until(|f| f.state.offsets.get("G", QUEUE, 0) == Some(1)).await;
+    leader.context.broker.commit_offset("G", QUEUE, 0, 1).unwrap();
+    wait_until(|| state.offsets.get("G", QUEUE, 0) == Some(1)).await;
     let pop = |code: i32| Command::request(code, PopHeader { topic: QUEUE.into(), ..pop_of(1) }.to_ext());
     let reads = [request::POP_MESSAGE, request::PEEK_MESSAGE, request::NOTIFICATION].map(pop);
     for refused in reads.into_iter().chain([pull(QUEUE, 1, 0, "*"), pull(QUEUE, 1, 0, "tag")]) {
@@ -69,7 +84,7 @@ async fn reader_of_a_light_queue_stops_before_a_denied_topic() {
         assert_eq!(answer.code, response::NO_PERMISSION);
         assert!(answer.remark.unwrap().contains("Topic:Payroll"));
     }
-    assert_eq!((f.state.offsets.get("G", QUEUE, 0), f.state.pops.count()), (Some(1), 0));
+    assert_eq!((state.offsets.get("G", QUEUE, 0), state.pops.count()), (Some(1), 0));
     assert_eq!(bodies(client.call_ok(by("hr", pop(request::POP_MESSAGE))).await), b"Payroll");
-    f.stop().await;
+    cluster.stop().await;
 }

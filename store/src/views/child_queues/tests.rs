@@ -104,6 +104,25 @@ proptest! {
 }
 
 #[test]
+fn removed_messages_are_told_from_those_before_a_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let view = open(dir.path(), &ViewCounters::default(), 0).unwrap();
+    let removed_end = |view: &ChildQueues| view.find("a", "chat").unwrap().removed_end();
+    (10..13).for_each(|at| add(&view, "a", "chat", at));
+    assert_eq!(removed_end(&view), 0);
+    change(
+        &view,
+        Change::Removal(ChildRemoval::Below { parent: "a".into(), ends: vec![(FIRST_CHILD_ID, 2)] }),
+    );
+    add(&view, "a", "chat", 13);
+    assert_eq!(removed_end(&open(dir.path(), &checkpoint(&view), 14).unwrap()), 2);
+    let restored = open(dir.path(), &ViewCounters::default(), 14).unwrap();
+    restored.restore(&view.snapshot().unwrap()).unwrap();
+    add(&restored, "a", "chat", 14);
+    assert_eq!(removed_end(&restored), 0);
+}
+
+#[test]
 fn every_offset_and_time_of_a_long_child_is_found() {
     let dir = tempfile::tempdir().unwrap();
     let view = open(dir.path(), &ViewCounters::default(), 0).unwrap();

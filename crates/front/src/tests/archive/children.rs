@@ -5,7 +5,7 @@ use raftmq_message::properties::names::{LITE_TOPIC, MULTI_DISPATCH, MULTI_QUEUE_
 use raftmq_remoting::header::PopHeader;
 
 use super::*;
-use crate::tests::denied_topics::secure;
+use crate::tests::denied_topics::start_secured;
 use crate::tests::shares::by;
 
 const QUEUE: &str = "%LMQ%lamp";
@@ -132,14 +132,9 @@ async fn lite_topics_are_popped_and_reset_in_the_archive() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denied_topic_is_not_read_from_the_archive_through_a_light_queue() {
     let bucket = Arc::new(MemoryBucket::default());
-    let f = Fixture::start_configured(|config| {
-        bucket.configure(config);
-        secure(config);
-    })
-    .await;
-    f.wait_until(|f| f.state.users.directory().user("other").is_some()).await;
-    let broker = &f.broker.context.broker;
-    let client = &mut f.client().await;
+    let (cluster, leader) = start_secured(|config| bucket.configure(config)).await;
+    let broker = &leader.context.broker;
+    let client = &mut Client::connect(leader.address).await;
     for topic in ["Payroll", "Large"] {
         store_topic(broker, Topic::new(topic, 1, 6)).await.unwrap();
     }
@@ -153,5 +148,5 @@ async fn denied_topic_is_not_read_from_the_archive_through_a_light_queue() {
         .await;
     assert_eq!(client.call(by("other", pull(QUEUE, 0, 0, "*"))).await.code, response::NO_PERMISSION);
     assert_eq!(read(client, by("hr", pull(QUEUE, 0, 0, "*"))).await, "salary");
-    f.stop().await;
+    cluster.stop().await;
 }
