@@ -50,6 +50,8 @@ struct State {
     held_uploader: Option<HostId>,
     uploads: u64,
     object_reads: u64,
+    /// A checksum of the time, the key and the length of every write so far.
+    write_checksum: u32,
     /// The length of each file that a host has tried to write.
     lengths: BTreeMap<String, u64>,
     /// The segments whose objects a member has verified, and so knew to be listed, each with their attempt.
@@ -68,6 +70,8 @@ fn segment_and_attempt(key: &str) -> Option<(&str, u64)> {
 impl State {
     fn record_write(&mut self, key: &str, length: u64) {
         self.lengths.insert(key.to_owned(), length);
+        let write = format!("{:?} {key} {length}", self.now);
+        self.write_checksum = crc32c::crc32c_append(self.write_checksum, write.as_bytes());
         if let Some((segment, attempt)) = segment_and_attempt(key)
             && self.listed_segments.get(segment).is_some_and(|listed| *listed < attempt)
         {
@@ -138,6 +142,10 @@ impl SimulatedBucket {
         state.refused_writes.clear();
         state.held_uploader = None;
         state.pending.iter_mut().for_each(|(due, _)| *due = Duration::ZERO);
+    }
+
+    pub(crate) fn write_checksum(&self) -> u32 {
+        self.state.lock().write_checksum
     }
 
     pub(crate) fn object_keys(&self) -> BTreeSet<String> {

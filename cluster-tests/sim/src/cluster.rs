@@ -191,6 +191,8 @@ struct Program {
     host: Host,
     /// The main function, if the program may be killed and restarted.
     main: Option<ProgramMain>,
+    /// True once the main function has returned, which ends the process.
+    has_ended: bool,
 }
 
 /// A clock that shows the simulation's time. Use it to compare events in several processes, whose own clocks differ.
@@ -362,9 +364,9 @@ impl Cluster {
         &self.full_disk_times
     }
 
-    /// Returns a checksum of all files of the founding nodes.
+    /// Returns a checksum of all files of the founding nodes, and of all writes to the bucket.
     pub(crate) fn disk_checksum(&self) -> u32 {
-        (0..MEMBER_COUNT).fold(0, |sum, member| {
+        (0..MEMBER_COUNT).fold(self.bucket.write_checksum(), |sum, member| {
             self.machine(member).copy_files().files().fold(sum, |sum, (path, content)| {
                 let sum = crc32c::crc32c_append(sum, path.as_os_str().as_encoded_bytes());
                 crc32c::crc32c_append(sum, &content.bytes)
@@ -457,7 +459,7 @@ impl Cluster {
         let host = self.programs().end;
         let mut new_host = Host::new(Machine::new(self.random.clone()));
         new_host.process = Some(self.start_process(host, &new_host.machine, account, main));
-        self.programs.push(Program { host: new_host, main: None });
+        self.programs.push(Program { host: new_host, main: None, has_ended: false });
         host
     }
 
@@ -516,8 +518,7 @@ impl Cluster {
 
     /// Returns true if a program has ended.
     pub fn has_program_ended(&self, host: HostId) -> bool {
-        let program = &self.programs[host - self.nodes.len()];
-        program.host.process.as_ref().is_some_and(Process::has_ended)
+        self.programs[host - self.nodes.len()].has_ended
     }
 
     /// Runs an operator's command, such as `raftmq recover`, on the machine of a node that is down.
@@ -538,8 +539,11 @@ impl Cluster {
         });
         self.trace.add_event(self.now, format_args!("member {node}: {command}"));
         let host = self.programs().end;
-        self.programs
-            .push(Program { host: Host { process: Some(process), ..Host::new(machine) }, main: None });
+        self.programs.push(Program {
+            host: Host { process: Some(process), ..Host::new(machine) },
+            main: None,
+            has_ended: false,
+        });
         self.run_until(timeout, |cluster| cluster.has_program_ended(host));
         self.program(host).host.end(ProcessEnd::Killed, None);
         outcome.lock().take().context("it did not end in time")?
@@ -689,7 +693,7 @@ impl Cluster {
             }
         }
         for program in 0..self.programs.len() {
-            if is_scheduled(self, self.nodes.len() + program) {
+            if !self.programs[program].has_ended && is_scheduled(self, self.nodes.len() + program) {
                 self.run_program(program);
             }
         }
@@ -734,6 +738,10 @@ impl Cluster {
             let (host, random) = (self.nodes.len() + number, Random::seeded(self.random.number()));
             let process = Process::start(host, &program.host.machine, &self.fabric, now, random, main);
             program.host.process = Some(process);
+        }
+        if program.host.process.as_ref().is_some_and(Process::has_ended) {
+            program.has_ended = true;
+            program.host.end(ProcessEnd::Killed, None);
         }
     }
 

@@ -285,11 +285,14 @@ fn file_role(path: &Path) -> FileRole {
     }
 }
 
+/// The file in a data directory that says how far the log is durable.
+pub(crate) const WATERMARKS_FILE: &str = "marks";
+
 /// Returns the physical offset up to which the log was durable according to the member's `marks` file. The file keeps versions of
 /// its content in fixed-size slots, and the offset is the first value in the newest intact one.
-fn flushed_offset(copy: &DiskCopy, dir: &str) -> usize {
+pub(crate) fn flushed_offset(copy: &DiskCopy, dir: &str) -> usize {
     const SLOT_BYTES: usize = 4096;
-    let Some(watermarks) = copy.content(&Path::new(dir).join("marks")) else { return 0 };
+    let Some(watermarks) = copy.content(&Path::new(dir).join(WATERMARKS_FILE)) else { return 0 };
     let newest = watermarks.chunks(SLOT_BYTES).filter_map(|slot| {
         let number = |at: usize| Some(u64::from_le_bytes(slot.get(at..at + 8)?.try_into().ok()?));
         let len = (number(0)? >> 32) as usize;

@@ -101,6 +101,9 @@ struct PowerLossTrigger {
 /// Called at once when a trigger causes a power loss.
 type PowerLossCallback = Box<dyn Fn() + Send + Sync>;
 
+/// Called with the path and the position before zeros are written to a file.
+type ZerosCallback = Box<dyn Fn(&Machine, &Path, u64) + Send + Sync>;
+
 /// The way in which a process ends, which determines what data remains on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessEnd {
@@ -125,6 +128,7 @@ pub struct Machine {
     random: Random,
     state: Mutex<MachineState>,
     on_power_loss: Mutex<Option<PowerLossCallback>>,
+    on_zeros: Mutex<Option<ZerosCallback>>,
 }
 
 impl fmt::Debug for Machine {
@@ -235,7 +239,14 @@ impl Machine {
     /// Creates a machine with an empty disk.
     pub fn new(random: Random) -> Arc<Self> {
         let (clock, state, on_loss) = (Arc::default(), Mutex::default(), Mutex::default());
-        Arc::new(Self { clock, now: AtomicU64::default(), random, state, on_power_loss: on_loss })
+        Arc::new(Self {
+            clock,
+            now: AtomicU64::default(),
+            random,
+            state,
+            on_power_loss: on_loss,
+            on_zeros: Mutex::default(),
+        })
     }
 
     /// Sets the simulated time.
@@ -322,6 +333,11 @@ impl Machine {
         *self.on_power_loss.lock() = Some(Box::new(callback));
     }
 
+    /// Sets a function that is called with the path and the position before zeros are written to a file.
+    pub(crate) fn on_zeros(&self, callback: impl Fn(&Self, &Path, u64) + Send + Sync + 'static) {
+        *self.on_zeros.lock() = Some(Box::new(callback));
+    }
+
     /// Returns true if a trigger has caused a power loss. The caller still has to end the process.
     pub fn has_lost_power(&self) -> bool {
         self.state.lock().has_lost_power
@@ -377,6 +393,12 @@ impl Machine {
     /// Returns the files that are certain to survive a power loss.
     pub fn durable_files(&self) -> DiskCopy {
         self.after_power_loss(&self.state.lock().files, 0)
+    }
+
+    /// Like [`Self::durable_files`], but copies only one file.
+    pub(crate) fn durable_copy_of(&self, path: &Path) -> DiskCopy {
+        let file = self.state.lock().files.get(path).map(|entry| (path.to_owned(), entry.clone()));
+        self.after_power_loss(&file.into_iter().collect(), 0)
     }
 
     /// Returns the files after a power loss. Each unsynced sector or new file survives with a probability of `surviving_quarters`
@@ -913,6 +935,12 @@ struct HostFile {
 }
 
 impl HostFile {
+    /// Returns false if the file was renamed or removed since it was opened.
+    fn is_at_its_path(&self) -> bool {
+        let state = self.disk.machine.state.lock();
+        matches!(state.files.get(&self.path), Some(DiskEntry::File(file)) if Arc::ptr_eq(file, &self.file))
+    }
+
     fn record_write(&self, position: u64, len: usize) {
         self.file.record_write(position, len);
         self.file.note_use(position, len, self.disk.machine.now());
@@ -1019,6 +1047,11 @@ impl DiskFile for HostFile {
 
     fn write_zeros(&self, position: u64, len: u64) -> io::Result<()> {
         self.may_write(position, len as usize)?;
+        if let Some(callback) = &*self.disk.machine.on_zeros.lock()
+            && self.is_at_its_path()
+        {
+            callback(&self.disk.machine, &self.path, position);
+        }
         self.file.live.write_zeros(position, len)?;
         self.record_write(position, len as usize);
         self.disk.machine.complete_op(DiskOp::Zeros)

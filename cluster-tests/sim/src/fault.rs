@@ -180,11 +180,6 @@ impl FaultKind {
         )
     }
 
-    /// Returns the kinds that are injected only in separate runs, in which the group's members change.
-    pub fn membership_kinds() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(|kind| kind.needs_membership_run())
-    }
-
     /// Returns true if faults of this kind are injected only in separate runs, in which the group's members change
     /// ([`crate::membership`]).
     pub(crate) fn needs_membership_run(self) -> bool {
@@ -232,30 +227,6 @@ impl FaultKind {
     /// Returns true if the fault consists of several timed steps.
     pub(crate) fn is_staged(self) -> bool {
         matches!(self, Self::OldDisk | Self::LostVote | Self::LateLease | Self::LostTail)
-    }
-
-    /// Returns the kinds that are most likely to reveal a mutation (a deliberate bug that tests the simulator's checks). The list
-    /// is empty if any kind can reveal it.
-    pub fn kinds_that_reveal(mutation: raftmq_world::Mutation) -> &'static [Self] {
-        use raftmq_world::Mutation;
-        match mutation {
-            Mutation::SkipTruncationSync => &[Self::Isolation, Self::PowerLossBehind],
-            Mutation::VoteBeforeSync => &[Self::LostVote],
-            Mutation::LeaseFromReply => &[Self::LateLease],
-            Mutation::VoteInDoubt | Mutation::ForgetWrites => &[Self::LostTail],
-            Mutation::EndLogAtCorruption => &[Self::CorruptDisk, Self::LostViews],
-            Mutation::TrustOldDiskReports => &[Self::Neighbours],
-            Mutation::StampByOwnClock => &[Self::WrongClock],
-            Mutation::IgnoreSuccessorGroup => &[Self::ForcedRecovery],
-            Mutation::ForgetReplacement => &[Self::ReplacedNode],
-            Mutation::AcceptClonedDirectory => &[Self::ClonedDirectory],
-            Mutation::LeadAfterRemoval => &[Self::RemovedLeader],
-            Mutation::ShareObjectKeys
-            | Mutation::DeleteRepeatedObject
-            | Mutation::DeleteUnconfirmedObject
-            | Mutation::CountArchiveTwice => &[Self::Archive],
-            _ => &[],
-        }
     }
 
     /// Returns true if the fault affects a client.

@@ -16,6 +16,7 @@
 //! | `conditions` | sizes and retention times of a run |
 //! | `corruption` | corrupts files of several members so that the group can still repair them |
 //! | `fault` | the kinds of faults |
+//! | `episode` | the parts of the runs with an archive and with neighbours |
 //! | `group_view` | the nodes' views of the group, through their admin APIs |
 //! | `membership` | runs in which the group's members change: replacement, forced recovery, copies, backups |
 //! | `equal_logs` | checks that all members end up with the same log |
@@ -31,8 +32,10 @@
 //! | `security`, `revocation` | the certificates and accounts of a secured run; a program that tries to send without the right |
 //! | `users` | the programs that use the group while its members change |
 //! | `lease_check` | the check that two leaders never answer at the same time |
+//! | `watermark_check` | the check that no member erases a part of its log that counts as durable |
 //! | `log_copy` | the members' logs as they are on their disks |
 //! | `logging` | the log of the simulated processes |
+//! | `time_limit` | notices a simulation that never ends |
 
 mod background;
 mod bucket;
@@ -41,6 +44,7 @@ mod conditions;
 mod corruption;
 mod disk;
 pub mod entropy;
+mod episode;
 mod equal_logs;
 mod fault;
 mod group_view;
@@ -64,7 +68,9 @@ mod security;
 mod space;
 mod threads;
 mod time;
+mod time_limit;
 mod users;
+mod watermark_check;
 
 pub use cluster::{
     BROKER_NAMES, Cluster, ClusterOptions, DATA_DIRS, JOINING_NODE, LOG_DIRS, MEMBER_COUNT, SimulationClock,
@@ -73,12 +79,14 @@ pub use cluster::{
 pub use disk::{
     DiskCopy, DiskFaults, DiskOp, DiskSize, FileContent, HostDisk, Machine, ProcessEnd, SyncLatency,
 };
+pub use episode::Episode;
 pub use fault::FaultKind;
 pub use logging::start_log;
-pub use nemesis::Nemesis;
+pub use nemesis::{Aim, Nemesis};
 pub use network::{HostId, HostNetwork, LinkConditions, NetworkCounts, SimulatedNetwork, host_ip};
 pub use process::{Process, running_host};
 pub use promise::{Breach, Promise};
 pub use report::{Report, ScenarioOptions};
 pub use scenario::run;
 pub use time::{EPOCH_MS, HostClock, MachineClock};
+pub use time_limit::limit_time;

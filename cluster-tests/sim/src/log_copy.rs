@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use raftmq_checks::frames::{FRAME_HEADER_BYTES, FrameInfo};
 
-use crate::disk::DiskCopy;
+use crate::cluster::{DATA_DIRS, LOG_DIRS};
+use crate::disk::{DiskCopy, Machine};
 
 /// A copy of a member's log.
 #[derive(PartialEq)]
@@ -89,6 +90,24 @@ impl LogCopy {
         let mut differing = pairs.filter(|(_, (byte, other))| byte != other).map(|(at, _)| at);
         differing.find(|at| self.segment_len - at % self.segment_len >= FRAME_HEADER_BYTES as usize)
     }
+}
+
+/// Returns true if the durable log of the first broker group ends in a segment whose file was recycled.
+pub(crate) fn ends_in_recycled_segment(machine: &Machine) -> bool {
+    let content = |path: PathBuf| machine.durable_copy_of(&path).files().next().map(|(_, file)| file.clone());
+    let segment = |start: u64| content(Path::new(LOG_DIRS[0]).join(format!("{start:020}")));
+    // The old frames of a recycled file belong to other physical offsets, so they are not valid here.
+    let length_if_begun = |start: u64| {
+        let file = segment(start)?;
+        FrameInfo::parse(file.bytes.first_chunk()?, start).map(|_| file.len as u64)
+    };
+    // This file has a checksum, the number of recycled segments, and their physical offsets.
+    let list = content(Path::new(DATA_DIRS[0]).join("reused")).unwrap_or_default().bytes;
+    let Some((&[_, _, _, _, count @ ..], offsets)) = list.split_first_chunk::<8>() else { return false };
+    let offsets = offsets.as_chunks().0.iter().take(u32::from_le_bytes(count) as usize);
+    offsets
+        .map(|bytes| u64::from_le_bytes(*bytes))
+        .any(|start| length_if_begun(start).is_some_and(|length| length_if_begun(start + length).is_none()))
 }
 
 /// Returns true if the checksums of the frame at the start of `bytes` are correct.

@@ -4,16 +4,17 @@
 
 mod args;
 mod many;
+mod mutations;
 
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::{Parser, Subcommand};
-use raftmq_sim::{Breach, Promise, Report, ScenarioOptions, entropy, run, start_log};
+use raftmq_sim::{Breach, Promise, Report, ScenarioOptions, entropy, limit_time, run, start_log};
 
-use crate::args::MutationArgs;
-use crate::args::{DEFAULT_TIME_LIMIT_S, ManyArgs, OneArgs};
+use crate::args::{DEFAULT_TIME_LIMIT_S, ManyArgs, MutationArgs, OneArgs};
 
 /// Simulate clusters with faults, and check that they keep every promise
 #[derive(Parser, Debug)]
@@ -36,7 +37,7 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         CliCommand::One(args) => run_one_seed(&args),
         CliCommand::Many(args) => many::run_many_seeds(&args),
-        CliCommand::Mutations(args) => many::test_mutations(&args),
+        CliCommand::Mutations(args) => mutations::test_mutations(&args),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -53,13 +54,10 @@ fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
     // The seed has to be set first, because it does not change random numbers that were drawn before.
     entropy::seed(args.seed);
     start_log();
-    let named = std::env::var("RAFTMQ_MUTATION").unwrap_or_default();
-    for mutation in raftmq_world::Mutation::ALL {
-        if named.eq_ignore_ascii_case(&format!("{mutation:?}")) {
-            anyhow::ensure!(mutation.turn_on(), "mutations need a build with assertions: use --profile sim");
-        }
+    if let Some(mutation) = args.faults.mutation {
+        anyhow::ensure!(mutation.turn_on(), "mutations need a build with assertions: use --profile sim");
     }
-    limit_real_time(args);
+    end_at_time_limit(args)?;
     // In production a panic ends the process, so a panic in any task is recorded here and fails the run.
     static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
     std::panic::set_hook(Box::new(|panic| {
@@ -67,14 +65,7 @@ fn run_one_seed(args: &OneArgs) -> anyhow::Result<bool> {
             panics.push(panic.to_string().replace('\n', " "));
         }
     }));
-    let options = ScenarioOptions {
-        is_secure: args.faults.secure,
-        kinds: args.faults.kinds(),
-        faults: args.faults.seconds.map(Duration::from_secs),
-        days: args.faults.days.unwrap_or(ScenarioOptions::DEFAULT_DAYS),
-        skip: args.skip.clone(),
-        ignored: args.faults.leave.clone(),
-    };
+    let options = ScenarioOptions { skip: args.skip.clone(), ..args.faults.to_options() };
     // A panic of the scenario itself leaves no report, but its message must not be lost.
     let Ok(mut report) = std::panic::catch_unwind(|| run(args.seed, &options)) else {
         let panics = PANICS.lock().map(|panics| panics.join("; ")).unwrap_or_default();
@@ -101,14 +92,14 @@ fn print_report(report: &Report, as_json: bool) {
 }
 
 /// Ends this process with a breach after the time limit, as simulated time stands still while code loops.
-fn limit_real_time(args: &OneArgs) {
+fn end_at_time_limit(args: &OneArgs) -> anyhow::Result<()> {
     let &OneArgs { seed, json, .. } = args;
     let seconds = args.faults.time_limit.unwrap_or(DEFAULT_TIME_LIMIT_S);
-    std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_secs(seconds));
+    limit_time(Duration::from_secs(seconds), move || {
         let what =
             format!("the run takes over {seconds} s; see where with RAFTMQ_LOG=info, or raise --time-limit");
         print_report(&Report { seed, breaches: vec![Promise::Ends.broken(what)], ..Report::default() }, json);
         std::process::exit(1);
-    });
+    })
+    .context("the time limit needs /proc")
 }

@@ -1,6 +1,6 @@
 //! Runs many seeds, each in its own process, sums up their results, and finds the fewest faults that still lead to a failure.
 //!
-//! A promise is a guarantee that the simulator checks. A mutation is a deliberate bug that these checks must detect.
+//! A promise is a guarantee that the simulator checks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,14 +12,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use raftmq_sim::{Breach, FaultKind, Promise, Report};
 
-use crate::args::MutationArgs;
 use crate::args::{FaultArgs, ManyArgs};
 
 /// Simulates the run of one seed in a process of its own, and returns the report.
-fn run_seed(seed: u64, faults: &FaultArgs, skip: &[u64], mutation: Option<&str>) -> anyhow::Result<Report> {
+pub(crate) fn run_seed(seed: u64, faults: &FaultArgs, skip: &[u64]) -> anyhow::Result<Report> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["one", "--json", "--seed"]).arg(seed.to_string()).args(faults.to_args());
-    command.env("RAFTMQ_MUTATION", mutation.unwrap_or_default());
     if !skip.is_empty() {
         command.arg("--skip").arg(comma_separated(skip));
     }
@@ -56,7 +54,7 @@ fn find_unneeded_faults(report: &Report, promise: Promise, faults: &FaultArgs) -
             let mut tried = skip.clone();
             tried.extend((first..(first + size).min(drawn + 1)).filter(|n| !skip.contains(n)));
             let breaks = |report: Report| report.breaches.iter().any(|breach| breach.promise == promise);
-            if tried.len() > skip.len() && breaks(run_seed(report.seed, faults, &tried, None)?) {
+            if tried.len() > skip.len() && breaks(run_seed(report.seed, faults, &tried)?) {
                 skip = tried;
             }
             first += size;
@@ -101,13 +99,13 @@ impl RunSummary {
 }
 
 /// Returns the number of seeds that are simulated at a time, each in its own process.
-fn job_count(requested: Option<usize>) -> usize {
+pub(crate) fn job_count(requested: Option<usize>) -> usize {
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);
     requested.unwrap_or_else(processors).max(1)
 }
 
 /// Calls `work` for each seed, `jobs` at a time, until `is_over` returns true.
-fn for_each_seed(
+pub(crate) fn for_each_seed(
     seeds: Range<u64>,
     jobs: usize,
     is_over: impl Fn() -> bool + Sync,
@@ -139,7 +137,7 @@ pub(crate) fn run_many_seeds(args: &ManyArgs) -> anyhow::Result<bool> {
     let (began, summary) = (Instant::now(), Mutex::new(RunSummary::default()));
     let is_over = || args.for_seconds.is_some_and(|most| began.elapsed() >= Duration::from_secs(most));
     for_each_seed(from..from + args.count, jobs, is_over, |seed| {
-        let report = run_seed(seed, &args.faults, &[], None)?;
+        let report = run_seed(seed, &args.faults, &[])?;
         let mut summary = summary.lock().expect("nobody panics with it");
         summary.add(&report);
         if let Some(breach) = report.breaches.first() {
@@ -181,49 +179,14 @@ fn print_failure(promise: Promise, reports: &[Report], args: &ManyArgs) -> anyho
     let left = first.drawn.len() - skip.len();
     println!("  {left} of {} faults are enough; to repeat it:", first.drawn.len());
     let skipped = if skip.is_empty() { String::new() } else { format!(" --skip {}", comma_separated(&skip)) };
-    println!(
-        "  cargo run --profile sim -p raftmq-sim -- one --trace --seed {} {}{skipped}",
-        first.seed,
-        args.faults.to_args().join(" ")
-    );
+    println!("  {}{skipped}", command_for(first.seed, &args.faults));
     Ok(())
 }
 
-/// Runs seeds with each mutation until one of them breaks a promise. Returns true if every mutation was detected.
-pub(crate) fn test_mutations(args: &MutationArgs) -> anyhow::Result<bool> {
-    let mut all = true;
-    for mutation in raftmq_world::Mutation::ALL {
-        let kinds = FaultKind::kinds_that_reveal(mutation).to_vec();
-        // A mutation that needs no particular kind of fault is tested without membership faults, because runs with such faults do
-        // not include all client programs.
-        let without = if kinds.is_empty() {
-            FaultKind::membership_kinds().chain([FaultKind::Archive]).collect()
-        } else {
-            Vec::new()
-        };
-        let secure = mutation == raftmq_world::Mutation::AcceptAnySignature;
-        let faults =
-            FaultArgs { kinds, without, leave: vec![Promise::SlowDisks], secure, ..FaultArgs::default() };
-        let name = format!("{mutation:?}");
-        if args.only.as_ref().is_some_and(|only| !only.eq_ignore_ascii_case(&name)) {
-            continue;
-        }
-        let detected = Mutex::new(None);
-        let is_caught = || detected.lock().expect("nobody panics with it").is_some();
-        for_each_seed(args.from..args.from + args.count, job_count(None), is_caught, |seed| {
-            let report = run_seed(seed, &faults, &[], Some(&name))?;
-            // The mutation is the cause only if the seed passes without it.
-            if !report.breaches.is_empty() && run_seed(seed, &faults, &[], None)?.breaches.is_empty() {
-                *detected.lock().expect("nobody panics with it") = Some(report);
-            }
-            Ok(())
-        })?;
-        let detected = detected.into_inner().expect("nobody panics with it");
-        all &= detected.is_some();
-        match detected {
-            Some(report) => println!("{name}: detected with seed {}: {}", report.seed, report.breaches[0]),
-            None => println!("{name}: NOT detected within {} seeds", args.count),
-        }
-    }
-    Ok(all)
+/// Returns the command with which a person repeats the run of a seed.
+pub(crate) fn command_for(seed: u64, faults: &FaultArgs) -> String {
+    format!(
+        "cargo run --profile sim -p raftmq-sim -- one --trace --seed {seed} {}",
+        faults.to_args().join(" ")
+    )
 }

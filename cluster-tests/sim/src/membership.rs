@@ -17,6 +17,7 @@ use crate::disk::{DiskCopy, ProcessEnd, SyncLatency};
 use crate::fault::FaultKind;
 use crate::group_view::{GroupView, GroupViews, request_role};
 use crate::log_copy::LogCopy;
+use crate::nemesis::Aim;
 use crate::network::{HostId, LinkConditions, host_ip};
 use crate::pop_programs::PopPrograms;
 use crate::promise::{Breach, Breaches, Promise};
@@ -54,6 +55,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const DELAYED_NEWS_TIME: Duration = Duration::from_secs(5);
 /// The longest time that an acknowledgement takes to reach its producer.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(500);
+/// A leader begins a change of members within this time after the operator's request.
+const CHANGE_START_TIME: Duration = Duration::from_millis(300);
+/// After this time, the views of all running nodes are newer than an event.
+const VIEW_DELAY: Duration = Duration::from_millis(1100);
 /// A wrong clock is off by at most this many hours.
 const HOURS_OFF_MAX: u64 = 12;
 /// At most this many violations of each promise are reported.
@@ -82,8 +87,9 @@ struct StaleDirectory {
 /// The state of one run: the cluster, its clients, the faults in progress, and the breaches found so far.
 struct MembershipRun<'a> {
     cluster: &'a mut Cluster,
+    options: &'a ScenarioOptions,
     users: UserPrograms,
-    /// `None` in runs with a forced recovery, which may discard acknowledgements.
+    /// `None` if the promises of these programs are left out.
     popping: Option<PopPrograms>,
     views: GroupViews,
     breaches: Breaches,
@@ -92,7 +98,6 @@ struct MembershipRun<'a> {
     plan: Random,
     random: Random,
     kinds: Vec<FaultKind>,
-    skip: Vec<u64>,
     drawn: Vec<FaultKind>,
     done: BTreeMap<FaultKind, u64>,
     next_fault_at: Duration,
@@ -170,7 +175,7 @@ pub(crate) fn run(seed: u64, options: &ScenarioOptions, kinds: Vec<FaultKind>) -
         retires_machines: plan.below(2) == 0,
         plan,
         kinds,
-        skip: options.skip.clone(),
+        options,
         drawn: Vec::new(),
         done: BTreeMap::new(),
         next_fault_at: Duration::MAX,
@@ -196,7 +201,7 @@ pub(crate) fn run(seed: u64, options: &ScenarioOptions, kinds: Vec<FaultKind>) -
     }
     let MembershipRun { breaches, drawn, done, .. } = run;
     let mut breaches = breaches.into_vec();
-    breaches.retain(|breach: &Breach| !options.ignored.contains(&breach.promise));
+    breaches.retain(|breach: &Breach| options.checks(breach.promise));
     Report {
         seed,
         simulated: cluster.now(),
@@ -260,23 +265,31 @@ impl MembershipRun<'_> {
             let users = self.users.clone();
             self.cluster.start_program(move |world| users.produce(world, number));
         }
-        for number in 0..self.users.name_server_count() {
+        // A program does not run if the promises that it serves are left out.
+        let options = self.options;
+        for number in (0..self.users.name_server_count()).filter(|_| options.checks(Promise::Routes)) {
             let users = self.users.clone();
             self.cluster.start_program(move |world| users.watch_routes(world, number));
         }
-        for number in 0..READER_COUNT {
+        for number in (0..READER_COUNT).filter(|_| options.checks(Promise::FreshReads)) {
             let users = self.users.clone();
             self.cluster.start_program(move |world| users.query_queue_ends(world, number));
         }
-        let (delayed, later, returned, back) =
-            (self.users.clone(), self.users.clone(), self.users.clone(), self.users.clone());
-        self.cluster.start_program(|world| delayed.produce_delayed(world));
-        self.cluster.start_program(|world| later.consume_delayed(world));
-        self.cluster.start_program(|world| returned.produce_for_send_back(world));
-        self.cluster.start_program(|world| back.run_send_back_consumer(world));
-        let users = self.users.clone();
-        self.popping =
-            PopPrograms::start(self.cluster, self.random.number(), move |world| users.config(world, 0));
+        if options.checks(Promise::Delayed) {
+            self.cluster.start_program(|world| self.users.clone().produce_delayed(world));
+            self.cluster.start_program(|world| self.users.clone().consume_delayed(world));
+        }
+        if options.checks(Promise::Retried) {
+            self.cluster.start_program(|world| self.users.clone().produce_for_send_back(world));
+            self.cluster.start_program(|world| self.users.clone().run_send_back_consumer(world));
+        }
+        if options.checks_any(PopPrograms::PROMISES) {
+            let users = self.users.clone();
+            self.popping =
+                PopPrograms::start(self.cluster, self.random.number(), options.drain_timeout, move |world| {
+                    users.config(world, 0)
+                });
+        }
         true
     }
 
@@ -330,7 +343,7 @@ impl MembershipRun<'_> {
         self.random = Random::seeded(self.plan.number());
         self.next_fault_at = self.now() + Duration::from_millis(300 + self.plan.below(3000));
         self.drawn.push(kind);
-        (!self.skip.contains(&(self.drawn.len() as u64))).then_some(kind)
+        (!self.options.skip.contains(&(self.drawn.len() as u64))).then_some(kind)
     }
 
     fn end_due_faults(&mut self) {
@@ -538,7 +551,7 @@ impl MembershipRun<'_> {
             return;
         }
         let leaders = self.cluster.serving_leaders();
-        let node = if !leaders.is_empty() && self.happens_once_in(2) {
+        let node = if !leaders.is_empty() && (self.happens_once_in(2) || self.options.aim == Aim::Leader) {
             self.random_node(&leaders)
         } else {
             self.random_node(&nodes)
@@ -624,8 +637,16 @@ impl MembershipRun<'_> {
             self.cluster.machine(*slow).set_sync_latency(SyncLatency { min: sync_max / 2, max: sync_max });
         }
         let role_request = self.request_role(node, format!(r#"{{"seat": "{role}"}}"#));
-        self.run_until(CHANGE_TIMEOUT, |run| run.cluster.has_program_ended(role_request));
-        self.run_until(self.random_duration(0, 600), |_| false);
+        self.cluster.run_until(CHANGE_TIMEOUT, |cluster| cluster.has_program_ended(role_request));
+        let pause = self.random_duration(0, 600);
+        if self.happens_once_in(4) {
+            self.run_until(pause, |_| false);
+        } else {
+            // The joint configuration cannot be committed without the third member, so the change stops in its middle.
+            let links = others.iter().filter(|other| **other != node).map(|other| (leader, *other)).collect();
+            self.set_links(links, CUT_LINK, self.now() + CHANGE_START_TIME + pause);
+            self.run_until(CHANGE_START_TIME, |_| false);
+        }
         self.cluster.kill(leader, ProcessEnd::Killed, true);
         self.run_until(self.random_duration(2000, 4000), |run| run.cluster.serving_leaders() == [node]);
         // Once `node` has lost its vote, a successor is elected at once and stores new messages. Traffic to `node` is delayed so
@@ -649,6 +670,24 @@ impl MembershipRun<'_> {
         self.run_until(CHANGE_TIMEOUT, Self::is_healthy);
     }
 
+    /// Returns true if no other faults can overlap with a change of members in this run.
+    fn is_undisturbed(&self) -> bool {
+        self.kinds.iter().all(|kind| kind.needs_all_members())
+    }
+
+    /// Waits until the group is healthy without the replaced node. Checks that no member of earlier times returns meanwhile.
+    fn await_replacement(&mut self, replaced: HostId) {
+        let views_are_new_at = self.now() + VIEW_DELAY;
+        let returned_node = |run: &Self| {
+            let view = run.leader_view().filter(|_| run.is_undisturbed() && run.now() >= views_are_new_at)?;
+            view.voters().into_iter().find(|node| *node != replaced && !run.members.contains(node))
+        };
+        self.run_until(CHANGE_TIMEOUT, |run| returned_node(run).is_some() || run.is_healthy());
+        if let Some(node) = returned_node(self) {
+            self.breaches.add(Promise::Membership, format_args!("{node} was replaced, and votes again"));
+        }
+    }
+
     /// Replaces a member by a new node.
     fn replace_member(&mut self) {
         let is_new = |node: &HostId| self.cluster.machine(*node).copy_files().is_empty();
@@ -663,7 +702,7 @@ impl MembershipRun<'_> {
         self.members.retain(|other| *other != node);
         self.members.push(by);
         self.backups.remove(&node);
-        self.run_until(CHANGE_TIMEOUT, Self::is_healthy);
+        self.await_replacement(node);
         if self.retires_machines && self.has_desired_members() {
             self.cluster.kill(node, ProcessEnd::PowerLost, false);
         } else {
@@ -781,13 +820,21 @@ impl MembershipRun<'_> {
         let copy = self.cluster.machine(node).copy_files();
         self.cluster.machine(COPY_HOST).replace_files(&copy);
         self.cluster.impersonate(COPY_HOST, node);
-        if self.happens_once_in(4) {
+        let is_original_down = self.happens_once_in(4);
+        if is_original_down {
             self.cluster.kill(node, ProcessEnd::PowerLost, false);
             self.fault_ends.push((self.now() + self.random_duration(1000, 10_000), FaultEnd::Start(node)));
         }
         self.note(format_args!("a copy of {node} is started"));
         self.cluster.start(COPY_HOST);
-        self.run_until(self.random_duration(2000, 10_000), |_| false);
+        // The copy may take the place of an original that the other members cannot reach.
+        let has_to_be_refused = !is_original_down && self.is_undisturbed();
+        let is_wrongly_accepted =
+            |run: &Self| has_to_be_refused && run.node_view(COPY_HOST).is_some_and(|view| view.ready);
+        if self.run_until(self.random_duration(2000, 10_000), is_wrongly_accepted) {
+            let what = format_args!("a copy has taken the place of {node}, which still runs");
+            self.breaches.add(Promise::Membership, what);
+        }
         self.cluster.kill(COPY_HOST, ProcessEnd::PowerLost, false);
         self.cluster.keep_down(COPY_HOST);
         self.note(format_args!("the copy of {node} is gone"));
@@ -871,7 +918,9 @@ impl MembershipRun<'_> {
         if !self.run_until(SETTLE_TIMEOUT, Self::is_healthy) && self.breaches.is_empty() {
             self.report_unhealthy_members();
         }
-        self.check_majorities();
+        if self.options.checks(Promise::Availability) {
+            self.check_majorities();
+        }
         self.users.stop();
         // The remaining checks are skipped after a breach, because a client that was not served has no reliable record of lost
         // and late messages.

@@ -16,6 +16,7 @@ use raftmq_world::Random;
 
 use crate::cluster::{BROKER_NAMES, Cluster, ClusterOptions, LOG_DIRS, MEMBER_COUNT};
 use crate::disk::ProcessEnd;
+use crate::episode::Episode;
 use crate::equal_logs::check_logs;
 use crate::fault::FaultKind;
 use crate::log_copy::LogCopy;
@@ -36,10 +37,12 @@ const BODY_BYTES: usize = 8000;
 /// Each producer sends this many messages at once, and later one after each pause.
 const FIRST_MESSAGES: usize = 200;
 const SEND_PAUSE: Duration = Duration::from_millis(500);
-/// The number of times that other programs take space, before a member is left behind.
-const EPISODES: u64 = 4;
+/// The number of times that other programs take space in [`Episode::CrowdedDisks`].
+const CROWDINGS: u64 = 4;
 /// Within this time a leader scans for full disks, waits for a whole scan interval, and has the members delete a segment.
 const DELETION_TIME: Duration = Duration::from_secs(26);
+/// A leader knows of a full disk after this time.
+const REPORT_TIME: Duration = Duration::from_secs(5);
 /// The members have carried out an earlier decision to delete after this time.
 const SETTLING_TIME: Duration = Duration::from_secs(12);
 /// The time limit for the broker groups to serve, and for their members to catch up.
@@ -52,9 +55,9 @@ const STRIDE: Duration = Duration::from_millis(5);
 /// The number in each acknowledged message of one broker group, by its queue offset.
 type Acknowledged = Arc<Mutex<BTreeMap<i64, u64>>>;
 
-/// In an episode, other programs take the space of some disks for a while.
+/// Other programs take the space of some disks for a while.
 #[derive(Debug)]
-struct Episode {
+struct Crowding {
     members: Vec<HostId>,
     /// The space that the other programs leave free.
     left: Space,
@@ -66,7 +69,7 @@ struct Episode {
     goes_down: bool,
 }
 
-impl Episode {
+impl Crowding {
     fn draw(random: &Random) -> Self {
         let left = match random.below(6) {
             0 => Space { inodes: random.below(8), ..CAPACITY },
@@ -91,6 +94,8 @@ struct Run {
     acknowledged: Vec<Acknowledged>,
     /// The member that is switched off.
     down: Option<HostId>,
+    /// The number of times that other programs have taken space.
+    faults: u64,
     breaches: Breaches,
 }
 
@@ -114,14 +119,21 @@ pub(crate) fn run(seed: u64, options: &ScenarioOptions) -> Report {
         let stop = stop.clone();
         cluster.start_program(move |world| produce(world, broker_name, acknowledged, stop));
     }
-    let mut run = Run { cluster, random, acknowledged, down: None, breaches: Breaches::default() };
+    let mut run = Run { cluster, random, acknowledged, down: None, faults: 0, breaches: Breaches::default() };
     run.require_messages(FIRST_MESSAGES, "at the start");
-    for _ in 0..EPISODES {
-        run.run_episode(&Episode::draw(&run.random));
+    if options.episodes.contains(&Episode::OutdatedReport) {
+        run.outdate_report();
+    }
+    if options.episodes.contains(&Episode::CrowdedDisks) {
+        for _ in 0..CROWDINGS {
+            run.crowd_disks(&Crowding::draw(&run.random));
+        }
     }
     run.start_member_that_is_down();
     run.check_messages();
-    run.leave_member_behind();
+    if options.episodes.contains(&Episode::LeftBehind) {
+        run.leave_member_behind();
+    }
     stop.store(true, Ordering::Relaxed);
     run.finish(seed, options)
 }
@@ -167,31 +179,57 @@ impl Run {
         }
     }
 
-    fn run_episode(&mut self, episode: &Episode) {
-        self.cluster.trace.add_event(self.cluster.now(), format_args!("{episode:?}"));
+    fn switch_off(&mut self, member: HostId) {
+        self.cluster.kill(member, ProcessEnd::PowerLost, false);
+        self.cluster.keep_down(member);
+        self.down = Some(member);
+    }
+
+    /// Lets one follower go down with a full disk, and fills the disk of the other follower. The silent member may have room
+    /// again, so no message may be deleted.
+    fn outdate_report(&mut self) {
+        let leader = self.cluster.leader().map_or(0, |(_, leader)| leader);
+        let silent = (leader + 1) % MEMBER_COUNT;
+        let left = Space { bytes: RESERVE_BYTES / 2, ..CAPACITY };
+        self.cluster.machine(silent).add_other_files(left, false);
+        self.wait(REPORT_TIME);
+        self.cluster.trace.add_event(self.cluster.now(), format_args!("member {silent} has a full disk"));
+        self.switch_off(silent);
+        self.cluster.machine(silent).remove_other_files();
+        self.crowd_disks(&Crowding {
+            members: vec![(leader + 2) % MEMBER_COUNT],
+            left,
+            keep_growing: false,
+            is_brief: false,
+            restarts: false,
+            goes_down: false,
+        });
+    }
+
+    fn crowd_disks(&mut self, crowding: &Crowding) {
+        self.cluster.trace.add_event(self.cluster.now(), format_args!("{crowding:?}"));
+        self.faults += 1;
         let before = self.log_extents();
-        let first = episode.members[0];
-        let is_minority = episode.members.len() <= MEMBER_COUNT / 2;
-        for member in &episode.members {
-            self.cluster.machine(*member).add_other_files(episode.left, episode.keep_growing);
+        let first = crowding.members[0];
+        let is_minority = crowding.members.len() <= MEMBER_COUNT / 2;
+        for member in &crowding.members {
+            self.cluster.machine(*member).add_other_files(crowding.left, crowding.keep_growing);
         }
         self.wait(Duration::from_millis(self.random.below(3000)));
-        if episode.restarts {
+        if crowding.restarts {
             self.cluster.kill(first, ProcessEnd::Killed, true);
         }
-        if !episode.is_brief {
+        if !crowding.is_brief {
             self.wait(if is_minority { DELETION_TIME } else { 3 * DELETION_TIME });
             if is_minority && self.down.is_none_or(|down| down == first) {
                 self.require_messages(2, &format!("while only the disk of member {first} was full"));
             }
         }
         self.start_member_that_is_down();
-        if episode.goes_down {
-            self.cluster.kill(first, ProcessEnd::PowerLost, false);
-            self.cluster.keep_down(first);
-            self.down = Some(first);
+        if crowding.goes_down {
+            self.switch_off(first);
         }
-        episode.members.iter().for_each(|member| self.cluster.machine(*member).remove_other_files());
+        crowding.members.iter().for_each(|member| self.cluster.machine(*member).remove_other_files());
         self.require_messages(2, "after the other files were deleted");
         if !is_minority {
             self.wait(SETTLING_TIME);
@@ -199,8 +237,9 @@ impl Run {
         for ((before, after), broker_name) in before.iter().zip(self.log_extents()).zip(BROKER_NAMES) {
             let given_way = (after.end - before.start) * (100 - KEPT_PERCENT) / 100 + 3 * SEGMENT_BYTES;
             if after.start > before.start + if is_minority { 0 } else { given_way } {
-                let what =
-                    format_args!("the log of {broker_name} went from {before:?} to {after:?} in {episode:?}");
+                let what = format_args!(
+                    "the log of {broker_name} went from {before:?} to {after:?} in {crowding:?}"
+                );
                 self.breaches.add(Promise::Retained, what);
             }
         }
@@ -247,6 +286,7 @@ impl Run {
     fn leave_member_behind(&mut self) {
         let member = self.random.below(MEMBER_COUNT as u64) as HostId;
         self.cluster.trace.add_event(self.cluster.now(), format_args!("member {member} is left behind"));
+        self.faults += 1;
         self.cluster
             .machine(member)
             .add_other_files(Space { bytes: 0, ..CAPACITY }, self.random.below(2) == 0);
@@ -271,18 +311,18 @@ impl Run {
 
     fn finish(self, seed: u64, options: &ScenarioOptions) -> Report {
         let operations = self.acknowledged_counts().iter().sum::<usize>() as u64;
-        let Self { mut cluster, acknowledged, mut breaches, .. } = self;
+        let Self { mut cluster, acknowledged, mut breaches, faults, .. } = self;
         let logs = LOG_DIRS[..acknowledged.len()].iter();
         let compared = logs.map(|dir| check_logs(&mut cluster, dir, RECOVERY_TIMEOUT, &mut breaches)).sum();
         cluster.member_failures().iter().for_each(|ended| breaches.add(Promise::Service, ended));
         cluster.terms_with_two_leaders().iter().for_each(|leaders| breaches.add(Promise::OneLeader, leaders));
         let mut breaches = breaches.into_vec();
-        breaches.retain(|breach| !options.ignored.contains(&breach.promise));
+        breaches.retain(|breach| options.checks(breach.promise));
         Report {
             seed,
             simulated: cluster.now(),
             operations,
-            faults: [(FaultKind::Neighbours, EPISODES + 1)].into(),
+            faults: [(FaultKind::Neighbours, faults)].into(),
             starts: cluster.start_count(),
             elections: cluster.election_count(),
             compared,

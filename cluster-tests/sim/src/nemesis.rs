@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, JOINING_NODE, LOG_DIRS, MEMBER_COUNT};
 use crate::corruption::Corruption;
 use crate::disk::{DiskCopy, DiskFaults, DiskOp, DiskSize, ProcessEnd, SyncLatency};
 use crate::fault::FaultKind;
-use crate::log_copy::LogCopy;
+use crate::log_copy::{LogCopy, ends_in_recycled_segment};
 use crate::network::{HostId, LinkConditions};
 use crate::programs::set_role;
 
@@ -20,6 +20,13 @@ const CUT_LINK: LinkConditions =
 /// A fault that removes the end of a member's log removes at most this many bytes. The log grows by this much in a second or
 /// less.
 const LOST_TAIL_BYTES_MAX: u64 = 32 * 1024;
+/// Most of these faults remove at most this many bytes, which the lagging watermarks usually do not cover yet. The member then
+/// cannot repair its log, and knows only that it may have lost entries.
+const SHORT_TAIL_BYTES_MAX: u64 = 1024;
+/// If segments expire, the loss of a tail waits at most this long for the log to enter a recycled file.
+const RECYCLING_WAIT_MAX: Duration = Duration::from_secs(2);
+/// After a member has lost its vote or its tail, the rival candidate has this much time to be elected.
+const RIVAL_TIME: Duration = Duration::from_secs(3);
 
 /// One fault corrupts at most this many files of a member.
 const CORRUPT_FILES_MAX: u64 = 4;
@@ -32,6 +39,20 @@ const HOURS_OFF_MAX: u64 = 200;
 
 /// One run uses at most this many kinds of faults.
 const FAULT_KINDS_MAX: usize = 8;
+
+/// The members that a fault hits, unless its kind decides that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Aim {
+    /// Any members, and often the leader.
+    Any,
+    Leader,
+    /// All members at once. A run with changes of membership treats this like `Any`.
+    All,
+}
+
+impl Aim {
+    pub const ALL: [Self; 3] = [Self::Any, Self::Leader, Self::All];
+}
 
 /// The action that ends a fault.
 enum FaultEnd {
@@ -83,6 +104,7 @@ pub struct Nemesis {
     /// The source of the random details of the current fault, such as the affected member.
     random: Random,
     kinds: Vec<FaultKind>,
+    pub aim: Aim,
     /// The scheduled actions that end the current faults, each with its due time.
     fault_ends: Vec<(Duration, FaultEnd)>,
     staged_faults: Vec<StagedFault>,
@@ -133,6 +155,7 @@ impl Nemesis {
             random: Random::seeded(plan.number()),
             plan,
             kinds,
+            aim: Aim::Any,
             fault_ends: Vec::new(),
             staged_faults: Vec::new(),
             staged_until: Duration::ZERO,
@@ -196,21 +219,21 @@ impl Nemesis {
         }
     }
 
-    /// Chooses random members: usually one, which is the leader half of the time, and sometimes two or all.
+    /// Chooses the members of the aim. With [`Aim::Any`] that is usually one, which is the leader half of the time, and sometimes two or all.
     fn random_members(&self, cluster: &Cluster) -> Vec<HostId> {
         let mut members: Vec<_> = (0..MEMBER_COUNT).collect();
         self.random.shuffle(&mut members);
         let leader =
             cluster.leader().and_then(|(_, leader)| members.iter().position(|member| *member == leader));
-        if self.random.below(2) == 0
+        if (self.random.below(2) == 0 || self.aim == Aim::Leader)
             && let Some(leader) = leader
         {
             members.swap(0, leader);
         }
-        members.truncate(match self.random.below(8) {
-            0 => 2,
-            1 => MEMBER_COUNT,
-            _ => 1,
+        members.truncate(match (self.aim, self.random.below(8)) {
+            (Aim::Any, 0) => 2,
+            (Aim::Any, 1) | (Aim::All, _) => MEMBER_COUNT,
+            (Aim::Any | Aim::Leader, _) => 1,
         });
         members
     }
@@ -525,6 +548,16 @@ impl Nemesis {
         self.schedule_end(ends_at, FaultEnd::Links(number, None));
     }
 
+    /// Keeps the links of a fault with several steps as they are, at least until this time.
+    fn prolong_links(&mut self, number: u64, until: Duration) {
+        self.staged_until = self.staged_until.max(until);
+        for (at, end) in &mut self.fault_ends {
+            if matches!(end, FaultEnd::Links(fault, _) if *fault == number) {
+                *at = until.max(*at);
+            }
+        }
+    }
+
     /// Executes the due steps of faults that consist of several timed steps.
     fn advance_staged_faults(&mut self, cluster: &mut Cluster, now: Duration) {
         let (due, later): (Vec<_>, _) =
@@ -532,7 +565,14 @@ impl Nemesis {
                 .step
             {
                 FaultStep::LoseVote(before) => cluster.leader().is_some_and(|(term, _)| term > before),
-                FaultStep::Silence(at) | FaultStep::LoseTail(at) | FaultStep::RestoreOldDisk(at) => at <= now,
+                FaultStep::LoseTail(at) => {
+                    let machine = cluster.machine(staged_fault.victim);
+                    at <= now
+                        && (machine.rename_count() == 0
+                            || at + RECYCLING_WAIT_MAX <= now
+                            || ends_in_recycled_segment(machine))
+                }
+                FaultStep::Silence(at) | FaultStep::RestoreOldDisk(at) => at <= now,
             });
         self.staged_faults = later;
         for StagedFault { number, step, leader: led, victim, third, .. } in
@@ -549,6 +589,8 @@ impl Nemesis {
                 }
                 FaultStep::LoseVote(_) => {
                     cluster.kill(victim, ProcessEnd::PowerLost, true);
+                    cluster.machine(victim).set_sync_latency(SyncLatency::default());
+                    self.prolong_links(number, now + RIVAL_TIME);
                     self.set_links(cluster, number, &both_directions(led, &[victim]), CUT_LINK);
                     self.restore_links(cluster, |fault, pair| fault == number && are(pair, victim, third));
                 }
@@ -557,10 +599,17 @@ impl Nemesis {
                     continue;
                 }
                 FaultStep::LoseTail(_) => {
+                    self.prolong_links(number, now + RIVAL_TIME);
+                    let is_short = self.random.below(4) > 0;
+                    let synced = cluster.machine(victim).durable_files();
                     cluster.kill(victim, ProcessEnd::PowerLost, false);
+                    if is_short {
+                        cluster.machine(victim).replace_files(&synced);
+                    }
                     let log =
                         LogCopy::read_intact_entries(&cluster.machine(victim).copy_files(), LOG_DIRS[0]);
-                    let behind = self.random.below(LOST_TAIL_BYTES_MAX) as usize;
+                    let behind_max = if is_short { SHORT_TAIL_BYTES_MAX } else { LOST_TAIL_BYTES_MAX };
+                    let behind = self.random.below(behind_max) as usize;
                     if let Some((path, at)) = log.position_before_end(LOG_DIRS[0], behind) {
                         Corruption::new(cluster, &self.random, victim, self.may_start_empty)
                             .flip_bit_at(&path, at);

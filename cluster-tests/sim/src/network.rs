@@ -27,6 +27,8 @@ const WINDOW_BYTES: usize = 256 * 1024;
 const ACCEPT_QUEUE_MAX: usize = 1024;
 /// The first port that is assigned automatically, to outgoing connections and to listeners on port 0.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
+/// The interval at which the directions without due data are visited, to send their keepalive probes and to remove closed ones.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The conditions of one direction between two hosts.
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +77,10 @@ struct NetworkState {
     hosts: BTreeMap<HostId, HostState>,
     /// Every direction of every connection, by its id.
     directions: BTreeMap<u64, Direction>,
+    /// The ids of the directions with pieces in flight, each with a time before which none of its pieces is due.
+    in_transit: BTreeMap<u64, Duration>,
+    /// The time at which all directions are visited next.
+    next_sweep: Duration,
     pending_connections: BTreeMap<u64, PendingConnection>,
     next_id: u64,
     counts: NetworkCounts,
@@ -90,6 +96,15 @@ struct HostState {
     incarnation: u64,
     listeners: BTreeMap<u16, ListenerState>,
     next_port: u16,
+}
+
+impl HostState {
+    /// Assigns a port. After the last one, the ports are used again.
+    fn take_port(&mut self) -> u16 {
+        let port = self.next_port;
+        self.next_port = port.checked_add(1).unwrap_or(EPHEMERAL_PORT_MIN);
+        port
+    }
 }
 
 #[derive(Default)]
@@ -189,6 +204,8 @@ impl SimulatedNetwork {
             links: BTreeMap::new(),
             hosts: BTreeMap::new(),
             directions: BTreeMap::new(),
+            in_transit: BTreeMap::new(),
+            next_sweep: Duration::ZERO,
             pending_connections: BTreeMap::new(),
             next_id: 1,
             counts: NetworkCounts::default(),
@@ -271,7 +288,10 @@ impl SimulatedNetwork {
         {
             let mut state = self.0.lock();
             state.now = now;
-            state.deliver_due_pieces(&mut wake);
+            let due = state.due_directions();
+            if !due.is_empty() {
+                state.deliver_due_pieces(&due, &mut wake);
+            }
             state.connect(&mut wake);
         }
         wake.into_iter().for_each(Waker::wake);
@@ -317,6 +337,7 @@ impl NetworkState {
             direction.in_flight_bytes += bytes.len();
         }
         direction.in_flight.push_back((due, piece));
+        self.in_transit.entry(id).or_insert(due);
     }
 
     /// Sets new delivery times for data that waited until a link was restored.
@@ -332,13 +353,24 @@ impl NetworkState {
         }
     }
 
-    fn deliver_due_pieces(&mut self, wake: &mut Vec<Waker>) {
+    /// Returns the ids of the directions that need attention now. Most directions are idle at any moment.
+    fn due_directions(&mut self) -> Vec<u64> {
+        if self.now >= self.next_sweep {
+            self.next_sweep = self.now + SWEEP_INTERVAL;
+            return self.directions.keys().copied().collect();
+        }
+        self.in_transit.iter().filter(|(_, due)| **due <= self.now).map(|(id, _)| *id).collect()
+    }
+
+    /// Delivers the pieces that are due in these directions, and checks their keepalives.
+    fn deliver_due_pieces(&mut self, ids: &[u64], wake: &mut Vec<Waker>) {
         let now = self.now;
         let mut bytes_arrived = 0;
         let (mut resets, mut done, mut probes, mut hosts_with_events) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let NetworkState { directions, links: ways, hosts, .. } = self;
-        for (id, direction) in directions.iter_mut() {
+        for id in ids {
+            let Some(direction) = directions.get_mut(id) else { continue };
             if let Some(keep_alive) =
                 direction.keep_alive.as_mut().filter(|_| !direction.ended && !direction.reset)
             {
@@ -370,7 +402,7 @@ impl NetworkState {
                             resets.push(direction.opposite);
                         } else {
                             bytes_arrived += bytes.len() as u64;
-                            direction.arrived.extend(bytes);
+                            direction.arrived.extend(&bytes);
                         }
                     }
                     StreamPiece::End => direction.end_arrived = true,
@@ -401,6 +433,12 @@ impl NetworkState {
         for id in done {
             self.directions.remove(&id);
         }
+        for id in ids {
+            match self.directions.get(id).and_then(|direction| direction.in_flight.front()) {
+                Some((due, _)) => self.in_transit.insert(*id, *due),
+                None => self.in_transit.remove(id),
+            };
+        }
         for id in probes {
             self.send(id, now, StreamPiece::Bytes(Vec::new()));
         }
@@ -413,6 +451,7 @@ impl NetworkState {
             direction.reset = true;
             direction.in_flight.clear();
             direction.in_flight_bytes = 0;
+            self.in_transit.remove(&id);
             wake.extend(direction.reader.take());
             wake.extend(direction.writer.take());
             let hosts = [direction.from, direction.to];
@@ -558,10 +597,7 @@ impl Network for HostNetwork {
         let mut state = self.fabric.0.lock();
         let host = self.host(&mut state).ok_or_else(process_ended_error)?;
         let port = match address.port() {
-            0 => {
-                host.next_port += 1;
-                host.next_port - 1
-            }
+            0 => host.take_port(),
             port => port,
         };
         if host.listeners.contains_key(&port) {
@@ -579,8 +615,7 @@ impl Network for HostNetwork {
             let id = {
                 let mut state = self.fabric.0.lock();
                 let host = self.host(&mut state).ok_or_else(process_ended_error)?;
-                host.next_port += 1;
-                let local = SocketAddr::new(host_ip(self.host), host.next_port - 1);
+                let local = SocketAddr::new(host_ip(self.host), host.take_port());
                 let delay = host_of(to.ip()).map_or(Duration::ZERO, |target| state.delay(self.host, target));
                 let due = self.clock.simulated_now().max(state.now) + delay;
                 let (from, outcome) = (self.host, None);

@@ -12,20 +12,25 @@ use crate::promise::{Breaches, Promise};
 use crate::users::PLAIN_TOPIC;
 
 const CONSUMERS: usize = 2;
-/// The time limit for each step that runs without faults: the preparation, the end of the producers, and the rest of the work.
+/// The time limit for each step that runs without faults: the preparation, and the end of the producers.
 const STEP_TIMEOUT: Duration = Duration::from_secs(150);
 const REPORTED_VIOLATIONS_MAX: usize = 5;
 
 pub(crate) struct PopPrograms {
     workload: PopWorkload,
     producers: [HostId; 2],
+    drain_timeout: Duration,
 }
 
 impl PopPrograms {
+    /// The promises that these programs serve.
+    pub(crate) const PROMISES: &[Promise] = &[Promise::Popped, Promise::Recalled];
+
     /// Creates the topics and groups, and starts the programs. Returns `None` if the cluster does not serve.
     pub(crate) fn start(
         cluster: &mut Cluster,
         seed: u64,
+        drain_timeout: Duration,
         config: impl Fn(World) -> ClientConfig + Clone + 'static,
     ) -> Option<Self> {
         let workload = PopWorkload::new(cluster.clock(), Random::seeded(seed ^ 0x70_6f70), PLAIN_TOPIC);
@@ -45,7 +50,7 @@ impl PopPrograms {
             let (workload, config) = (workload.clone(), config.clone());
             cluster.start_restartable_program(move |world| workload.clone().consume(config(world)));
         }
-        Some(Self { workload, producers })
+        Some(Self { workload, producers, drain_timeout })
     }
 
     pub(crate) fn stop_producers(&self) {
@@ -62,13 +67,13 @@ impl PopPrograms {
         cluster.run_until(STEP_TIMEOUT, |cluster| {
             self.producers.iter().all(|producer| cluster.has_program_ended(*producer))
         });
-        match cluster
-            .run_to_completion(STEP_TIMEOUT, |world| self.workload.clone().final_state(config(world)))
-        {
+        let timeout = self.drain_timeout;
+        match cluster.run_to_completion(timeout, |world| self.workload.clone().final_state(config(world))) {
             Some(Ok(end)) => return Some(end),
             Some(Err(error)) => breaches.add(Promise::Service, format_args!("{error:#}")),
-            None => breaches
-                .add(Promise::Popped, format_args!("messages are still in flight after {STEP_TIMEOUT:?}")),
+            None => {
+                breaches.add(Promise::Popped, format_args!("messages are still in flight after {timeout:?}"))
+            }
         }
         None
     }

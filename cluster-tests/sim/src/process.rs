@@ -8,6 +8,7 @@ use std::time::Duration;
 use raftmq_world::{Random, World};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use crate::disk::{Machine, ProcessEnd};
 use crate::network::{HostId, SimulatedNetwork};
@@ -34,6 +35,8 @@ pub struct Process {
     runtime: Option<Runtime>,
     main: JoinHandle<()>,
     clock: Arc<HostClock>,
+    /// The runtime's time up to which the process has run. The timers of tokio reach only whole milliseconds.
+    reached: Cell<Option<Instant>>,
     machine: Arc<Machine>,
     fabric: SimulatedNetwork,
 }
@@ -72,16 +75,25 @@ impl Process {
             clock.record_process_start();
             runtime.spawn(main(world))
         };
-        Self { host, runtime: Some(runtime), main, clock, machine: machine.clone(), fabric: fabric.clone() }
+        Self {
+            host,
+            runtime: Some(runtime),
+            main,
+            clock,
+            reached: Cell::default(),
+            machine: machine.clone(),
+            fabric: fabric.clone(),
+        }
     }
 
     /// Runs the process until the simulated time `now`. If its own clock is already later because it was blocked, it does
     /// nothing.
     pub fn run_until(&self, now: Duration) {
+        let end = self.clock.runtime_time(now);
+        let Some(runtime) = self.runtime.as_ref().filter(|_| self.reached.get() < Some(end)) else { return };
         RUNNING_HOST.set((self.host, now));
-        if let Some(runtime) = &self.runtime {
-            runtime.block_on(async { tokio::time::sleep_until(self.clock.runtime_time(now)).await });
-        }
+        runtime.block_on(async { tokio::time::sleep_until(end).await });
+        self.reached.set(Some(self.clock.round_up_to_timer(end)));
     }
 
     /// Resumes the process after a hang. To the process, the whole time of the hang seems to pass at once.
@@ -89,8 +101,7 @@ impl Process {
         RUNNING_HOST.set((self.host, now));
         if let Some(runtime) = &self.runtime {
             runtime.block_on(async {
-                let passed =
-                    self.clock.runtime_time(now).saturating_duration_since(tokio::time::Instant::now());
+                let passed = self.clock.runtime_time(now).saturating_duration_since(Instant::now());
                 tokio::time::advance(passed).await;
             });
         }

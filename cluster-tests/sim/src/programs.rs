@@ -22,7 +22,7 @@ use raftmq_world::{Clock, Random};
 use tokio::task::JoinSet;
 
 use crate::cluster::{BROKER_NAMES, Cluster, MEMBER_COUNT};
-use crate::conditions::has_short_retention;
+use crate::conditions::RunConditions;
 use crate::network::{HostId, host_ip};
 use crate::promise::{Breaches, Promise};
 use crate::retention::RetentionLog;
@@ -30,8 +30,6 @@ use crate::users::check_start_error;
 
 /// The number of queues of every topic.
 pub(crate) const QUEUES_PER_TOPIC: u32 = 3;
-/// The number of producers of plain messages.
-pub(crate) const PLAIN_PRODUCERS: u32 = 6;
 /// The number of producers for each kind of delayed messages.
 const DELAYED_PRODUCERS: u32 = 2;
 /// The two kinds of delayed messages: with a delay level, and with an individual delivery time. Each tuple holds the broker name,
@@ -102,16 +100,12 @@ pub(crate) fn client_config(world: World) -> ClientConfig {
 }
 
 /// Returns the settings for the producers of plain messages.
-pub(crate) fn workload(seed: u64) -> WorkloadOptions {
+pub(crate) fn workload(seed: u64, conditions: RunConditions) -> WorkloadOptions {
     WorkloadOptions {
         topic: "Plain".to_owned(),
         queues: QUEUES_PER_TOPIC,
         pause: Duration::from_millis(20),
-        body_bytes: if has_short_retention(seed) {
-            2000
-        } else {
-            WorkloadOptions::new(String::new(), 0).body_bytes
-        },
+        body_bytes: if conditions.expires { 2000 } else { WorkloadOptions::new(String::new(), 0).body_bytes },
         properties: format!("TAGS\u{1}{PLAIN_TAG}\u{2}"),
         // With even seeds, the producers wait nearly as long for a reply as official clients do.
         try_timeout: Duration::from_millis(if seed.is_multiple_of(2) { 2500 } else { 300 }),
@@ -128,15 +122,20 @@ fn plain_queue(queue: u32) -> MessageQueue {
     }
 }
 
-/// Returns true if a fresh route of the topic lists a leader for every broker group.
-async fn has_all_leaders(client: &Client, topic: &str) -> bool {
+/// Returns true if a fresh route of the topic lists a leader for each of these broker groups.
+async fn has_all_leaders(client: &Client, topic: &str, brokers: &[&str]) -> bool {
     let Ok(current) = client.routes().get(topic).await else { return false };
     let routed = client.routes().refresh(topic, current.lookup, false).await;
-    routed.is_ok_and(|routed| BROKER_NAMES.iter().all(|broker| routed.route.leader(broker).is_some()))
+    routed.is_ok_and(|routed| brokers.iter().all(|broker| routed.route.leader(broker).is_some()))
 }
 
 /// Creates the topics, then runs the producers of plain and delayed messages. Each has one message in flight at a time.
-pub(crate) async fn produce(world: World, options: WorkloadOptions, shared: ProgramState) {
+pub(crate) async fn produce(
+    world: World,
+    options: WorkloadOptions,
+    conditions: RunConditions,
+    shared: ProgramState,
+) {
     let clock = world.clock.clone();
     let ack_gaps = Arc::new(AckGapMonitor::new(clock.clone()));
     // This machine runs from the start of the simulation and its clock is right, so its time is the simulated time.
@@ -160,7 +159,9 @@ pub(crate) async fn produce(world: World, options: WorkloadOptions, shared: Prog
             ..TopicConfig::default()
         };
         // The topic is created in every group that has a leader at the time, so this repeats until all have it.
-        while client.create_topic(&config).await.is_err() || !has_all_leaders(&client, topic).await {
+        while client.create_topic(&config).await.is_err()
+            || !has_all_leaders(&client, topic, conditions.broker_names()).await
+        {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -186,10 +187,11 @@ pub(crate) async fn produce(world: World, options: WorkloadOptions, shared: Prog
             });
         }
     };
-    start(&options, PLAIN_PRODUCERS, &shared.plain, &ack_gaps);
+    start(&options, conditions.plain_producers, &shared.plain, &ack_gaps);
     // A monitor tracks offsets by queue id alone. Delayed messages go to other topics, so they need a monitor of their own.
     let delayed_ack_gaps = Arc::new(AckGapMonitor::new(clock));
-    for ((broker_name, topic, properties), histories) in DELAYED_TOPICS.iter().zip(&shared.delayed) {
+    let delayed_topics = DELAYED_TOPICS.iter().filter(|_| conditions.has_delays);
+    for ((broker_name, topic, properties), histories) in delayed_topics.zip(&shared.delayed) {
         let options = WorkloadOptions {
             broker_name: (*broker_name).to_owned(),
             topic: (*topic).to_owned(),
@@ -310,10 +312,10 @@ pub(crate) async fn set_role(world: World, node: HostId, role: &str) {
 }
 
 /// Repeatedly makes a member a learner and then a voter again.
-pub(crate) async fn change_roles(world: World, random: Random, shared: ProgramState) {
+pub(crate) async fn change_roles(world: World, random: Random, brokers: &[&str], shared: ProgramState) {
     while !shared.stop.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(500 + random.below(2000))).await;
-        let broker = BROKER_NAMES[random.below(BROKER_NAMES.len() as u64) as usize];
+        let broker = brokers[random.below(brokers.len() as u64) as usize];
         let node = 1 + random.below(MEMBER_COUNT as u64);
         for role in ["learner", "voter"] {
             // The demotion to learner may fail, but the promotion back to voter is retried until it succeeds.
@@ -397,13 +399,16 @@ pub(crate) async fn check_committed_offsets(world: World, random: Random, shared
     // `certain` is the last offset whose commit was acknowledged; `tried` is the last one that was sent.
     let (mut certain, mut tried) = (0, 0);
     while !shared.stop.load(Ordering::Relaxed) {
-        tokio::time::sleep(Duration::from_millis(20 + random.below(60))).await;
-        tried += 1;
-        if consumer.update_offset(&queue, tried).await.is_ok() {
-            certain = tried;
+        tokio::time::sleep(Duration::from_millis(10 + random.below(30))).await;
+        // Some rounds only query, because a commit would hide an offset that a new leader has wrong.
+        if random.below(3) == 0 {
+            tried += 1;
+            if consumer.update_offset(&queue, tried).await.is_ok() {
+                certain = tried;
+            }
         }
         let Ok(found) = consumer.query_offset(&queue).await else { continue };
-        shared.reads.fetch_add(2, Ordering::Relaxed);
+        shared.reads.fetch_add(1, Ordering::Relaxed);
         let found = found.unwrap_or(0);
         if !(certain..=tried).contains(&found) {
             let what = format!(

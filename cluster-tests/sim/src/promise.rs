@@ -34,6 +34,8 @@ pub enum Promise {
     OneLeader,
     /// The members' logs are identical.
     EqualLogs,
+    /// A member erases no part of its log while its watermarks say that this part is durable.
+    Watermarks,
     /// The members' states after the same log entry are identical.
     EqualStates,
     /// All clients are served again soon after the faults.
@@ -60,14 +62,14 @@ pub enum Promise {
     DiskUse,
     /// Some time after the faults, the store of an archive has only the objects that topics need.
     NoGarbage,
-    /// A run ends within its limit of real time, so no code loops or blocks for ever.
+    /// A run ends within its time limit, so no code loops or blocks for ever.
     Ends,
     /// No code panics.
     NoPanic,
 }
 
 impl Promise {
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Stored,
         Self::Retained,
         Self::Delayed,
@@ -81,6 +83,7 @@ impl Promise {
         Self::FreshReads,
         Self::OneLeader,
         Self::EqualLogs,
+        Self::Watermarks,
         Self::EqualStates,
         Self::Service,
         Self::SlowDisks,

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::episode::Episode;
 use crate::fault::FaultKind;
+use crate::nemesis::Aim;
 use crate::promise::{Breach, Promise};
 
 /// The options of a simulated run.
@@ -14,13 +16,21 @@ use crate::promise::{Breach, Promise};
 pub struct ScenarioOptions {
     /// The kinds of faults that the run can have.
     pub kinds: Vec<FaultKind>,
+    /// The members that faults hit.
+    pub aim: Aim,
+    /// The episodes that a run with an archive or with neighbours can have.
+    pub episodes: Vec<Episode>,
+    /// Whether retention times are so short that messages expire during a normal run. `None` leaves that to the seed.
+    pub expires: Option<bool>,
     /// The length of the period in which faults are injected. `None` selects the scenario's default.
     pub faults: Option<Duration>,
+    /// The time after the faults within which every popped message has to be settled.
+    pub drain_timeout: Duration,
     /// The length of a run with [`FaultKind::LongDelays`], and its longest delay.
     pub days: u32,
     /// The faults that are not injected, identified by their 1-based positions in [`Report::drawn`].
     pub skip: Vec<u64>,
-    /// The guarantees that are not checked.
+    /// The guarantees that are not checked. Programs that serve only them do not run.
     pub ignored: Vec<Promise>,
     /// True if the cluster enforces TLS and access control.
     pub is_secure: bool,
@@ -28,13 +38,26 @@ pub struct ScenarioOptions {
 
 impl ScenarioOptions {
     pub const DEFAULT_DAYS: u32 = 12;
+    pub const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(150);
+
+    pub(crate) fn checks(&self, promise: Promise) -> bool {
+        !self.ignored.contains(&promise)
+    }
+
+    pub(crate) fn checks_any(&self, promises: &[Promise]) -> bool {
+        promises.iter().any(|promise| self.checks(*promise))
+    }
 }
 
 impl Default for ScenarioOptions {
     fn default() -> Self {
         Self {
             kinds: FaultKind::ALL.to_vec(),
+            aim: Aim::Any,
+            episodes: Episode::ALL.to_vec(),
+            expires: None,
             faults: None,
+            drain_timeout: Self::DEFAULT_DRAIN_TIMEOUT,
             days: Self::DEFAULT_DAYS,
             skip: Vec::new(),
             ignored: Vec::new(),
@@ -71,7 +94,7 @@ pub struct Report {
     // In JSON the field keeps its name from earlier releases.
     #[serde(rename = "begun")]
     pub snapshot_restores: u64,
-    /// A checksum of all disks at the end of the run.
+    /// A checksum of all disks at the end of the run, and of all writes to the archive.
     pub disks: u32,
     pub breaches: Vec<Breach>,
     /// The events in order, for `--trace`.

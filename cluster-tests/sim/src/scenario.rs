@@ -24,19 +24,20 @@ use crate::log_copy::LogCopy;
 use crate::membership;
 use crate::neighbours;
 use crate::nemesis::Nemesis;
-use crate::owed::{OperatedPrograms, OutlivingTimers, run_script};
+use crate::owed::{OperatedPrograms, OutlivingTimers, race_deletions, run_script};
 use crate::pop_programs::PopPrograms;
 use crate::programs::{
-    ConsumeMode, DELAYED_TOPICS, PLAIN_PRODUCERS, PLAIN_TAG, ProducerHistories, ProgramState,
-    QUEUES_PER_TOPIC, RECREATED_TOPICS, TRANSACTION_TOPIC, change_retention, change_roles,
-    check_committed_offsets, client_config, consume, first_offsets, produce, produce_transactions,
-    query_queue_ends, recreate_topic, watch_first_offset, workload,
+    ConsumeMode, DELAYED_TOPICS, PLAIN_TAG, ProducerHistories, ProgramState, QUEUES_PER_TOPIC,
+    RECREATED_TOPICS, TRANSACTION_TOPIC, change_retention, change_roles, check_committed_offsets,
+    client_config, consume, first_offsets, produce, produce_transactions, query_queue_ends, recreate_topic,
+    watch_first_offset, workload,
 };
 use crate::promise::{Breaches, Promise};
 use crate::report::{Report, ScenarioOptions};
 use crate::retention::{DELETION_DELAY_MAX, ExpiryAllowance};
 use crate::revocation::revoke_and_send;
 use crate::security::SECRET_PREFIX;
+use crate::watermark_check::WatermarkCheck;
 
 /// At most this many premature deletions of messages are reported.
 const REPORTED_DELETIONS_MAX: usize = 5;
@@ -87,19 +88,22 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     }
     let kinds: Vec<_> = options.kinds.iter().copied().filter(|kind| !kind.has_script()).collect();
     let mut nemesis = Nemesis::new(seed, &kinds, &options.skip);
+    nemesis.aim = options.aim;
     if nemesis.kinds().iter().any(|kind| kind.needs_membership_run()) {
         return membership::run(seed, options, nemesis.kinds().to_vec());
     }
-    let conditions = RunConditions::of(seed, &random, |kind| nemesis.is_enabled(kind));
+    let conditions = RunConditions::of(seed, options, &random, |kind| nemesis.is_enabled(kind));
     let may_expire = conditions.may_expire();
+    let brokers = conditions.broker_names();
     let mut cluster =
         Cluster::new(seed, ClusterOptions { is_secure: options.is_secure, ..conditions.cluster_options() });
     conditions.set_disk_sizes(&cluster);
+    let watermark_check = (!nemesis.may_lose_durable_data()).then(|| WatermarkCheck::start(&cluster));
     nemesis.inject_initial_faults(&mut cluster);
     let shared = ProgramState::new(conditions.retention);
     let producing = {
-        let (shared, load) = (shared.clone(), workload(seed));
-        cluster.start_program(move |world| produce(world, load, shared))
+        let shared = shared.clone();
+        cluster.start_program(move |world| produce(world, workload(seed, conditions), conditions, shared))
     };
     let mut breaches = Breaches::default();
     if !cluster.run_until(TOPIC_CREATION_TIMEOUT, |_| shared.ready.load(Ordering::Relaxed)) {
@@ -108,12 +112,15 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
             format_args!("the topics were not created within {TOPIC_CREATION_TIMEOUT:?}"),
         );
     }
-    let popping = PopPrograms::start(&mut cluster, seed, client_config);
-    if popping.is_none() {
-        breaches.add(Promise::Service, "the popped topics were not created");
+    // A program does not run if the promises that it serves are left out.
+    let is_checked = |promise| options.checks(promise);
+    let mut popping = None;
+    if options.checks_any(PopPrograms::PROMISES) {
+        popping = PopPrograms::start(&mut cluster, seed, options.drain_timeout, client_config);
+        if popping.is_none() {
+            breaches.add(Promise::Service, "the popped topics were not created");
+        }
     }
-    // A program that serves only one promise does not run if that is left out.
-    let is_checked = |promise| !options.ignored.contains(&promise);
     let groups = CONSUMER_GROUPS.into_iter().filter(|_| is_checked(Promise::Consumed));
     let groups: Vec<_> =
         groups.map(|(group, mode)| (group, mode, Deliveries::new(cluster.clock()))).collect();
@@ -125,7 +132,8 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     }
     let operated = is_checked(Promise::Owed).then(|| OperatedPrograms::start(&mut cluster, seed, may_expire));
     let may_be_early = nemesis.is_enabled(FaultKind::ClockJump) || nemesis.is_enabled(FaultKind::ClockDrift);
-    let timers = may_expire.then(|| OutlivingTimers::start(&mut cluster, shared.stop.clone(), may_be_early));
+    let timers = (may_expire && conditions.has_delays)
+        .then(|| OutlivingTimers::start(&mut cluster, shared.stop.clone(), may_be_early));
     let begun = BegunTransactions::default();
     for _ in (0..TRANSACTION_PRODUCERS).filter(|_| is_checked(Promise::Transactions)) {
         let (shared, random, begun) = (shared.clone(), random.clone(), begun.clone());
@@ -149,7 +157,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     // be no majority left that has all data.
     if seed % 4 == 3 && !nemesis.may_lose_durable_data() {
         let (shared, random) = (shared.clone(), random.clone());
-        cluster.start_program(move |world| change_roles(world, random, shared));
+        cluster.start_program(move |world| change_roles(world, random, brokers, shared));
     }
     // If messages can expire, the first offsets are watched to detect premature deletions. Topics are recreated only in the other
     // runs, because that program would report an expired message as lost.
@@ -165,6 +173,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
         topic_programs
             .push(cluster.start_program(move |world| change_retention(world, random, shared, clock)));
     } else if !may_expire && is_checked(Promise::Deleted) {
+        cluster.start_program(|world| race_deletions(world, shared.clone()));
         topic_programs.extend(RECREATED_TOPICS.map(|topic| {
             let shared = shared.clone();
             cluster.start_program(move |world| async move { recreate_topic(world, topic, shared).await })
@@ -175,7 +184,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
 
     let before = shared.acknowledged_count();
     if !cluster.run_until(RECOVERY_TIMEOUT, |_| {
-        shared.acknowledged_count() >= before + 2 * u64::from(PLAIN_PRODUCERS)
+        shared.acknowledged_count() >= before + 2 * u64::from(conditions.plain_producers)
     }) {
         let more = shared.acknowledged_count() - before;
         let what =
@@ -204,7 +213,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     let first = if may_expire { cluster.run_to_completion(READ_TIMEOUT, first_offsets) } else { None };
     let first = first.unwrap_or_default();
     let clocks_were_right = !nemesis.done.keys().any(|kind| kind.affects_clocks());
-    let load = workload(seed);
+    let load = workload(seed, conditions);
     let history = |histories: &ProducerHistories| {
         let mut histories = histories.lock().clone();
         histories.sort_by_key(|(number, _)| *number);
@@ -221,7 +230,9 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     };
     let delayed: Vec<SendHistory> = shared.delayed.iter().map(history).collect();
     let history = history(&shared.plain);
-    check_queues(&mut cluster, &history, &mut breaches);
+    if conditions.plain_producers > 0 {
+        check_queues(&mut cluster, &history, &mut breaches);
+    }
     let clock_error_max = if clocks_were_right { Duration::ZERO } else { CLOCK_ERROR_MAX };
     let allowance = ExpiryAllowance { full_disk_times: cluster.full_disk_times(), clock_error_max };
     let expired_early = shared.retention.expired_early(&history, shared.producers_started_at(), &allowance);
@@ -230,14 +241,14 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     let mut operations = history.acknowledged_count() + shared.reads.load(Ordering::Relaxed);
     for ((broker, topic, _), history) in DELAYED_TOPICS.iter().zip(&delayed) {
         operations += 2 * history.acknowledged_count();
-        if !may_expire {
+        if conditions.has_delays && !may_expire {
             check_delayed(&mut cluster, (broker, topic), history, clocks_were_right, &mut breaches);
         }
     }
     let acknowledged = begun.acknowledged_keys();
     operations += 2 * acknowledged.len() as u64;
     if is_checked(Promise::Transactions) {
-        check_transactions(&mut cluster, &acknowledged, may_expire, &mut breaches);
+        check_transactions(&mut cluster, brokers, &acknowledged, may_expire, &mut breaches);
     }
     for (group, mode, log) in &groups {
         // Counting the unconsumed messages is expensive, so it is done every 250 ms instead of in every simulation tick.
@@ -278,20 +289,25 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     }
     cluster.terms_with_two_leaders().iter().for_each(|leaders| breaches.add(Promise::OneLeader, leaders));
     cluster.lease_check.overlaps().iter().for_each(|overlap| breaches.add(Promise::OneLeader, overlap));
-    let compared = LOG_DIRS.iter().map(|dir| check_logs(&mut cluster, dir, equal_max, &mut breaches)).sum();
+    watermark_check.into_iter().for_each(|check| check.finish(&mut breaches));
+    let log_dirs = &LOG_DIRS[..brokers.len()];
+    let compared_dirs = log_dirs.iter().filter(|_| is_checked(Promise::EqualLogs));
+    let compared = compared_dirs.map(|dir| check_logs(&mut cluster, dir, equal_max, &mut breaches)).sum();
     let segments_of = |member, dir| {
         LogCopy::read_intact_entries(&cluster.machine(member).copy_files(), dir).start as u64
             / conditions.segment_bytes
     };
-    let expired = LOG_DIRS.iter().flat_map(|dir| (0..MEMBER_COUNT).map(move |member| (member, *dir)));
+    let expired = log_dirs.iter().flat_map(|dir| (0..MEMBER_COUNT).map(move |member| (member, *dir)));
     let expired = expired.map(|(member, dir)| segments_of(member, dir)).sum();
-    check_states(&mut cluster, &mut breaches);
+    if options.checks_any(&[Promise::EqualStates, Promise::Service, Promise::Authorized]) {
+        check_states(&mut cluster, &mut breaches);
+    }
     if options.is_secure {
         check_secrets(&cluster, &mut breaches);
     }
     let read = std::mem::take(&mut *shared.breaches.lock()).into_vec();
     let mut breaches: Vec<_> = breaches.into_vec().into_iter().chain(read).collect();
-    breaches.retain(|breach| !options.ignored.contains(&breach.promise));
+    breaches.retain(|breach| options.checks(breach.promise));
     let (simulated, starts, elections) = (cluster.now(), cluster.start_count(), cluster.election_count());
     Report {
         seed,
@@ -376,6 +392,7 @@ fn check_delayed(
 /// Checks that every transaction is decided once and correctly.
 fn check_transactions(
     cluster: &mut Cluster,
+    brokers: &'static [&'static str],
     acknowledged: &[String],
     may_expire: bool,
     breaches: &mut Breaches,
@@ -385,7 +402,7 @@ fn check_transactions(
         let end = clock.monotonic() + TRANSACTIONS_TIMEOUT;
         loop {
             let mut logged = Vec::new();
-            for broker in BROKER_NAMES {
+            for broker in brokers {
                 logged.push(
                     LoggedTransactions::read(&config, broker, TRANSACTION_TOPIC, QUEUES_PER_TOPIC).await?,
                 );
@@ -398,7 +415,7 @@ fn check_transactions(
     });
     match outcome {
         Some(Ok(logged)) => {
-            for (transactions, broker) in logged.iter().zip(BROKER_NAMES) {
+            for (transactions, broker) in logged.iter().zip(brokers) {
                 let pending = transactions.undecided_count();
                 if pending > 0 {
                     let what = format_args!(

@@ -104,6 +104,12 @@ impl HostClock {
         *self.began.get_or_init(Instant::now) + since
     }
 
+    /// Returns the time at which the runtime fires a timer that is set to `time`.
+    pub(crate) fn round_up_to_timer(&self, time: Instant) -> Instant {
+        let began = *self.began.get_or_init(Instant::now);
+        began + Duration::from_millis((time - began).as_nanos().div_ceil(1_000_000) as u64)
+    }
+
     /// Returns the simulated time that this process has reached. It can be ahead of other processes after a blocking operation.
     pub fn simulated_now(&self) -> Duration {
         let machine = self.machine_time_at_start + self.monotonic();

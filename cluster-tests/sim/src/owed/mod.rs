@@ -12,6 +12,7 @@
 //! | `scripts` | the same clients with full disks, wrong clocks, long delays and an archive |
 //! | `under_faults` | the same steps in a run of the cluster simulator |
 //! | `outliving_timers` | timers whose segments expire in such a run |
+//! | `deletion_race` | sends that meet the deletion of their topic in such a run |
 //! | `arrivals` | checks without the model that delayed messages arrive once, and not early |
 
 mod actors;
@@ -20,6 +21,7 @@ mod comparison;
 mod consumer;
 mod controller;
 mod debt;
+mod deletion_race;
 mod event;
 mod generators;
 mod lifetimes;
@@ -36,6 +38,7 @@ mod step;
 mod under_faults;
 mod violation;
 
+pub(crate) use deletion_race::race_deletions;
 pub(crate) use outliving_timers::OutlivingTimers;
 pub use run::{ARCHIVE_READS, Outcome, run};
 pub(crate) use scripts::run_script;

@@ -11,6 +11,7 @@ use super::script::{HOUR_S, PATIENCE_S, Script};
 use crate::bucket::{Fate, SimulatedBucket};
 use crate::cluster::{Cluster, MEMBER_COUNT, StartMode};
 use crate::disk::{DiskCopy, ProcessEnd};
+use crate::episode::Episode;
 use crate::fault::FaultKind;
 use crate::nemesis::Nemesis;
 use crate::network::{HostId, LinkConditions};
@@ -47,28 +48,6 @@ const NEMESIS_KINDS: &[FaultKind] = {
     &[Kill, PowerLoss, PowerLossBehind, Stop, Hang, Cut, CutOneWay, Isolation, Delay, Reset, SlowDisk]
 };
 
-#[derive(Clone, Copy, Debug)]
-enum Episode {
-    /// Members and requests to the store fail at random, under sends and pulls.
-    RandomFaults,
-    StoreOutage,
-    /// Only the leader cannot use the store, and then no member can write to it.
-    UnfitLeader,
-    /// The store is away until the disks are full.
-    FullDisks,
-    /// The upload of a dead leader completes after that of its successor, which has other content.
-    LateUpload,
-    /// The leader hears no follower from the end of an upload on, so its objects are listed unknown to it.
-    UnconfirmedUpload,
-    /// The leader dies or hangs between an upload and its commit.
-    InterruptedUpload,
-    /// A new leader enforces `retention_bytes`.
-    SizeLimit,
-    LostFiles,
-    /// The broker's retention time passes, but not the longer one of a topic.
-    Hours,
-}
-
 /// The reason why only the leader cannot use the archive.
 #[derive(Clone, Copy, Debug)]
 enum LeaderFault {
@@ -85,9 +64,9 @@ struct Run<'a> {
     ledger: Ledger,
 }
 
-pub(super) async fn run(script: &mut Script) -> Result<()> {
+pub(super) async fn run(script: &mut Script, selected: &[Episode]) -> Result<()> {
     use Episode::*;
-    let mut episodes = [
+    let mut episodes = vec![
         RandomFaults,
         StoreOutage,
         UnfitLeader,
@@ -100,6 +79,7 @@ pub(super) async fn run(script: &mut Script) -> Result<()> {
         Hours,
     ];
     script.random.shuffle(&mut episodes);
+    episodes.retain(|episode| selected.contains(episode));
     let bucket = script.controller.control(|cluster| cluster.bucket.clone()).await?;
     let mut run = Run { script, bucket, ledger: Ledger::default() };
     Box::pin(run.prepare()).await?;
@@ -110,8 +90,10 @@ pub(super) async fn run(script: &mut Script) -> Result<()> {
         Box::pin(run.play(episode)).await?;
         Box::pin(run.heal_and_check()).await?;
     }
-    Box::pin(run.outlast_retention()).await?;
-    Box::pin(run.recover_by_force()).await?;
+    for episode in [Expiry, Takeover].into_iter().filter(|episode| selected.contains(episode)) {
+        run.script.trace(format!("episode {episode:?}")).await?;
+        Box::pin(run.play(episode)).await?;
+    }
     let pulls = run.ledger.archived_pulls;
     ensure!(pulls > 0 && run.bucket.has_served_readers(), "no pull has read from the archive");
     run.script.report.operations += run.ledger.sends as u64 + pulls;
@@ -275,6 +257,11 @@ impl Run<'_> {
                 Box::pin(self.script.lose_files(kind)).await
             }
             Episode::Hours => self.script.leap(2 * HOUR_S).await,
+            Episode::Expiry => self.outlast_retention().await,
+            Episode::Takeover => self.recover_by_force().await,
+            Episode::CrowdedDisks | Episode::OutdatedReport | Episode::LeftBehind => {
+                bail!("{episode:?} belongs to the runs with neighbours")
+            }
         }
     }
 
@@ -474,7 +461,6 @@ impl Run<'_> {
     }
 
     async fn outlast_retention(&mut self) -> Result<()> {
-        self.script.trace("all limited retention times pass".to_owned()).await?;
         fill_segment(&mut self.script.actors.session).await?;
         self.script.leap(SWEEP_S).await?;
         self.await_expiry(u64::MAX, |own| own != Some(UNLIMITED)).await?;

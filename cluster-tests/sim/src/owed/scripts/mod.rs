@@ -42,6 +42,7 @@ pub(crate) fn run_script(seed: u64, options: &ScenarioOptions, kind: FaultKind) 
     };
     (0..MEMBER_COUNT).for_each(|member| cluster.machine(member).set_capacity(capacities[member]));
     let days = options.days;
+    let episodes = options.episodes.clone();
     let (outcome, mut report) = Controller::run(&mut cluster, |world, controller| async move {
         let mut script = Script::new(world, controller, random);
         let outcome = async {
@@ -49,7 +50,7 @@ pub(crate) fn run_script(seed: u64, options: &ScenarioOptions, kind: FaultKind) 
             match kind {
                 FaultKind::FarClock => Box::pin(far_clock::run(&mut script)).await,
                 FaultKind::LongDelays => Box::pin(long_delays::run(&mut script, days)).await,
-                FaultKind::Archive => Box::pin(archive::run(&mut script)).await,
+                FaultKind::Archive => Box::pin(archive::run(&mut script, &episodes)).await,
                 _ => Box::pin(full_disks::run(&mut script, kind)).await,
             }
         };
@@ -61,7 +62,7 @@ pub(crate) fn run_script(seed: u64, options: &ScenarioOptions, kind: FaultKind) 
     report
         .breaches
         .extend(cluster.member_failures().first().cloned().map(unserved).into_iter().chain(breach));
-    report.breaches.retain(|breach| !options.ignored.contains(&breach.promise));
+    report.breaches.retain(|breach| options.checks(breach.promise));
     report.faults.entry(kind).or_insert(1);
     Report {
         seed,
