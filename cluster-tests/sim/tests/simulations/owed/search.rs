@@ -1,17 +1,14 @@
 //! Runs each sequence in a process of its own, which makes it repeatable, and shrinks one that fails.
 
 use std::collections::BTreeSet;
-use std::process::Command;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_sim::owed::{self, Outcome, Rule, Sequence, Violation};
-use raftmq_sim::{entropy, start_log};
+
+use crate::processes::{TIME_LIMIT_TEXT, simulate, test_command};
 
 const SEQUENCE_VARIABLE: &str = "RAFTMQ_MODEL_SEQUENCE";
 const OUTCOME_PREFIX: &str = "outcome: ";
-const TIME_LIMIT: Duration = Duration::from_secs(300);
-const TIME_LIMIT_TEXT: &str = "the sequence does not end";
 
 #[test]
 #[ignore = "runs the seed or the sequence in RAFTMQ_MODEL_SEQUENCE"]
@@ -22,31 +19,20 @@ fn one_sequence() {
     let ignored = std::env::var("RAFTMQ_MODEL_LEAVE").unwrap_or_default();
     let ignored =
         ignored.split_terminator(',').map(|rule| serde_json::from_value(rule.into()).unwrap()).collect();
-    // In production a panic of any task ends the process.
-    std::panic::set_hook(Box::new(|panic| {
-        eprintln!("{panic}");
-        std::process::exit(1);
-    }));
-    std::thread::spawn(|| {
-        std::thread::sleep(TIME_LIMIT);
-        panic!("{TIME_LIMIT_TEXT}");
-    });
-    entropy::seed(sequence.seed);
-    start_log();
-    // A new thread draws the keys of its hash maps from the seed.
-    let thread = std::thread::Builder::new().stack_size(16 << 20).spawn(|| owed::run(sequence, ignored));
-    let outcome = thread.unwrap().join().unwrap();
+    let outcome = simulate(sequence.seed, || owed::run(sequence, ignored));
     println!("{OUTCOME_PREFIX}{}", serde_json::to_string(&outcome).unwrap());
     assert!(outcome.violation.is_none());
 }
 
 fn run_in_process(sequence: &Sequence) -> Outcome {
-    let output = Command::new(std::env::current_exe().unwrap())
-        .args(["one_sequence", "--ignored", "--nocapture"])
+    let output = test_command("owed::search::one_sequence")
         .env(SEQUENCE_VARIABLE, serde_json::to_string(sequence).unwrap())
         .output()
         .unwrap();
-    match String::from_utf8_lossy(&output.stdout).lines().find_map(|line| line.strip_prefix(OUTCOME_PREFIX)) {
+    match String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .find_map(|line| Some(line.split_once(OUTCOME_PREFIX)?.1))
+    {
         Some(outcome) => serde_json::from_str(outcome).unwrap(),
         None => Outcome {
             violation: Some(Rule::Service.broken(String::from_utf8_lossy(&output.stderr))),
@@ -64,7 +50,9 @@ fn shrink(mut sequence: Sequence, mut violation: Violation) -> (Sequence, Violat
             let start = end.saturating_sub(length);
             let mut shorter = sequence.clone();
             shorter.steps.drain(start..end);
-            if let Some(same) = run_in_process(&shorter).violation.filter(|own| own.rule == violation.rule) {
+            if let Some(same) =
+                run_in_process(&shorter).violation.filter(|other| other.rule == violation.rule)
+            {
                 sequence = shorter;
                 violation = same;
             }
@@ -74,8 +62,8 @@ fn shrink(mut sequence: Sequence, mut violation: Violation) -> (Sequence, Violat
     (sequence, violation)
 }
 
-/// Runs sequences on all processors, and returns what they have used. Panics with the first that fails.
-pub(crate) fn run_all(sequences: impl Iterator<Item = Sequence> + Send) -> BTreeSet<String> {
+/// Runs sequences, `jobs` at a time, and returns what they have used. Panics with the first that fails.
+pub(crate) fn run_all(sequences: impl Iterator<Item = Sequence> + Send, jobs: usize) -> BTreeSet<String> {
     let sequences = Mutex::new(sequences);
     let used = Mutex::new(Vec::new());
     let failure = Mutex::new(None);
@@ -90,7 +78,7 @@ pub(crate) fn run_all(sequences: impl Iterator<Item = Sequence> + Send) -> BTree
         }
     };
     std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+        for _ in 0..jobs {
             scope.spawn(work);
         }
     });
@@ -99,7 +87,7 @@ pub(crate) fn run_all(sequences: impl Iterator<Item = Sequence> + Send) -> BTree
         let steps: Vec<_> = sequence.steps.iter().map(|step| format!("  {step:?}")).collect();
         panic!(
             "{rule:?}: {what}\n{}\nTo repeat it:\n{SEQUENCE_VARIABLE}='{}' RAFTMQ_LOG=raftmq_sim=debug \
-             cargo test -p raftmq-sim --test owed one_sequence -- --ignored --nocapture",
+             cargo test -p raftmq-sim --test simulations one_sequence -- --ignored --nocapture",
             steps.join("\n"),
             serde_json::to_string(&sequence).unwrap(),
         );

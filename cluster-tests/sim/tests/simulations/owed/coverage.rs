@@ -41,8 +41,8 @@ fn table_rows(page: &str) -> impl Iterator<Item = Vec<&str>> {
 
 /// A name in this table is a text, a constant for lite topics, or a constant that spells it.
 fn attributes() -> Vec<String> {
-    let table = include_str!("../../../../crates/broker/src/metadata/attributes.rs");
-    let constants = include_str!("../../../../crates/broker/src/state/lite_attributes.rs");
+    let table = include_str!("../../../../../crates/broker/src/metadata/attributes.rs");
+    let constants = include_str!("../../../../../crates/broker/src/state/lite_attributes.rs");
     let (table, _) = table.split_once("pub struct AttributeChanges").unwrap();
     let rows = table.lines().map(str::trim_start).filter_map(|line| {
         line.strip_prefix("name: ").or_else(|| Some(line.strip_prefix("Attribute::")?.split_once('(')?.1))
@@ -62,9 +62,9 @@ fn tables() -> [Vec<String>; 5] {
     let actions = OPERATIONS.iter().filter(|spec| spec.method != "GET").map(|spec| spec.name.to_owned());
     let may_change =
         |right: &str| ["Create", "Update", "Delete", "super"].iter().any(|own| right.contains(own));
-    let requests =
-        table_rows(include_str!("../../../../docs/reference/requests.md")).filter(|row| may_change(row[3]));
-    let (_, settings) = include_str!("../../../../docs/reference/configuration.md")
+    let requests = table_rows(include_str!("../../../../../docs/reference/requests.md"))
+        .filter(|row| may_change(row[3]));
+    let (_, settings) = include_str!("../../../../../docs/reference/configuration.md")
         .split_once("## Settings of a group")
         .unwrap();
     let configs = [json!(TopicConfig::default()), json!(SubscriptionGroupConfig::default())];
@@ -77,15 +77,20 @@ fn tables() -> [Vec<String>; 5] {
     ]
 }
 
-pub(crate) fn assert_complete(used: &BTreeSet<String>) {
-    let rows = tables().concat();
-    let unused: BTreeSet<_> = rows.iter().filter(|row| !used.contains(*row)).map(String::as_str).collect();
-    let excused: BTreeSet<_> = REASONS.iter().flat_map(|(rows, _)| rows.split(' ')).collect();
-    let missing = &unused - &excused;
-    assert!(
-        missing.is_empty(),
-        "{missing:?} need a generator in cluster-tests/sim/src/owed/generators.rs, or a reason"
-    );
-    let outdated = &excused - &unused;
+fn excused_rows() -> impl Iterator<Item = &'static str> {
+    REASONS.iter().flat_map(|(rows, _)| rows.split(' '))
+}
+
+/// Returns the rows that are not used and have no reason.
+pub(super) fn unused_rows(used: &BTreeSet<String>) -> Vec<String> {
+    let mut rows = tables().concat();
+    rows.retain(|row| !used.contains(row) && excused_rows().all(|excused| excused != row));
+    rows
+}
+
+/// Asserts that every reason belongs to a row that exists and is not used.
+pub(super) fn assert_reasons_hold(used: &BTreeSet<String>) {
+    let rows = BTreeSet::from_iter(tables().concat());
+    let outdated: Vec<_> = excused_rows().filter(|row| used.contains(*row) || !rows.contains(*row)).collect();
     assert!(outdated.is_empty(), "{outdated:?} have a reason, but are used or are in no table");
 }

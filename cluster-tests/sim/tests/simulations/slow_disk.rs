@@ -1,13 +1,13 @@
 //! Tests the throughput of a group in which one member has a slow disk, as a follower and as the leader.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raftmq_client::{Client, ClientConfig, Message, Producer, World};
-use raftmq_sim::{Cluster, ClusterOptions, MEMBER_COUNT, SyncLatency, entropy};
+use raftmq_sim::{Cluster, ClusterOptions, MEMBER_COUNT, SyncLatency};
+
+use crate::processes::simulate_alone;
 
 async fn send_and_count(world: World, sent: Arc<AtomicU64>) {
     let config = ClientConfig { world, ..ClientConfig::new(&Cluster::name_servers()) };
@@ -21,7 +21,10 @@ async fn send_and_count(world: World, sent: Arc<AtomicU64>) {
 
 #[test]
 fn slow_disk_hardly_reduces_throughput() {
-    entropy::seed(1);
+    simulate_alone(1, slow_down_each_role);
+}
+
+fn slow_down_each_role() {
     let mut cluster = Cluster::new(1, ClusterOptions { segment_bytes: 4 << 20, ..ClusterOptions::default() });
     let sent = Arc::new(AtomicU64::new(0));
     for _ in 0..4 {

@@ -1,11 +1,11 @@
 //! Tests the election after the leader's process hangs. Its connections stay open, so nothing tells the other members.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
 use std::time::Duration;
 
 use raftmq_client::{Client, ClientConfig, Message, Producer, World};
-use raftmq_sim::{Cluster, ClusterOptions, LinkConditions, MEMBER_COUNT, entropy};
+use raftmq_sim::{Cluster, ClusterOptions, LinkConditions, MEMBER_COUNT};
+
+use crate::processes::simulate_alone;
 
 const HANG_COUNT: usize = 12;
 
@@ -22,7 +22,10 @@ async fn send_forever(world: World) {
 /// them lacks entries that the other has.
 #[test]
 fn remaining_members_elect_leader_within_seconds() {
-    entropy::seed(1);
+    simulate_alone(1, hang_leaders);
+}
+
+fn hang_leaders() {
     let mut cluster = Cluster::new(1, ClusterOptions { segment_bytes: 4 << 20, ..ClusterOptions::default() });
     for _ in 0..4 {
         cluster.start_program(send_forever);

@@ -1,0 +1,96 @@
+//! Compares a simulated broker with the model of what each group is owed.
+//! `docs/internals/testing.md` explains it.
+
+mod coverage;
+mod search;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::{Duration, Instant, SystemTime};
+
+use raftmq_sim::owed::{ARCHIVE_READS, Sequence};
+
+/// The fixed seeds are split into parts of this size, so that a test runner can spread them over its processors.
+const PART_SEEDS: u64 = 50;
+const FIXED_SEEDS: u64 = 4 * PART_SEEDS;
+const FIXED_LITE_SEEDS: u64 = 15;
+const FIXED_ARCHIVE_SEEDS: u64 = 16;
+const LITE_ONE_IN: u64 = 7;
+const ARCHIVE_ONE_IN: u64 = 4;
+
+/// Runs sequences one after another, and returns what they have used.
+fn run_fixed(sequences: impl Iterator<Item = Sequence> + Send) -> BTreeSet<String> {
+    let used = search::run_all(sequences, 1);
+    coverage::assert_reasons_hold(&used);
+    used
+}
+
+fn run_seeds(seeds: Range<u64>) -> BTreeSet<String> {
+    run_fixed(seeds.map(Sequence::of_seed))
+}
+
+#[test]
+fn first_sequences_agree_with_the_model_and_use_every_operation() {
+    let mut used = run_fixed((0..FIXED_LITE_SEEDS).map(Sequence::of_lite_topics));
+    used.extend(run_seeds(0..PART_SEEDS));
+    // If these sequences miss an operation, those of the other parts may still use it.
+    for seed in PART_SEEDS..FIXED_SEEDS {
+        if coverage::unused_rows(&used).is_empty() {
+            break;
+        }
+        used.extend(run_seeds(seed..seed + 1));
+    }
+    let unused = coverage::unused_rows(&used);
+    assert!(
+        unused.is_empty(),
+        "{unused:?} need a generator in cluster-tests/sim/src/owed/generators.rs, or a reason"
+    );
+}
+
+#[test]
+fn second_part_of_the_sequences_agrees_with_the_model() {
+    run_seeds(PART_SEEDS..2 * PART_SEEDS);
+}
+
+#[test]
+fn third_part_of_the_sequences_agrees_with_the_model() {
+    run_seeds(2 * PART_SEEDS..3 * PART_SEEDS);
+}
+
+#[test]
+fn last_part_of_the_sequences_agrees_with_the_model() {
+    run_seeds(3 * PART_SEEDS..FIXED_SEEDS);
+}
+
+#[test]
+fn sequences_with_an_archive_agree_with_the_model() {
+    let sequences = (0..FIXED_ARCHIVE_SEEDS).map(|seed| Sequence::of_seed(seed).with_archive());
+    assert!(search::run_all(sequences, 1).contains(ARCHIVE_READS));
+}
+
+#[test]
+fn sequences_that_once_failed_agree_with_the_model() {
+    let lines =
+        include_str!("regressions.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    search::run_all(lines.map(|line| serde_json::from_str(line).unwrap()), 1);
+}
+
+#[test]
+#[ignore = "runs fresh seeds on all processors for RAFTMQ_MODEL_SECONDS"]
+fn fresh_sequences_agree_with_the_model() {
+    let seconds = std::env::var("RAFTMQ_MODEL_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
+    let end = Instant::now() + Duration::from_secs(seconds.expect("RAFTMQ_MODEL_SECONDS is a number"));
+    let first = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    println!("the seeds begin at {first}");
+    let only = std::env::var("RAFTMQ_MODEL_ONLY").ok();
+    let draw = |seed: u64| match only.as_deref() {
+        Some("lite") => Sequence::of_lite_topics(seed),
+        Some("archive") => Sequence::of_seed(seed).with_archive(),
+        Some(other) => panic!("RAFTMQ_MODEL_ONLY is {other:?}: use lite or archive"),
+        None if seed.is_multiple_of(LITE_ONE_IN) => Sequence::of_lite_topics(seed),
+        None if seed.is_multiple_of(ARCHIVE_ONE_IN) => Sequence::of_seed(seed).with_archive(),
+        None => Sequence::of_seed(seed),
+    };
+    let jobs = std::thread::available_parallelism().unwrap().get();
+    search::run_all((first..).take_while(|_| Instant::now() < end).map(draw), jobs);
+}
