@@ -84,7 +84,7 @@ fn trap_for(mutation: Mutation) -> Trap {
             (Popped, 3, "--kinds kill,delay --aim all --seconds 6 --drain 40 --expires false --check popped")
         }
         ShareObjectKeys => (Stored, 2, "--kinds archive --episodes lateupload"),
-        DeleteRepeatedObject => (Retained, 2, "--kinds archive --episodes hours"),
+        DeleteRepeatedObject => (Retained, 2, "--kinds archive --episodes lateupload"),
         DeleteUnconfirmedObject => (Retained, 2, "--kinds archive --episodes unconfirmedupload"),
         CountArchiveTwice => (Retained, 2, "--kinds archive --episodes sizelimit"),
     };
