@@ -19,7 +19,7 @@ fn same_seed_gives_same_history() {
 fn same_seed_gives_same_history_with_an_archive() {
     let flags = "--kinds archive --episodes randomfaults,lateupload,lostfiles,expiry";
     let first = history(1, flags);
-    assert!(first.contains("pulls have read from the archive"), "{first}");
+    assert!(first.contains(" pulls have read from the archive") && !first.contains(" 0 pulls"), "{first}");
     assert_eq!(history(1, flags), first);
 }
 

@@ -95,7 +95,9 @@ pub(super) async fn run(script: &mut Script, selected: &[Episode]) -> Result<()>
         Box::pin(run.play(episode)).await?;
     }
     let pulls = run.ledger.archived_pulls;
-    ensure!(pulls > 0 && run.bucket.has_served_readers(), "no pull has read from the archive");
+    // The ledger counts a pull only if an earlier episode has seen its message leave the log.
+    let has_read = pulls > 0 && run.bucket.has_served_readers();
+    ensure!(has_read || selected != Episode::ALL, "no pull has read from the archive");
     run.script.report.operations += run.ledger.sends as u64 + pulls;
     run.script.trace(format!("{pulls} pulls have read from the archive")).await
 }
