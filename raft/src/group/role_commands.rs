@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use raftmq_world::Mutation;
 
 use super::handle::Group;
 use crate::api::ProposeError;
@@ -119,8 +120,8 @@ impl Group {
         };
         let is_desired_voter =
             |id: &NodeId| desired_role_of(&desired_roles, node_of(*id), &voters) == DesiredRole::Voter;
-        if is_desired_voter(&own) && inner.config.can_lead && inner.group_disk_space.check_own_disk().is_ok()
-        {
+        let may_stay = is_desired_voter(&own) || Mutation::LeadAfterRemoval.is_on();
+        if may_stay && inner.config.can_lead && inner.group_disk_space.check_own_disk().is_ok() {
             let is_successor =
                 |id: &NodeId| fitness.successors.contains(&node_of(*id)) && is_desired_voter(id);
             let mut better = inner.followers.transfer_targets();

@@ -236,7 +236,8 @@ impl ReconcileInputs<'_> {
     /// Returns a change that demotes or removes another member, if one has that desired role or is gone and has been replaced.
     fn remove_voter_or_learner(&self) -> Option<MembershipChange> {
         let voters = self.voters();
-        let others = self.nodes().into_iter().filter(|id| *id != self.own);
+        let others =
+            self.nodes().into_iter().filter(|id| *id != self.own || Mutation::LeadAfterRemoval.is_on());
         others.into_iter().find_map(|id| match (self.desired_role(node_of(id)), voters.contains(&id)) {
             (DesiredRole::Learner | DesiredRole::Removed, true) => {
                 let voters = voters.iter().copied().filter(|voter| *voter != id).collect();

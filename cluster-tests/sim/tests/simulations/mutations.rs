@@ -50,7 +50,6 @@ mutation_tests! {
     ignore_successor_group_is_caught: IgnoreSuccessorGroup,
     forget_replacement_is_caught: ForgetReplacement,
     accept_cloned_directory_is_caught: AcceptClonedDirectory,
-    #[ignore = "no known run makes a leader complete its own removal, so this test fails"]
     lead_after_removal_is_caught: LeadAfterRemoval,
     accept_any_signature_is_caught: AcceptAnySignature,
     commit_unacknowledged_is_caught: CommitUnacknowledged,
