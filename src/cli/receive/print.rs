@@ -76,11 +76,13 @@ fn description(message: &MessageExt) -> String {
 }
 
 /// Has only the application's properties and the lite topic, so that the line can be sent again as a new message. The
-/// light queues that have had the message are in a field that a send ignores.
+/// field `light_queues` names the light queues that have had the message, and tells a send not to enter them again.
 fn json_line(message: &MessageExt) -> String {
     let kept: BTreeMap<_, _> = resent_properties(&message.properties, message.sys_flag).collect();
     let is_of_application = |name: &str| !names::is_reserved(name) || name == names::SHARDING_KEY;
-    let of_application: BTreeMap<_, _> = kept.iter().filter(|(name, _)| is_of_application(name)).collect();
+    let light_queues = properties::get(&message.properties, names::MULTI_DISPATCH);
+    let mut of_application: BTreeMap<&str, &str> = properties::iter(&message.properties).collect();
+    of_application.retain(|name, _| is_of_application(name));
     let Body { body, is_base64, .. } = Body::new(&message.body, usize::MAX);
     let mut line = json!({
         "topic": message.topic, "broker": *message.broker_name, "queue": message.queue_id, "offset": message.queue_offset,
@@ -90,7 +92,7 @@ fn json_line(message: &MessageExt) -> String {
     if let Some(name) = kept.get(names::LITE_TOPIC) {
         line["lite_topic"] = json!(name);
     }
-    if let Some(list) = properties::get(&message.properties, names::MULTI_DISPATCH) {
+    if let Some(list) = light_queues {
         line["light_queues"] = json!(list.split(',').collect::<Vec<_>>());
     }
     safe_json(&line.to_string())
@@ -105,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_line_keeps_the_lite_topic_and_enters_no_light_queue_again() {
+    fn json_line_names_the_lite_topic_and_the_light_queues() {
         let list = properties::from_pairs([
             (names::LITE_TOPIC, "chat"),
             (names::MULTI_DISPATCH, "%LMQ%a,%LMQ%b"),
@@ -133,7 +135,7 @@ mod tests {
             let message = MessageExt::decode_records(&record.into(), "broker-a").unwrap().remove(0);
             let line: Value = serde_json::from_str(&json_line(&message)).unwrap();
             assert_eq!(line["lite_topic"], lite_topic);
-            assert_eq!(line["properties"], json!({"colour": "red"}));
+            assert_eq!(line["properties"], json!({"colour": "red", "INNER_MULTI_DISPATCH": "%LMQ%a,%LMQ%b"}));
             assert_eq!(line["light_queues"], json!(["%LMQ%a", "%LMQ%b"]));
         }
     }

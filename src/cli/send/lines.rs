@@ -17,6 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use raftmq_access::decode_text;
 use raftmq_api::text::quoted;
 use raftmq_client::BODY_BYTES_MAX;
+use raftmq_message::properties::names;
 use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 
@@ -130,7 +131,9 @@ fn parse_json(json: &[u8]) -> anyhow::Result<Line> {
     );
     let fields: BTreeMap<String, &RawValue> =
         serde_json::from_slice(json).context("expected a JSON object such as {\"body\": \"text\"}")?;
-    let (mut line, mut is_base64) = (Line::default(), false);
+    let has_been_in_light_queues = fields.contains_key("light_queues");
+    let mut line = Line::default();
+    let mut is_base64 = false;
     for (name, value) in fields.into_iter().filter(|(_, value)| value.get() != "null") {
         match name.as_str() {
             "body" => line.body = text_of(value).into_bytes(),
@@ -161,6 +164,9 @@ fn parse_json(json: &[u8]) -> anyhow::Result<Line> {
             ),
         }
     }
+    if has_been_in_light_queues {
+        line.properties.retain(|name, _| name != names::MULTI_DISPATCH);
+    }
     if is_base64 {
         line.body = STANDARD.decode(&line.body).context("the body is not in Base64")?;
     }
@@ -185,6 +191,16 @@ mod tests {
             assert_eq!(read, ["1:grün", "4: b ", "5:c"]);
         }
         assert!(for_each_line(&b"a\0b\0\n\0"[..], Format::Text, |_, _| panic!("nothing is sent")).is_err());
+    }
+
+    #[test]
+    fn stored_message_enters_no_light_queue_again() {
+        let properties_of = |more: &str| {
+            let json = format!(r#"{{"properties": {{"INNER_MULTI_DISPATCH": "%LMQ%a"}}{more}}}"#);
+            parse_json(json.as_bytes()).unwrap().properties.len()
+        };
+        assert_eq!(properties_of(""), 1);
+        assert_eq!(properties_of(r#", "light_queues": ["%LMQ%a"]"#), 0);
     }
 
     #[test]
