@@ -5,6 +5,7 @@ use std::time::Duration;
 use raftmq_message::RecordView;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_store::UNIT_SIZE;
+use raftmq_world::SystemClock;
 
 use super::fixture::{REDELIVERY, delayed_record, delivered_offsets, delivery_limit, numbered_record};
 use super::level::LevelSchedule;
@@ -31,7 +32,8 @@ fn corrupt_timer_entry_hides_no_message() {
         state.clone(),
         views.timers.clone(),
     );
-    let source = StoreSource { store: &store, timers: &timers, state: &state };
+    let clock = SystemClock::default();
+    let source = StoreSource { store: &store, timers: &timers, state: &state, clock: &clock };
     let written = std::fs::read(&path).unwrap();
     with_each_byte_corrupt(&path, 0..MESSAGE_COUNT * 32, |at| {
         let due = source.timers_due((0, 0), i64::MAX, u64::MAX, 100).unwrap();
@@ -57,7 +59,8 @@ fn corrupt_queue_unit_neither_hides_nor_repeats_delayed_message() {
         state.clone(),
         views.timers.clone(),
     );
-    let source = StoreSource { store: &store, timers: &timers, state: &state };
+    let clock = SystemClock::default();
+    let source = StoreSource { store: &store, timers: &timers, state: &state, clock: &clock };
     let unit = UNIT_SIZE as u64;
     with_each_byte_corrupt(&path, 2 * unit..3 * unit, |at| {
         let action = LevelSchedule::new(2, 0, 0)

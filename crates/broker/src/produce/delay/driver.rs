@@ -160,9 +160,10 @@ async fn plan_blocking<L: DeliverySchedule + Send + 'static>(
     now: ClockReading,
     limit: DeliveryLimit,
 ) -> Option<(L, Result<DeliveryAction, StoreError>)> {
-    let DeliveryDriver { replica, timers, redelivery, .. } = driver.clone();
+    let DeliveryDriver { replica, timers, redelivery, clock, .. } = driver.clone();
     let planning = driver.threads.run(move || {
-        let stored = StoreSource { store: replica.store(), timers: &timers, state: replica.state() };
+        let stored =
+            StoreSource { store: replica.store(), timers: &timers, state: replica.state(), clock: &clock };
         let action = schedule.plan_delivery(&stored, &redelivery, &now, limit);
         (schedule, action)
     });

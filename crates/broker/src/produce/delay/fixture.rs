@@ -1,6 +1,7 @@
 //! An in-memory log of delayed messages for the tests of delivery schedules.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use raftmq_message::topic::TIMER_TOPIC;
@@ -62,6 +63,8 @@ pub(super) struct MemoryLog {
     pub(super) unpublished: u64,
     /// If true, reading a queue fails.
     pub(super) fails: bool,
+    /// The monotonic time at which the log is read, if that is later than the clock reading of the planning.
+    pub(super) read_at: Duration,
 }
 
 impl MemoryLog {
@@ -117,6 +120,10 @@ impl DelayedMessageSource for MemoryLog {
     fn queue_end(&self, topic: &str, queue_id: u32) -> u64 {
         let len = self.queues.get(&(topic.to_owned(), queue_id)).map_or(0, |queue| queue.len() as u64);
         len.saturating_sub(self.unpublished)
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.read_at
     }
 
     fn places_from(

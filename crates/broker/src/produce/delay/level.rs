@@ -43,6 +43,8 @@ pub(super) struct LevelSchedule {
 /// A level's delay is divided into this many intervals, and the time at which a message was first seen is rounded up to a
 /// whole interval. This bounds both the number of remembered times and the extra delay from rounding.
 const SEEN_TIMES_MAX: i64 = 1024;
+/// Adding this to a time makes [`to_ms`] round it up.
+const ROUND_UP_TO_MS: Duration = Duration::from_nanos(999_999);
 
 impl LevelSchedule {
     /// `next` is the replicated progress: the queue offset of the first message that is not delivered yet.
@@ -109,7 +111,10 @@ impl DeliverySchedule for LevelSchedule {
     ) -> Result<DeliveryAction, StoreError> {
         let queue_id = self.level - 1;
         let places = source.places_from(SCHEDULE_TOPIC, queue_id, self.next, limit.messages)?;
-        self.record_seen_messages(source.queue_end(SCHEDULE_TOPIC, queue_id), to_ms(now.monotonic));
+        let end = source.queue_end(SCHEDULE_TOPIC, queue_id);
+        // The last messages may have been stored after `now` was read, so their delay must not count from `now`.
+        let seen_at = source.monotonic().max(now.monotonic);
+        self.record_seen_messages(end, to_ms(seen_at + ROUND_UP_TO_MS));
         let mut wait = WaitCondition { until_ms: None, for_arrivals: true };
         let mut batch = DeliveryBatch::new(redelivery, limit);
         let mut full = false;
@@ -242,6 +247,16 @@ mod tests {
         assert_eq!(expect_wait(&mut schedule, &log, 5_100).until_ms, Some(7_100));
         assert_eq!(delivered_offsets(&expect_delivery(&mut schedule, &log, 7_100, delivery_limit(9))), [3]);
         schedule.delivery_applied();
+    }
+
+    #[test]
+    fn message_that_is_stored_during_planning_is_not_delivered_early() {
+        let mut log = log(&[400]);
+        log.read_at = Duration::from_millis(400);
+        let mut schedule = LevelSchedule::new(2, DELAY_MS, 0);
+        expect_wait(&mut schedule, &log, 100);
+        assert_eq!(expect_wait(&mut schedule, &log, 5_399).until_ms, Some(5_400));
+        assert_eq!(delivered_offsets(&expect_delivery(&mut schedule, &log, 5_400, delivery_limit(9))), [0]);
     }
 
     #[test]

@@ -5,6 +5,8 @@
 //! one log entry at a time. The entry contains both the due messages and the updated progress, so each message is delivered
 //! exactly once. `driver.rs` appends the entries.
 
+use std::time::Duration;
+
 use crate::consume::retry_queues::is_for_pops_only;
 use crate::produce::waiting_timers::WaitingTimers;
 use crate::queue::reader::{Place, QueueReader};
@@ -16,6 +18,7 @@ use raftmq_message::properties::names;
 use raftmq_message::record::sys_flag;
 use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_store::{LogSlice, Store, StoreError, TimerEntry};
+use raftmq_world::Clock;
 
 use super::redelivery::{Redelivery, RedeliveryError};
 use crate::produce::group_clock::ClockReading;
@@ -74,6 +77,9 @@ pub(super) trait DelayedMessageSource {
 
     /// Returns the offset after the last message of a queue.
     fn queue_end(&self, topic: &str, queue_id: u32) -> u64;
+    /// Returns the monotonic time of this moment. Planning waits for a thread and for the disk, so this time is later
+    /// than the [`ClockReading`] that it was given.
+    fn monotonic(&self) -> Duration;
     /// Returns the next places from an offset on; see [`QueueReader::places_from`].
     fn places_from(
         &self,
@@ -116,6 +122,7 @@ pub(super) struct StoreSource<'a> {
     pub(super) store: &'a Store,
     pub(super) timers: &'a WaitingTimers,
     pub(super) state: &'a State,
+    pub(super) clock: &'a dyn Clock,
 }
 
 impl DelayedMessageSource for StoreSource<'_> {
@@ -123,6 +130,10 @@ impl DelayedMessageSource for StoreSource<'_> {
 
     fn queue_end(&self, topic: &str, queue_id: u32) -> u64 {
         self.store.queue(topic, queue_id).map_or(0, |queue| queue.max_offset())
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.clock.monotonic()
     }
 
     fn places_from(
