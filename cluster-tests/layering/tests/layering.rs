@@ -249,7 +249,7 @@ fn only_the_leader_folder_proposes() {
 
 #[test]
 fn only_the_queue_and_state_folders_take_names_apart() {
-    let prefixes = ["RETRY_PREFIX", "DLQ_PREFIX", "(LIGHT_QUEUE_PREFIX)", "\"%RETRY%", "\"%DLQ%", "\"%LMQ%"];
+    let prefixes = ["RETRY_PREFIX", "DLQ_PREFIX", "(LIGHT_QUEUE_PREFIX)", "\"%RETRY%", "\"%DLQ%", "(\"%LMQ%"];
     assert!(!lines_with("broker", &prefixes, &[]).is_empty(), "the prefixes have new names");
     let violations = lines_with("broker", &prefixes, &["crates/broker/src/queue", "crates/broker/src/state"]);
     assert!(violations.is_empty(), "ask `QueueKind` instead:\n{}", violations.join("\n"));

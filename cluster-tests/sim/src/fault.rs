@@ -1,8 +1,22 @@
-//! The kinds of faults.
+//! The kinds of faults, and the members that they hit.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+/// The members that a fault hits, unless its kind decides that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Aim {
+    /// Any members, and often the leader.
+    Any,
+    Leader,
+    /// All members at once. A run with changes of membership treats this like `Any`.
+    All,
+}
+
+impl Aim {
+    pub const ALL: [Self; 3] = [Self::Any, Self::Leader, Self::All];
+}
 
 /// A kind of fault that the simulator injects. A fault that is described for one member can affect several members at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -80,9 +80,9 @@ pub use disk::{
     DiskCopy, DiskFaults, DiskOp, DiskSize, FileContent, HostDisk, Machine, ProcessEnd, SyncLatency,
 };
 pub use episode::Episode;
-pub use fault::FaultKind;
+pub use fault::{Aim, FaultKind};
 pub use logging::start_log;
-pub use nemesis::{Aim, Nemesis};
+pub use nemesis::Nemesis;
 pub use network::{HostId, HostNetwork, LinkConditions, NetworkCounts, SimulatedNetwork, host_ip};
 pub use process::{Process, running_host};
 pub use promise::{Breach, Promise};

@@ -14,10 +14,9 @@ use raftmq_world::Random;
 
 use crate::cluster::{Cluster, ClusterOptions, LOG_DIRS, MEMBER_COUNT, StartMode};
 use crate::disk::{DiskCopy, ProcessEnd, SyncLatency};
-use crate::fault::FaultKind;
+use crate::fault::{Aim, FaultKind};
 use crate::group_view::{GroupView, GroupViews, request_role};
 use crate::log_copy::LogCopy;
-use crate::nemesis::Aim;
 use crate::network::{HostId, LinkConditions, host_ip};
 use crate::pop_programs::PopPrograms;
 use crate::promise::{Breach, Breaches, Promise};

@@ -8,7 +8,7 @@ use raftmq_world::Random;
 use crate::cluster::{Cluster, JOINING_NODE, LOG_DIRS, MEMBER_COUNT};
 use crate::corruption::Corruption;
 use crate::disk::{DiskCopy, DiskFaults, DiskOp, DiskSize, ProcessEnd, SyncLatency};
-use crate::fault::FaultKind;
+use crate::fault::{Aim, FaultKind};
 use crate::log_copy::{LogCopy, ends_in_recycled_segment};
 use crate::network::{HostId, LinkConditions};
 use crate::programs::set_role;
@@ -39,20 +39,6 @@ const HOURS_OFF_MAX: u64 = 200;
 
 /// One run uses at most this many kinds of faults.
 const FAULT_KINDS_MAX: usize = 8;
-
-/// The members that a fault hits, unless its kind decides that.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Aim {
-    /// Any members, and often the leader.
-    Any,
-    Leader,
-    /// All members at once. A run with changes of membership treats this like `Any`.
-    All,
-}
-
-impl Aim {
-    pub const ALL: [Self; 3] = [Self::Any, Self::Leader, Self::All];
-}
 
 /// The action that ends a fault.
 enum FaultEnd {

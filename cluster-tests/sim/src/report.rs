@@ -7,8 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::episode::Episode;
-use crate::fault::FaultKind;
-use crate::nemesis::Aim;
+use crate::fault::{Aim, FaultKind};
 use crate::promise::{Breach, Promise};
 
 /// The options of a simulated run.
