@@ -26,7 +26,7 @@ use crate::consume::lite::LiteService;
 use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::Retries;
-use crate::consume::pop::PopService;
+use crate::consume::pop::{PopDependencies, PopService};
 use crate::consume::pull::PullService;
 use crate::consume::resets::OffsetResetter;
 use crate::env::BrokerEnv;
@@ -38,7 +38,7 @@ use crate::observe::table_usage::TableUsageMonitor;
 use crate::observe::traffic::Traffic;
 use crate::produce::delay::{DelayDelivery, DelayLevels};
 use crate::produce::group_clock::GroupClock;
-use crate::produce::send::{SendEncoder, SendSettings};
+use crate::produce::send::{SendEncoder, SendLimits, SendSettings};
 use crate::produce::transactions::{HalfMessageLimit, Transactions};
 use crate::produce::waiting_room::WaitingRoom;
 use crate::produce::waiting_timers::WaitingTimers;
@@ -142,10 +142,10 @@ impl<C: Connection> Broker<C> {
             clients.clone(),
             dynamic_config.clone(),
             traffic.clone(),
-            (&limits, env.threads.clone()),
+            &limits,
+            env.threads.clone(),
         ));
         let half_message_limit = Arc::new(HalfMessageLimit::new(limits.pending_half_messages));
-        let bytes = (dynamic_config.clone(), entry_bytes - COPY_ROOM_BYTES);
         let member = replica.group().clone();
         let waiting_room = WaitingRoom::new(move || member.feature_level());
         let member = replica.group().clone();
@@ -155,10 +155,22 @@ impl<C: Connection> Broker<C> {
             replica.state().clone(),
             views.timers.clone(),
         ));
-        let counts = (half_message_limit.clone(), waiting_room.clone(), traffic.clone());
+        let send_limits = SendLimits {
+            entry_bytes: entry_bytes - COPY_ROOM_BYTES,
+            delay_levels: levels,
+            half_message_limit: half_message_limit.clone(),
+            waiting_room: waiting_room.clone(),
+        };
         let clock = Arc::new(GroupClock::new(replica.group().clone()));
         let group_env = BrokerEnv { clock, ..env.clone() };
-        let send_settings = SendSettings::new(&cluster, store_host, bytes, levels, counts, &group_env);
+        let send_settings = SendSettings::new(
+            &cluster,
+            store_host,
+            dynamic_config.clone(),
+            send_limits,
+            traffic.clone(),
+            &group_env,
+        );
         let consume_progress =
             ConsumeProgress::new(replica.clone(), queues.clone(), offsets.clone(), clients.clone());
         let topics = Arc::new(TopicRegistry::new(replica.clone(), dynamic_config.clone(), &limits));
@@ -173,13 +185,16 @@ impl<C: Connection> Broker<C> {
             env.threads.clone(),
             copies_bytes,
         ));
-        let pop_service = Arc::new(PopService::new(
-            (replica.clone(), dynamic_config.clone(), retries.clone()),
-            (queues.clone(), offsets.clone(), traffic.clone()),
-            locks.clone(),
-            (&limits, entry_bytes),
-            env,
-        ));
+        let pop_dependencies = PopDependencies {
+            replica: replica.clone(),
+            dynamic_config: dynamic_config.clone(),
+            retries: retries.clone(),
+            queues: queues.clone(),
+            offsets: offsets.clone(),
+            locks: locks.clone(),
+            traffic: traffic.clone(),
+        };
+        let pop_service = Arc::new(PopService::new(pop_dependencies, &limits, entry_bytes, env));
         let lite = Arc::new(LiteService::new(
             replica.clone(),
             dynamic_config.clone(),
@@ -225,7 +240,8 @@ impl<C: Connection> Broker<C> {
             transactions: Transactions::new(
                 replica.clone(),
                 dynamic_config.clone(),
-                (store_host, copies_bytes),
+                store_host,
+                copies_bytes,
                 half_message_limit,
                 env,
             ),

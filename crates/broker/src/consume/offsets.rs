@@ -254,7 +254,9 @@ impl PendingOffsets {
     /// Fails if storing all of `commits` would exceed `maxConsumerOffsetCount`.
     pub fn check_offset_limit(&self, commits: &[OffsetCommit]) -> Result<(), Error> {
         let mut table = self.table();
-        let is_new = |own: &&OffsetCommit| self.committed.get(&own.group, &own.topic, own.queue_id).is_none();
+        let is_new = |commit: &&OffsetCommit| {
+            self.committed.get(&commit.group, &commit.topic, commit.queue_id).is_none()
+        };
         for (counted, _) in commits.iter().filter(is_new).enumerate() {
             self.count_new_offset(&mut table).inspect_err(|_| {
                 // A refused request must not keep the room from others.
@@ -437,7 +439,8 @@ impl PendingOffsets {
 /// Returns the change that stores offsets. It ends the leases below them, which would set them back later.
 fn commit_change(replica: &Replica, commits: Vec<OffsetCommit>) -> Result<Change, raftmq_raft::ChangeError> {
     let pops = &replica.state().pops;
-    let has_leases = commits.iter().any(|own| pops.get(&own.group, &own.topic, own.queue_id).is_some());
+    let has_leases =
+        commits.iter().any(|commit| pops.get(&commit.group, &commit.topic, commit.queue_id).is_some());
     if has_leases && replica.group().feature_level() >= RETRIES_FEATURE_LEVEL {
         Change::new::<Pops>(&PopCommand::Commit(commits))
     } else {

@@ -25,7 +25,7 @@ impl<'a> Pair<'a> {
     /// Returns the queue for the pair's next retry, which may not exist yet.
     pub(crate) fn unshared_queue(self, state: &State) -> String {
         let usual = self.usual_name();
-        let is_free = self.queues(state).next().map_or(!state.topics.has(&usual), |own| own == usual);
+        let is_free = self.queues(state).next().map_or(!state.topics.has(&usual), |first| first == usual);
         if is_free && !is_shared(state, self.group, &usual) { usual } else { self.spare_name() }
     }
 

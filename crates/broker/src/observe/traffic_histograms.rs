@@ -50,7 +50,7 @@ impl TrafficHistograms {
             && let Ok(record) = RecordView::parse(records)
         {
             let histograms = self.by_topic.get(record.real_topic());
-            sizes.extend(histograms.map(|own| (own.sizes.clone(), record.body().len() as u64)));
+            sizes.extend(histograms.map(|histogram| (histogram.sizes.clone(), record.body().len() as u64)));
             records = &records[record.total_size()..];
         }
         BodySizes(sizes)

@@ -80,7 +80,7 @@ impl ChildOffsets {
     /// Returns the ids of the children in which a group has an offset, in order.
     pub fn ids_of(&self, group: &str, parent: &str) -> Vec<u32> {
         let blocks = self.0.read().blocks.of_topic(group, parent).cloned().unwrap_or_default();
-        blocks.iter().flat_map(|(number, block)| offsets_in(*number, block)).map(|own| own.0).collect()
+        blocks.iter().flat_map(|(number, block)| offsets_in(*number, block)).map(|entry| entry.0).collect()
     }
 
     pub(super) fn groups_with(&self, parent: &str) -> Vec<String> {

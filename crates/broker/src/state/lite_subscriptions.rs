@@ -79,7 +79,13 @@ impl LiteSubscriptions {
 
 impl Content {
     fn subscribers_of(&self, parent: &str, name: &str) -> Vec<Arc<Subscriber>> {
-        self.by_name.get(name).into_iter().flatten().filter(|own| own.parent == parent).cloned().collect()
+        self.by_name
+            .get(name)
+            .into_iter()
+            .flatten()
+            .filter(|subscriber| subscriber.parent == parent)
+            .cloned()
+            .collect()
     }
 
     fn add(&mut self, subscriber: Subscriber, names: Vec<String>) {
@@ -125,9 +131,13 @@ impl Table for LiteSubscriptions {
         match command {
             LiteSubscriptionCommand::Add { subscriber, names, quota, max } => {
                 let known = content.by_subscriber.get(&subscriber);
-                let new =
-                    names.iter().filter(|name| known.is_none_or(|own| !own.contains(name.as_str()))).count();
-                if new > 0 && (known.map_or(0, |own| own.len()) + new > quota || content.count + new > max) {
+                let new = names
+                    .iter()
+                    .filter(|name| known.is_none_or(|known| !known.contains(name.as_str())))
+                    .count();
+                if new > 0
+                    && (known.map_or(0, |known| known.len()) + new > quota || content.count + new > max)
+                {
                     return Ok(false);
                 }
                 content.add(subscriber, names);

@@ -341,7 +341,7 @@ impl Table for Pops {
 
     fn level(command: &PopCommand) -> FeatureLevel {
         match command {
-            PopCommand::Start { offsets, .. } if offsets.iter().any(|own| is_child(own.0)) => {
+            PopCommand::Start { offsets, .. } if offsets.iter().any(|start| is_child(start.0)) => {
                 CHILDREN_FEATURE_LEVEL
             }
             PopCommand::Seek { .. } => CHILDREN_FEATURE_LEVEL,

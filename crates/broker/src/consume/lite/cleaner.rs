@@ -73,8 +73,8 @@ impl ExpiryRule {
                 continue;
             }
             let mut lags = Vec::new();
-            let bound = self.groups.iter().filter_map(|own| own.lite());
-            let owed: Vec<_> = bound.filter(|own| is_owed(replica, *own, &child)).collect();
+            let bound = self.groups.iter().filter_map(|group| group.lite());
+            let owed: Vec<_> = bound.filter(|lite| is_owed(replica, *lite, &child)).collect();
             if owed.is_empty() && !self.groups.is_empty() {
                 // This includes the messages that retention has deleted, as no group has counted them.
                 expired.add_loss("", child.offsets().end, &child.name);
@@ -139,7 +139,9 @@ impl LiteService {
             let earlier = std::mem::take(&mut *absent_since);
             for of_group in subscribers.chunk_by(|one, other| one.group == other.group) {
                 let members = BTreeSet::from_iter(members_of(&of_group[0].group));
-                for subscriber in of_group.iter().filter(|own| !members.contains(&own.client_id)) {
+                for subscriber in
+                    of_group.iter().filter(|subscriber| !members.contains(&subscriber.client_id))
+                {
                     absent_since.insert(
                         subscriber.clone(),
                         earlier.get(subscriber).copied().unwrap_or_else(Instant::now),

@@ -87,11 +87,11 @@ impl LiteService {
         if names.as_ref().is_some_and(Vec::is_empty) {
             return Ok(0);
         }
-        let own = self.clone();
+        let service = self.clone();
         let group = group.clone();
         // Receives have to learn of a move even if the caller has stopped waiting.
         let moving =
-            raftmq_world::spawn(async move { own.move_offsets(&group, names, position, is_force).await });
+            raftmq_world::spawn(async move { service.move_offsets(&group, names, position, is_force).await });
         moving.await.unwrap_or(Err(NotServing::Stopping.into()))
     }
 
@@ -113,7 +113,8 @@ impl LiteService {
         let lock = leadership.lock_copies().await;
         let moves = self.read(find).await?;
         let offsets = &self.replica.state().offsets;
-        let new = || moves.iter().filter(|own| offsets.get(lite.name, lite.parent, own.0).is_none()).count();
+        let new =
+            || moves.iter().filter(|moved| offsets.get(lite.name, lite.parent, moved.0).is_none()).count();
         let room = CHILD_OFFSETS_MAX.saturating_sub(offsets.children.count());
         if moves.len() > room && new() > room {
             return Err(LimitReached::ChildOffsets(CHILD_OFFSETS_MAX).into());

@@ -49,12 +49,12 @@ impl LiteService {
         };
         let difference = self.plan(subscriber, &group, change, names, members_of)?;
         self.absent_since.lock().remove(subscriber);
-        let own = self.clone();
+        let service = self.clone();
         let subscriber = subscriber.clone();
         // The next request and the receives have to see the change even if the caller has stopped waiting.
         let changing = raftmq_world::spawn(async move {
             let _turn = turn;
-            Box::pin(own.apply(&leadership, &subscriber, &group, change, difference)).await
+            Box::pin(service.apply(&leadership, &subscriber, &group, change, difference)).await
         });
         changing.await.unwrap_or(Err(NotServing::Stopping.into()))
     }
@@ -116,7 +116,7 @@ impl LiteService {
         if let SubscriptionChange::Add(Some(position)) = change {
             self.seek(group, Some(wanted), position, true).await?;
         } else if lite.resets_on_eviction {
-            let taken = evicted.iter().map(|own| own.name.clone()).collect();
+            let taken = evicted.iter().map(|evicted| evicted.name.clone()).collect();
             self.seek(group, Some(taken), ChildPosition::FIRST, true).await?;
         }
         evictions.extend(evicted);
@@ -209,7 +209,7 @@ impl LiteService {
     fn rivals(&self, subscriber: &Subscriber, lite: LiteGroup<'_>, name: &str) -> Vec<String> {
         let table = &self.replica.state().lite_subscriptions;
         let all = lite.is_exclusive.then(|| table.subscribers_of(lite.parent, name)).into_iter().flatten();
-        let others = all.filter(|own| own.group == lite.name && own.client_id != subscriber.client_id);
+        let others = all.filter(|other| other.group == lite.name && other.client_id != subscriber.client_id);
         others.map(|other| other.client_id.clone()).collect()
     }
 

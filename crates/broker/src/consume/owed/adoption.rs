@@ -32,8 +32,11 @@ impl Retries {
         orphans: &mut Option<Vec<Orphan>>,
     ) -> bool {
         if orphans.is_none() {
-            *orphans =
-                self.on_thread(|own| Ok(own.find_orphans())).await.map_err(|error| step.fail(error)).ok();
+            *orphans = self
+                .on_thread(|retries| Ok(retries.find_orphans()))
+                .await
+                .map_err(|error| step.fail(error))
+                .ok();
         }
         let Some(orphans) = orphans else { return false };
         let mut has_more = false;
@@ -59,8 +62,8 @@ impl Retries {
         let Range { start, end } = orphan.unsearched;
         let part_end = end.min(start + self.read_max(&orphan.queue, start, SEARCHED_PER_STEP_MAX) as u64);
         let queue = orphan.queue.clone();
-        let first_own = self.read(move |own| {
-            let read = |offset| own.read_own(&queue, offset, |_| Some(offset)).transpose();
+        let first_own = self.read(move |retries| {
+            let read = |offset| retries.read_own(&queue, offset, |_| Some(offset)).transpose();
             (start..part_end).find_map(read).transpose()
         });
         let Some(offset) = first_own.await? else { return Ok(part_end) };

@@ -76,8 +76,11 @@ impl Backlog {
                 }
             }
         }
-        let first_carried =
-            place.map(|own| Unit { physical_offset: own.physical_offset, size: own.size, tags_code: 0 });
+        let first_carried = place.map(|place| Unit {
+            physical_offset: place.physical_offset,
+            size: place.size,
+            tags_code: 0,
+        });
         let is_archived = queue.as_ref().is_some_and(|queue| first < queue.min_offset());
         Self {
             queue_id,
@@ -162,9 +165,9 @@ impl Backlog {
         // Store times never decrease along the log (invariant 6), so only its first message has to be read.
         let first = backlogs.iter().filter_map(Self::first_unit).map(|unit| unit.physical_offset).min();
         let record = first.and_then(|at| optional(|| record_at(replica, at)));
-        let archived = backlogs.iter().filter_map(|own| {
-            let queue = QueueReader::new(replica, own.archived_topic.as_deref()?, own.queue_id);
-            let oldest = own.oldest_offset()?;
+        let archived = backlogs.iter().filter_map(|backlog| {
+            let queue = QueueReader::new(replica, backlog.archived_topic.as_deref()?, backlog.queue_id);
+            let oldest = backlog.oldest_offset()?;
             // An operator may have given up the segment with that offset.
             queue.reported_ms(optional(|| queue.units_from(oldest, 1)).map_or(oldest, |(next, _)| next))
         });

@@ -194,7 +194,8 @@ impl CopySearch<'_> {
             }
             later.extend(read_all((first..end).map(|offset| queue.unexpired_message(offset))).ok()?);
         }
-        let is_copy = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|own| self.is_copy(topic, &own));
+        let is_copy =
+            |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|record| self.is_copy(topic, &record));
         Some(later.into_iter().flatten().filter(is_copy).max_by_key(LogSlice::physical_offset))
     }
 

@@ -115,8 +115,8 @@ impl Retries {
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> Result<T, Error> + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        let own = self.clone();
-        self.replica.read(move |_| read(&own)).await?
+        let retries = self.clone();
+        self.replica.read(move |_| read(&retries)).await?
     }
 
     /// Loads the next unread retries of a queue if they are archived. A caller does this before it takes a
@@ -125,9 +125,9 @@ impl Retries {
         let unread = self.unread(queue);
         if self.reader(queue).is_archived(unread.start) {
             let queue = queue.clone();
-            let load = move |own: &Self| {
+            let load = move |retries: &Self| {
                 let offsets = unread.take(ARCHIVED_PER_ENTRY_MAX);
-                read_all(offsets.map(|offset| own.read_own(&queue, offset, |_| Some(()))))
+                read_all(offsets.map(|offset| retries.read_own(&queue, offset, |_| Some(()))))
             };
             self.read(load).await?;
         }
@@ -148,9 +148,9 @@ impl Retries {
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let own = self.clone();
+        let retries = self.clone();
         let failed = || Error::Store("the thread that reads messages has failed".to_owned());
-        self.threads.run(move || work(&own)).await.ok_or_else(failed)?
+        self.threads.run(move || work(&retries)).await.ok_or_else(failed)?
     }
 
     /// Calls `read` with a message if it exists and is meant for the queue's group. May block on the disk.
@@ -174,7 +174,7 @@ impl Retries {
         destination: Destination,
     ) -> Result<Copies, Error> {
         let source = queue.clone();
-        let copies = self.read(move |own| own.encode(&source, offsets, &destination)).await?;
+        let copies = self.read(move |retries| retries.encode(&source, offsets, &destination)).await?;
         for (topic, queue_id) in &copies.queues {
             self.open(&queue.group, topic, *queue_id).await?;
         }

@@ -35,4 +35,4 @@ pub use confirmations::AnswerReport;
 pub(crate) use expiry::MembersOf;
 pub use request::{Popped, PoppedBatch, Receive, StartAt, attempts_of};
 pub use service::PopService;
-pub(crate) use service::PopTask;
+pub(crate) use service::{PopDependencies, PopTask};

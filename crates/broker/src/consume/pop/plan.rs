@@ -89,9 +89,10 @@ impl RoundPlan {
             PopCommand::Acknowledge { queue, receipts } => (names(queue), 2 * receipts.len()),
             PopCommand::Postpone { queue, .. } | PopCommand::Expire { queue, .. } => (names(queue), 0),
             PopCommand::Release { group, .. } => (group.len(), 0),
-            PopCommand::Commit(commits) => {
-                (commits.iter().map(|own| own.group.len() + own.topic.len()).sum(), 4 * commits.len())
-            }
+            PopCommand::Commit(commits) => (
+                commits.iter().map(|commit| commit.group.len() + commit.topic.len()).sum(),
+                4 * commits.len(),
+            ),
         };
         self.bytes_left = self.bytes_left.saturating_sub(COMMAND_BYTES + names + NUMBER_BYTES * numbers);
         self.commands.push(command);
@@ -593,7 +594,8 @@ impl Collection<'_> {
     /// was interrupted gets an answer of its own, so that one which a client cannot read takes no other along.
     fn isolate(&mut self, runs: &[LogSlice], has_retry: impl FnOnce(Option<u32>) -> bool) -> Option<usize> {
         let records = runs.iter().flat_map(|run| RecordIter::new(run).flatten());
-        let counts = records.map(|own| FailedDelivery::of_retry(&self.receive.group, &own).interruptions);
+        let counts =
+            records.map(|record| FailedDelivery::of_retry(&self.receive.group, &record).interruptions);
         let (before, interruptions) = counts.enumerate().find(|(_, count)| *count > 0)?;
         let has_to_wait = interruptions >= FREE_INTERRUPTIONS_MAX && has_retry(self.terms.owner);
         if before > 0 || has_to_wait || !self.planned.0.batches.is_empty() {

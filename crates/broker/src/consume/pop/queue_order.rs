@@ -37,7 +37,7 @@ impl QueueOrder {
         let priorities = (0..self.queues.max(self.retry_queues)).rev();
         priorities.flat_map(|id| [(true, id), (false, id)]).filter(move |&(is_retry, id)| match is_retry {
             true => id < self.retry_queues,
-            false => id < self.queues && self.queue_id.is_none_or(|own| own == id),
+            false => id < self.queues && self.queue_id.is_none_or(|wanted| wanted == id),
         })
     }
 

@@ -49,15 +49,27 @@ pub struct PopService {
     receives_max: usize,
 }
 
+/// The other parts of the broker that pops use.
+pub(crate) struct PopDependencies {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) dynamic_config: Arc<DynamicConfigStore>,
+    pub(crate) retries: Arc<Retries>,
+    pub(crate) queues: Arc<QueueLookup>,
+    pub(crate) offsets: Arc<PendingOffsets>,
+    pub(crate) locks: Arc<QueueLockManager>,
+    pub(crate) traffic: Arc<Traffic>,
+}
+
 impl PopService {
     /// `entry_bytes` is the largest payload of a log entry.
     pub(crate) fn new(
-        (replica, dynamic_config, retries): (Arc<Replica>, Arc<DynamicConfigStore>, Arc<Retries>),
-        (queues, offsets, traffic): (Arc<QueueLookup>, Arc<PendingOffsets>, Arc<Traffic>),
-        locks: Arc<QueueLockManager>,
-        (limits, entry_bytes): (&Limits, usize),
+        dependencies: PopDependencies,
+        limits: &Limits,
+        entry_bytes: usize,
         env: &BrokerEnv,
     ) -> Self {
+        let PopDependencies { replica, dynamic_config, retries, queues, offsets, locks, traffic } =
+            dependencies;
         let parts = RoundParts {
             clock: GroupClock::new(replica.group().clone()),
             cold_reader: ColdReader::new(&replica, env.threads.clone(), PULL_DISK_THREADS_MAX),
@@ -219,7 +231,7 @@ impl PopService {
         let queue_id = *queue_id;
         let is_assigned = move |queue: &PopQueue| {
             popped_topic(&queue.group, &queue.topic) == topic
-                && (queue.topic != topic || queue_id.is_none_or(|own| own == queue.queue_id))
+                && (queue.topic != topic || queue_id.is_none_or(|wanted| wanted == queue.queue_id))
         };
         let doubt: TermsChange = Box::new(move |queue, terms, now_ms| {
             let is_own = terms.owner == Some(owner) && is_assigned(queue.0);

@@ -40,7 +40,7 @@ impl Subscription {
             state
                 .groups
                 .get(&receive.group)
-                .is_some_and(|own| own.lite().is_some_and(|lite| lite.is_wildcard))
+                .is_some_and(|group| group.lite().is_some_and(|lite| lite.is_wildcard))
         };
         let scope = match receive.is_lite {
             false => Scope::Queues,
@@ -200,7 +200,8 @@ impl Waiting {
         // A child whose leases have ended goes first, as a group at its limit of leases can get no other.
         let is_overdue = is_unblocked && replica.state().pops.get(group, topic, queue_id).is_some();
         let add = if is_overdue { ReadyChildren::add_first } else { ReadyChildren::add };
-        let named = subscriptions_to(replica, topic, queue_id).filter(|own| own.group == group);
+        let named =
+            subscriptions_to(replica, topic, queue_id).filter(|subscription| subscription.group == group);
         for subscription in named.chain([Subscription::new(Scope::AllChildren, topic, group)]) {
             self.mark_child_due(&subscription, |ready| add(ready, queue_id));
         }

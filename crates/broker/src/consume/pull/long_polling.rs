@@ -112,7 +112,8 @@ impl PullService {
         subscriptions: Arc<dyn SubscriptionLookup>,
         dynamic_config: Arc<DynamicConfigStore>,
         traffic: Arc<Traffic>,
-        (limits, threads): (&Limits, Arc<dyn Threads>),
+        limits: &Limits,
+        threads: Arc<dyn Threads>,
     ) -> Self {
         let disk_reads = DiskReadQueue::new(Instant::now(), replica.store().log().end());
         Self {

@@ -26,6 +26,7 @@ pub use broker_properties::remove_broker_properties;
 pub use dedup::{SendTimes, StoredDuplicate};
 pub(crate) use failed_delivery::{FailedDelivery, MessageCopy};
 pub use message::{SendRequest, TopicCache};
+pub(crate) use records::SendLimits;
 pub use records::{
     BufferPosition, EncodedSend, MissingTarget, REGION_NAME, RecordBuffer, SendError, SendSettings,
 };
@@ -83,7 +84,7 @@ impl SendEncoder {
     pub fn find_duplicates(&self, records: &[u8]) -> Result<Vec<StoredDuplicate>, Error> {
         let topic = dedup::topic_of(records).and_then(|topic| self.replica.state().topics.get(topic));
         let span = self.keys.window().span;
-        let span = topic.and_then(|topic| topic.dedup_window()).map_or(span, |own| own.min(span));
+        let span = topic.and_then(|topic| topic.dedup_window()).map_or(span, |window| window.min(span));
         // If the Raft group's time is unknown, so is the start of the deduplication window, and messages of any age are
         // compared.
         let since_ms = self.replica.group().time().map_or(0, |time| time.cutoff_ms(span));

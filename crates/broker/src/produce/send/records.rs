@@ -47,16 +47,26 @@ pub struct SendSettings {
     pub(super) next_queue: AtomicU32,
 }
 
+/// The limits of sends that operators cannot change at run time.
+pub(crate) struct SendLimits {
+    /// The largest size of a send's records, in bytes.
+    pub(crate) entry_bytes: usize,
+    /// The number of delay levels.
+    pub(crate) delay_levels: u32,
+    pub(crate) half_message_limit: Arc<HalfMessageLimit>,
+    pub(crate) waiting_room: Arc<WaitingRoom>,
+}
+
 impl SendSettings {
-    /// `entry_bytes` is the largest size of a send's records, in bytes.
-    pub fn new(
+    pub(crate) fn new(
         cluster: &str,
         store_host: SocketAddr,
-        (dynamic_config, entry_bytes): (Arc<DynamicConfigStore>, usize),
-        delay_levels: u32,
-        (half_message_limit, waiting_room, traffic): (Arc<HalfMessageLimit>, Arc<WaitingRoom>, Arc<Traffic>),
+        dynamic_config: Arc<DynamicConfigStore>,
+        limits: SendLimits,
+        traffic: Arc<Traffic>,
         env: &BrokerEnv,
     ) -> Self {
+        let SendLimits { entry_bytes, delay_levels, half_message_limit, waiting_room } = limits;
         let &BrokerEnv { process_id, salt, .. } = env;
         Self {
             store_host,

@@ -121,7 +121,9 @@ impl TransactionState {
     /// catching up may have lacked these parcels then, but a new leader has all.
     pub(super) fn confirm_parcels(&mut self, replica: &Replica) {
         let parcels = replica.state().carried.of_queue(TRANS_HALF_TOPIC, 0);
-        if !self.is_confirmed && parcels.first().is_some_and(|own| own.offsets.start < self.first_unexpired) {
+        if !self.is_confirmed
+            && parcels.first().is_some_and(|parcel| parcel.offsets.start < self.first_unexpired)
+        {
             *self = Self::new(self.dynamic_config.clone());
         }
         self.is_confirmed = true;

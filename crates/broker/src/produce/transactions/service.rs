@@ -64,7 +64,8 @@ impl Transactions {
     pub fn new(
         replica: Arc<Replica>,
         dynamic_config: Arc<DynamicConfigStore>,
-        (store_host, entry_bytes): (SocketAddr, usize),
+        store_host: SocketAddr,
+        entry_bytes: usize,
         half_message_limit: Arc<HalfMessageLimit>,
         env: &BrokerEnv,
     ) -> Self {

@@ -216,7 +216,8 @@ impl Survey {
             while let Some(run) = queue.next_run(&self.replica, parcel_bytes(store))? {
                 let mut overhead = PARCEL_OVERHEAD_BYTES;
                 for place in &run.places {
-                    let physical_offset = run.parcel.as_ref().map_or(place.physical_offset, |own| own.as_of);
+                    let physical_offset =
+                        run.parcel.as_ref().map_or(place.physical_offset, |parcel| parcel.as_of);
                     let at = segments.partition_point(|segment| segment.end <= physical_offset);
                     let Some(segment) = segments.get_mut(at) else { continue };
                     segment.messages = segment.messages.saturating_add(1);

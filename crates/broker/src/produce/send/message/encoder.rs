@@ -148,7 +148,10 @@ impl MessageEncoder<'_> {
         let limits = (*delay_levels, room.delay_max(self.config.allowed_timer_delay()));
         let delayed = redirect::redirect_for_delay(list, timing, self.target_queue(), limits, now_ms)?;
         // A consumer that cannot send a message back would stop at it.
-        if delayed.as_ref().is_some_and(|own| own.topic == TIMER_TOPIC || !is_retry_queue(self.send.topic)) {
+        if delayed
+            .as_ref()
+            .is_some_and(|redirect| redirect.topic == TIMER_TOPIC || !is_retry_queue(self.send.topic))
+        {
             room.admit(&room.delayed, bytes)?;
         }
         Ok(delayed)

@@ -13,6 +13,7 @@ use crate::env::BrokerEnv;
 use crate::limits::DELAYED_MESSAGE_GROWTH_BYTES_MAX;
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::traffic::Traffic;
+use crate::produce::send::SendLimits;
 use crate::produce::transactions::HalfMessageLimit;
 use crate::state::{DedupWindow, GroupCommand, SubscriptionGroup, TopicCommand};
 
@@ -81,14 +82,9 @@ impl SendFixture {
         let traffic = Arc::new(Traffic::new(env.clock.clone(), &[]));
         let config = DynamicConfig { message_bytes: 100, ..DynamicConfig::default() };
         let dynamic_config = Arc::new(DynamicConfigStore::new(state.config_overrides.clone(), config));
-        let settings = SendSettings::new(
-            "C1",
-            host,
-            (dynamic_config, 1000),
-            18,
-            (half_message_limit, Arc::new(crate::produce::waiting_room::WaitingRoom::new(|| 6)), traffic),
-            &env,
-        );
+        let waiting_room = Arc::new(crate::produce::waiting_room::WaitingRoom::new(|| 6));
+        let limits = SendLimits { entry_bytes: 1000, delay_levels: 18, half_message_limit, waiting_room };
+        let settings = SendSettings::new("C1", host, dynamic_config, limits, traffic, &env);
         let keys = ProducerKeys::new(DedupWindow::default(), World::system().disk, Path::new(""));
         let (cache, out) = (TopicCache::default(), RecordBuffer::default());
         Self { settings, state, keys, cache, out, is_locked: false }
