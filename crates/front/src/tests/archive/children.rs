@@ -45,6 +45,19 @@ async fn expire_topic(f: &Fixture, topic: Topic) {
     wait_until(|| broker.retention().request_scan().is_ok() && has_expired()).await;
 }
 
+/// Creates the parent topic `T` and the consumer group `G`, which reads all its lite topics.
+async fn store_lite_parent_and_group(f: &Fixture) -> Topic {
+    let broker = &f.broker.context.broker;
+    let mut parent = Topic::new("T", 1, 6);
+    parent.attributes.insert("message.type".into(), "LITE".into());
+    let mut group = SubscriptionGroup::new("G");
+    group.attributes.insert("lite.bind.topic".into(), "T".into());
+    group.attributes.insert("lite.sub.wildcard".into(), "true".into());
+    store_topic(broker, parent.clone()).await.unwrap();
+    store_group(broker, group).await.unwrap();
+    parent
+}
+
 async fn wait_for_loss(f: &Fixture, topic: &str, messages: u64) {
     let retention = f.broker.context.broker.retention();
     wait_until(|| {
@@ -97,14 +110,7 @@ async fn light_queue_is_read_from_the_archive_until_it_or_its_topics_go() {
 async fn lite_topics_are_popped_and_reset_in_the_archive() {
     let bucket = Arc::new(MemoryBucket::default());
     let f = Fixture::start_configured(|config| bucket.configure(config)).await;
-    let broker = &f.broker.context.broker;
-    let mut parent = Topic::new("T", 1, 6);
-    parent.attributes.insert("message.type".into(), "LITE".into());
-    let mut group = SubscriptionGroup::new("G");
-    group.attributes.insert("lite.bind.topic".into(), "T".into());
-    group.attributes.insert("lite.sub.wildcard".into(), "true".into());
-    store_topic(broker, parent.clone()).await.unwrap();
-    store_group(broker, group).await.unwrap();
+    let parent = store_lite_parent_and_group(&f).await;
     let client = &mut f.client().await;
     for (child, body) in [("one", "a"), ("two", "b")] {
         client.call_ok(send_to_child("T", LITE_TOPIC, child, body)).await;
@@ -127,6 +133,43 @@ async fn lite_topics_are_popped_and_reset_in_the_archive() {
     expire_topic(&f, parent).await;
     wait_for_loss(&f, "T", 2).await;
     f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lite_consumer_is_told_that_the_archive_cannot_be_read() {
+    let bucket = Arc::new(MemoryBucket::default());
+    let f = Fixture::start_configured(|config| bucket.configure(config)).await;
+    store_lite_parent_and_group(&f).await;
+    let client = &mut f.client().await;
+    client.call_ok(send_to_child("T", LITE_TOPIC, "one", "old")).await;
+    archive_all(&f.broker, client).await;
+    let pop = request_with(
+        request::POP_LITE_MESSAGE,
+        "topic=T consumerGroup=G clientId=c maxMsgNum=1 invisibleTime=3600000 pollTime=8000",
+    );
+
+    *bucket.read_fault.lock() = Some(Fault::Fail);
+    let answer = client.call(pop.clone()).await;
+    assert_eq!(answer.code, response::SERVICE_NOT_AVAILABLE, "{answer:?}");
+    assert!(answer.remark.unwrap().contains("the store is away"));
+    client.call_ok(send_to_child("T", LITE_TOPIC, "two", "new")).await;
+    assert_eq!(pop_when_available(client, &pop).await, "new");
+
+    *bucket.read_fault.lock() = None;
+    assert_eq!(pop_when_available(client, &pop).await, "old");
+    f.stop().await;
+}
+
+/// Repeats a pop while it is refused, for up to 30 seconds. Returns the bodies back to back.
+async fn pop_when_available(client: &mut Client, pop: &Command) -> String {
+    for _ in 0..300 {
+        let answer = client.call(pop.clone()).await;
+        if answer.code != response::SERVICE_NOT_AVAILABLE {
+            return String::from_utf8(message_bodies(&answer.body).concat()).unwrap();
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("every pop was refused");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -32,13 +32,20 @@ impl SubscriptionPlan<'_> {
             ready.follow_names(names, replica.store().children(), self.topic);
         }
         let mut collection = self.begin(receive, group.retry_max_times);
+        self.unreadable = None;
+        let first_command = self.round.commands.len();
         let outcome = self.collect_children(&mut collection, parent, &mut ready);
         self.children = Some(ready);
-        if collection.planned.0.batches.is_empty() {
-            outcome.map(|()| None)
-        } else {
-            Ok(Some(collection.planned))
+        if !collection.planned.0.batches.is_empty() {
+            return Ok(Some(collection.planned));
         }
+        outcome?;
+        // A search that goes on, or a load from the archive, may still find a message.
+        let Some(error) = self.unreadable.take().filter(|_| !self.has_more && self.cold.is_none()) else {
+            return Ok(None);
+        };
+        self.restore_cursors(first_command);
+        Err(error)
     }
 
     /// A child leaves the list when it is looked at. It returns with its next message, or when its leases
