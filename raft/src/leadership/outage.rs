@@ -63,6 +63,8 @@ impl OutageWatch {
                     tracing::info!("the outage is over: node {leader} leads");
                 }
             } else if began.elapsed() >= self.leaderless_timeout()
+                // Two checks in a row may each have met a short change of the leader.
+                && self.peer_registry.leader_silence() >= ELECTION_DURATION_MAX
                 && let Some(reason) = self.describe_outage().await
             {
                 let before = self.outage.lock().replace(reason.clone());
