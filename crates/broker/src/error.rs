@@ -9,6 +9,9 @@ use raftmq_store::UnreadableReason;
 use crate::consume::filter::FilterError;
 use crate::metadata::{AttributeError, MetadataError};
 
+/// The reason for an unknown outcome if another leader has taken over.
+pub(crate) const LEADER_CHANGED: &str = "the leader changed";
+
 /// The reasons for which this member refuses a request that only a leader can handle.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotServing {
@@ -392,9 +395,8 @@ impl From<&ProposeError> for Error {
             ProposeError::FeatureNotEnabled(missing) => missing.clone().into(),
             ProposeError::Busy { .. } => LimitReached::Log(error.to_string()).into(),
             ProposeError::DiskFull(what) => LimitReached::Disk(what.clone()).into(),
-            ProposeError::OutcomeUnknown | ProposeError::Stopped(_) => {
-                Self::OutcomeUnknown(error.to_string())
-            }
+            ProposeError::OutcomeUnknown => Self::OutcomeUnknown(LEADER_CHANGED.to_owned()),
+            ProposeError::Stopped(_) => Self::OutcomeUnknown(error.to_string()),
             ProposeError::NotLeader { .. } => NotServing::NoLeader.into(),
         }
     }

@@ -168,6 +168,12 @@ impl Transport {
             let id = theirs.id;
             let registered = self.register_peer(theirs, Some(address)).await;
             registered.and_then(|()| peer_registry.lost_entries(id).map_or(Ok(()), Err))
+        } else if theirs.node() == node_of(target) {
+            Err(format!(
+                "node {} answers at {address} with a new data directory. If its disk was replaced or emptied, the node \
+                 joins again by itself",
+                theirs.node()
+            ))
         } else {
             Err(format!(
                 "another directory answers at {address}: that of node {} instead of the expected one of node {}",

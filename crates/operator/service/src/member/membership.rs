@@ -37,17 +37,21 @@ impl LocalMember {
         if status.node_id == node {
             return Ok(());
         }
-        let refused = || {
-            ProblemKind::Refused.with(format!(
-                "node {node} cannot lead: it has to be a voter that answers and has nearly the whole log"
-            ))
-        };
-        if !status.members.iter().any(|member| member.id == node && may_lead(member)) {
-            return Err(refused());
+        let refused = |reason: &str| ProblemKind::Refused.with(format!("node {node} cannot lead: {reason}"));
+        let members = || status.members.iter().filter(|member| member.id == node);
+        if !members().any(|member| member.voter) {
+            return Err(refused("it is no voter of this broker group"));
+        } else if !members().any(may_lead) {
+            return Err(refused(
+                "it does not answer the leader. If it has just started, try again in a few seconds",
+            ));
         }
         self.broker().replica().group().clear_preferred_leader();
         self.server.transfer_leadership_to(node).await;
-        (self.wait_for_other_leader().await == Some(node)).then_some(()).ok_or_else(refused)
+        if self.wait_for_other_leader().await != Some(node) {
+            return Err(refused("it has not taken over. Try again when it has nearly the whole log"));
+        }
+        Ok(())
     }
 
     pub(super) async fn step_down(&self, node: u64) -> Result<(), Problem> {
