@@ -101,11 +101,17 @@ async fn wait_until_free(
     stop_time: Duration,
     world: &World,
 ) -> anyhow::Result<()> {
-    let (began, mut last_logged) = (Instant::now(), None);
+    let mut first_found = None;
+    let mut last_logged = None;
     let find_occupied = || resources.iter().find_map(|wanted| Some((wanted, wanted.occupant(world)?)));
-    while let Some((resource, occupant)) = find_occupied() {
+    loop {
+        // On a busy machine, a search through all processes takes seconds. So the limit counts from the end of the first
+        // search, and only a search that has begun after the limit shows that the occupant has stayed too long.
+        let search_began = Instant::now();
+        let Some((resource, occupant)) = find_occupied() else { return Ok(()) };
+        let first_found = *first_found.get_or_insert_with(Instant::now);
         let timeout = occupant_timeout(&occupant, stop_time, world.process_id);
-        if began.elapsed() >= timeout {
+        if search_began.saturating_duration_since(first_found) >= timeout {
             let waited = if timeout.is_zero() { String::new() } else { format!(" after {timeout:?}") };
             bail!(
                 "{resource} is in use by {occupant}{waited}: stop that process, or change this one's flags"
@@ -122,7 +128,6 @@ async fn wait_until_free(
         }
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 /// Returns the longest time to wait until a process releases an address or a directory.

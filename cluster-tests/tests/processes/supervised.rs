@@ -331,7 +331,11 @@ fn next_supervisor_waits_until_previous_one_has_ended() {
     let try_request = |mut client| {
         call_over(&mut client, &encode_request(RUNTIME_INFO_CODE, &json!({}), b""), TIMEOUT).ok()
     };
-    wait_for("a client to be served", || try_request(node.connect(PortKind::Client).ok()?));
+    wait_for("a client to be served", || {
+        let logged = std::fs::read_to_string(&log).unwrap();
+        assert!(!logged.contains("stop that process"), "the next supervisor has given up:\n{logged}");
+        try_request(node.connect(PortKind::Client).ok()?)
+    });
 }
 
 #[test]
