@@ -32,11 +32,21 @@ fn messages_expire_on_every_member_and_absent_ones_catch_up() {
     // data directory.
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap();
     for (follower, is_emptied) in (1..=3).filter(|id| *id != leader.node_id).zip([false, true]) {
-        let log_end = group.status(follower).unwrap().max_physical_offset;
         group.kill_node(follower).unwrap();
+        // The log grows until the kill, so its end is read afterwards, from the other members.
+        let log_end = |group: &Group| {
+            let others = (1..=3).filter(|id| *id != follower);
+            others
+                .map(|id| group.status(id))
+                .try_fold(0, |end, status| Some(status?.max_physical_offset.max(end)))
+        };
+        let log_end = group.wait_for(TIMEOUT, "the ends of the other logs", log_end).unwrap();
         group
             .wait_for(TIMEOUT, "the others to delete the follower's last segment", |group| {
-                all_start_after(group, log_end)
+                (1..=3)
+                    .filter(|id| *id != follower)
+                    .all(|id| log_start(group, id) > Some(log_end))
+                    .then_some(())
             })
             .unwrap();
         let before = group.wait_for(TIMEOUT, "a leader", Group::leader).unwrap();

@@ -86,14 +86,18 @@ impl Client {
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let address = node.address(PortKind::Client);
         let world = node.world(token);
-        Self {
+        let client = Self {
             token: token.to_owned(),
             broker: connect(&address),
             name_server: connect(&node.address(PortKind::NameServer)),
             http_address: node.address(PortKind::Admin),
             grpc: runtime.block_on(Connection::connect(&*world.network, &address, "client")).unwrap(),
             runtime,
-        }
+        };
+        // A server closes a connection on which nobody logs in, and the name server may be asked only much later.
+        let log_in = Command::request(request::GET_BROKER_CLUSTER_INFO, Default::default());
+        client.exchange(&client.name_server, log_in);
+        client
     }
 
     pub(super) fn run(&self, attempt: &Attempt) -> Answer {

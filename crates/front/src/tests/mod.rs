@@ -128,7 +128,13 @@ impl Client {
 
     async fn call(&mut self, request: Command) -> Command {
         self.write([request]).await;
-        let answer = self.read().await.expect("the broker has closed the connection");
+        // A notification of a rebalance may arrive at any time after a heartbeat.
+        let answer = loop {
+            let command = self.read().await.expect("the broker has closed the connection");
+            if command.is_response() || command.code != request::NOTIFY_CONSUMER_IDS_CHANGED {
+                break command;
+            }
+        };
         assert_eq!((answer.opaque, answer.is_response(), answer.version), (self.opaque, true, 493));
         answer
     }
