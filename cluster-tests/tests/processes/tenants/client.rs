@@ -94,9 +94,9 @@ impl Client {
             grpc: runtime.block_on(Connection::connect(&*world.network, &address, "client")).unwrap(),
             runtime,
         };
-        // A server closes a connection on which nobody logs in, and the name server may be asked only much later.
-        let log_in = Command::request(request::GET_BROKER_CLUSTER_INFO, Default::default());
-        client.exchange(&client.name_server, log_in);
+        // A port that offers TLS closes a connection whose first bytes come late, so the name server is asked at once.
+        let first_request = Command::request(request::GET_BROKER_CLUSTER_INFO, Default::default());
+        client.exchange(&client.name_server, first_request);
         client
     }
 
