@@ -35,7 +35,7 @@ pub(crate) struct FaultArgs {
     /// Only play these episodes of the kinds `archive` and `neighbours`
     #[arg(long, value_delimiter = ',', value_parser = |text: &str| parse_name(text, &Episode::ALL))]
     pub(crate) episodes: Vec<Episode>,
-    /// Whether messages expire within seconds. Default: with one seed in four
+    /// With `true`, messages expire within seconds. By default, they do so with one seed in four
     #[arg(long)]
     pub(crate) expires: Option<bool>,
     /// Only check these promises, and only run the programs that serve them

@@ -19,7 +19,7 @@ pub struct ScenarioOptions {
     pub aim: Aim,
     /// The episodes that a run with an archive or with neighbours can have.
     pub episodes: Vec<Episode>,
-    /// Whether retention times are so short that messages expire during a normal run. `None` leaves that to the seed.
+    /// If this is true, retention times are so short that messages expire during a normal run. With `None`, the seed decides.
     pub expires: Option<bool>,
     /// The length of the period in which faults are injected. `None` selects the scenario's default.
     pub faults: Option<Duration>,

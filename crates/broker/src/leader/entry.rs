@@ -1,4 +1,4 @@
-//! What a leader writes to the log, and the outcomes of a write.
+//! This module defines the entries that a leader writes to the log, and the outcomes of a write.
 
 use bytes::BytesMut;
 use raftmq_raft::{Change, Outcomes, Purpose, Table};

@@ -1,4 +1,4 @@
-//! Whether a consumer group pulls or pops a topic, if its consumers let the broker assign their queues.
+//! A request mode tells a consumer group to pull or to pop a topic. It applies if the broker assigns the queues.
 
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::entries::put_entry;

@@ -1,4 +1,4 @@
-//! What operators see of a broker: lag, traffic and the progress of its tasks.
+//! These modules measure a broker's lag, its traffic and the progress of its tasks for operators.
 //!
 //! | module | contents |
 //! |---|---|

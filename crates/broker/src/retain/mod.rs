@@ -1,4 +1,4 @@
-//! What is kept, for how long and where: claims, expiry, carrying and archiving.
+//! These modules decide how long messages are kept, and where. They cover claims, expiry, carrying and archiving.
 //!
 //! | module | contents |
 //! |---|---|
