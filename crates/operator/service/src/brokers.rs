@@ -260,9 +260,17 @@ async fn call(pool: &ConnectionPool, address: &str, request: Command) -> Result<
 }
 
 /// Has this node's member take an action to its leader.
-async fn act_through(own: &BrokerServer, action: &Call, deadline: Instant) -> Result<Answer, Problem> {
-    let answer = Answer::read("the leader's node", own.act(&action.to_command(), deadline).await)?;
-    let applied = own.broker().replica().group().wait_until_applied(answer.applied_index);
+async fn act_through(member: &BrokerServer, action: &Call, deadline: Instant) -> Result<Answer, Problem> {
+    let replica = member.broker().replica();
+    let has_moved = || replica.role().leader.is_some_and(|leader| action.has_moved_leadership(leader));
+    let answer = match Answer::read("the leader's node", member.act(&action.to_command(), deadline).await) {
+        // Nobody waits long for a leader that is replaced, and this action has itself replaced the leader.
+        Err(problem) if problem.kind == ProblemKind::OutcomeUnknown && has_moved() => {
+            Answer { result: Ok(Value::Null), applied_index: None }
+        }
+        answer => answer?,
+    };
+    let applied = replica.group().wait_until_applied(answer.applied_index);
     // The action is done even if this member lags.
     let _ = timeout(APPLY_TIMEOUT, applied).await;
     Ok(answer)

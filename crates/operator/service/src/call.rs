@@ -42,6 +42,16 @@ impl Call {
         self.action_name().is_some()
     }
 
+    /// Returns true if this call moves the leadership, and `leader` is where it was to go.
+    pub(crate) fn has_moved_leadership(&self, leader: u64) -> bool {
+        let Self::Operation(request) = self else { return false };
+        match &**request {
+            Request::TransferLeadership(to) => leader == to.node,
+            Request::StepDown(from) => leader != from.node,
+            _ => false,
+        }
+    }
+
     /// Returns true for a query that a follower cannot answer. Only the leader knows what it would delete.
     pub(crate) fn needs_leader(&self) -> bool {
         matches!(self, Self::Operation(request) if matches!(**request, Request::PreviewSetting(_)))
@@ -169,9 +179,20 @@ pub(crate) struct ArchiveSettings {
 
 #[cfg(test)]
 mod tests {
-    use raftmq_api::{DeleteTopic, ListTopics};
+    use raftmq_api::{DeleteTopic, ListTopics, StepDown, TransferLeadership};
 
     use super::*;
+
+    #[test]
+    fn new_leader_proves_only_an_action_that_asked_for_it() {
+        let step_down = Call::of(StepDown { node: 2, broker: None });
+        let transfer = Call::of(TransferLeadership { broker: "broker-a".into(), node: 3 });
+        let deletion = Call::of(DeleteTopic { topic: "Orders".into(), ..Default::default() });
+        let proofs = |call: &Call| [1, 2, 3].map(|leader| call.has_moved_leadership(leader));
+        assert_eq!(proofs(&step_down), [true, false, true]);
+        assert_eq!(proofs(&transfer), [false, false, true]);
+        assert_eq!(proofs(&deletion), [false; 3]);
+    }
 
     #[test]
     fn action_is_accepted_only_under_its_own_name() {
