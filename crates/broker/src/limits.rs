@@ -40,7 +40,7 @@ impl Default for Limits {
         Self {
             held_pulls: 100_000,
             held_pulls_per_connection: 4096,
-            queues_per_topic: 1024,
+            queues_per_topic: crate::queue::retry_names::RESEND_QUEUE_ID,
             groups: 100_000,
             clients_per_group: 10_000,
             memberships: 500_000,

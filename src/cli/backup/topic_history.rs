@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use raftmq_api::text::{counted, quoted};
+use raftmq_broker::consume::retry_queues::is_resent_into_child;
 use raftmq_broker::state::{Removal, Removals, State, Topic, TopicCommand, Topics};
 use raftmq_client::MessageExt;
 use raftmq_message::record::{RecordIter, RecordView};
@@ -116,7 +117,8 @@ fn records_of(frame: &Frame, name: &str) -> anyhow::Result<VecDeque<(u32, Bytes)
             queue_offset: record.queue_offset().cast_unsigned(),
             physical_offset: record.physical_offset().cast_unsigned(),
         };
-        if record.topic() == name && position.is_in_queue() {
+        // Such a copy was meant for one consumer group, and its original is restored anyway.
+        if record.topic() == name && position.is_in_queue() && !is_resent_into_child(&record) {
             found.push_back((record.queue_id().try_into()?, records.slice_ref(record.bytes())));
         }
     }

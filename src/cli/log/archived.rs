@@ -8,6 +8,7 @@ use clap::Args;
 use raftmq_api::text::{counted, one_line, quoted};
 use raftmq_api::time::parse_time;
 use raftmq_broker::archive::{ObjectId, Salvage, objects_among};
+use raftmq_broker::consume::retry_queues::RESEND_QUEUE_ID;
 use raftmq_client::MessageExt;
 
 use crate::cli::operations::terminal::note;
@@ -101,6 +102,8 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>) -> anyhow::
         while let Some(block) = object.next_block().await {
             for record in block.map_err(&mut skip).unwrap_or_default() {
                 let decoded = MessageExt::decode_records(&record, &broker)?.pop();
+                // A dead letter that was resent into a lite topic or a light queue was meant for one consumer group.
+                let decoded = decoded.filter(|message| message.queue_id != RESEND_QUEUE_ID.cast_signed());
                 let decoded = decoded.filter(|message| match id.class.is_for_rescues() {
                     true => rescued.insert(message.physical_offset),
                     false => !rescued.contains(&message.physical_offset),

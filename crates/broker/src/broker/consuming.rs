@@ -83,6 +83,45 @@ impl<C: Connection> Broker<C> {
         self.lite.seek(group, names, position, is_force).await
     }
 
+    /// Checks that offsets can be copied between two consumer groups. The destination may be missing.
+    ///
+    /// # Errors
+    /// Only one of them consumes the lite topics of a parent.
+    pub fn check_offset_copy(&self, source: &str, destination: &str) -> Result<(), Error> {
+        let parent_of = |name| Some(self.replica.state().groups.get(name)?.lite()?.parent.to_owned());
+        let reason = match (parent_of(source), parent_of(destination)) {
+            (Some(parent), other) if other.as_ref() != Some(&parent) => format!(
+                "{source} consumes the lite topics of {parent}: first create or change {destination} with the \
+                 attribute lite.bind.topic={parent}"
+            ),
+            (None, Some(parent)) => format!(
+                "{destination} consumes the lite topics of {parent}, in which {source} has no offsets: reset to a time"
+            ),
+            _ => return Ok(()),
+        };
+        Err(Error::ChangeRejected(reason))
+    }
+
+    /// Copies the offsets of one consumer group to another, for the topics that `is_selected` accepts.
+    ///
+    /// # Errors
+    /// [`Self::check_offset_copy`] refuses the consumer groups, or the offsets are not stored.
+    pub async fn copy_offsets(
+        &self,
+        source: &str,
+        destination: &str,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Result<(), Error> {
+        self.check_offset_copy(source, destination)?;
+        match self.replica.state().groups.get(destination).filter(|group| group.lite().is_some()) {
+            Some(bound) if bound.lite().is_some_and(|lite| is_selected(lite.parent)) => {
+                self.lite.copy_offsets(source, bound).await
+            }
+            Some(_) => Ok(()),
+            None => self.resets().copy_offsets(source, destination, is_selected).await,
+        }
+    }
+
     /// Returns the sorted names of the consumer groups that have offsets in a topic, subscribe to it, or are bound to it.
     pub fn groups_of_topic(&self, topic: &str) -> Vec<String> {
         let mut groups = self.replica.state().offsets.groups_with_offsets(topic);

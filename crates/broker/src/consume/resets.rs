@@ -169,16 +169,8 @@ impl OffsetResetter {
         }
     }
 
-    /// Returns the reason why offsets cannot be copied between these groups, if there is one.
-    pub fn copy_refusal(&self, source: &str, destination: &str) -> Option<String> {
-        let mut groups =
-            [source, destination].into_iter().filter_map(|name| self.replica.state().groups.get(name));
-        let bound = groups.find(|group| group.lite().is_some())?;
-        Some(format!("{} consumes lite topics, whose offsets are not copied: reset to a time", bound.name))
-    }
-
     /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts.
-    pub async fn copy_offsets(
+    pub(crate) async fn copy_offsets(
         &self,
         source: &str,
         destination: &str,

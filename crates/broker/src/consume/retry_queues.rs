@@ -12,7 +12,9 @@ use raftmq_access::{Action, Actions, Need};
 use crate::queue::kind::QueueKind;
 use crate::queue::retry_names::may_be_spare_stem;
 use crate::queue::retry_names::possible_pairs;
-pub use crate::queue::retry_names::{Pair, addressee, is_retry_queue, is_retry_queue_of, popped_topic};
+pub use crate::queue::retry_names::{
+    Pair, RESEND_QUEUE_ID, addressee, is_resent_into_child, is_retry_queue, is_retry_queue_of, popped_topic,
+};
 use crate::state::State;
 
 impl<'a> Pair<'a> {

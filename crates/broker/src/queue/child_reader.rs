@@ -1,13 +1,15 @@
 //! [`ChildReader`]: reads a lite topic or a light queue in the log and in the archive. Every read may block on the
 //! disk. One that needs the archive fails until that part is loaded; see [`Replica::read`].
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use raftmq_archive::{ArchivedChild, ArchivedUnits, ChildName, ReadError, optional};
 use raftmq_message::RecordView;
-use raftmq_store::{ChildQueue, ChildUnit, LogSlice, NO_PARENT, StoreError, UnreadableReason};
+use raftmq_store::{ChildQueue, ChildUnit, LogSlice, NO_PARENT, StoreError, Unit, UnreadableReason};
 
 use super::archived::{ArchiveView, archived_slice, unreadable};
+use super::sources::{unit_of, unit_of_child};
 use crate::replica::Replica;
 
 /// A count of archived messages reads this many units at a time.
@@ -36,6 +38,11 @@ impl<'a> ChildReader<'a> {
     /// Returns the id of the child as a queue of its parent. A later child may get it again.
     pub fn queue_id(&self) -> u32 {
         self.local.queue_id
+    }
+
+    /// Returns the queue id under which consumer groups have their offsets in this child.
+    pub fn consumed_queue_id(&self) -> u32 {
+        if &*self.local.parent == NO_PARENT { 0 } else { self.queue_id() }
     }
 
     /// Returns the part of the child that is in the log.
@@ -163,6 +170,23 @@ impl<'a> ChildReader<'a> {
         })
     }
 
+    /// Returns up to `max` consecutive units from the first unexpired offset on, and that offset.
+    pub(super) fn units_from(&self, from: u64, max: usize) -> Result<(u64, Vec<Unit>), StoreError> {
+        let from = from.max(self.local.removed_end());
+        let first_local = self.local.unexpired_from(from, true)?;
+        if from < first_local
+            && let Some(archived) = self.archived().map_err(unreadable)?
+            && let Some(batch) = archived.queue.units(from, max).map_err(unreadable)?
+            && batch.first_offset < first_local
+        {
+            let before_log = batch.units.iter().zip(batch.first_offset..first_local);
+            return Ok((batch.first_offset, before_log.map(|(unit, _)| unit_of(unit)).collect()));
+        }
+        let units = self.local.units(first_local..first_local.saturating_add(max as u64), true)?;
+        let first = units.first().map_or(first_local.max(from), |unit| unit.offset);
+        Ok((first, units.iter().map(unit_of_child).collect()))
+    }
+
     /// Returns the record at an offset; `None` if it has expired, was deleted or does not exist.
     pub fn message_at(&self, offset: u64) -> Result<Option<LogSlice>, StoreError> {
         let store = self.view.store;
@@ -201,13 +225,24 @@ impl<'a> ChildReader<'a> {
         units.map_or(Ok(None), |units| read(&units)).map_err(unreadable)
     }
 
+    /// Returns the topics of the newest `max` archived messages, and true if these were all archived messages.
+    pub fn archived_topics(&self, max: u64) -> Result<(BTreeSet<String>, bool), StoreError> {
+        let Some(segments) = self.archived_segments() else { return Ok((BTreeSet::new(), true)) };
+        let from = self.local.unexpired_from(0, true)?.saturating_sub(max);
+        let mut topics = BTreeSet::new();
+        self.count_archived(from, segments, |topic, _| {
+            !topics.contains(topic) && topics.insert(topic.to_owned())
+        })?;
+        Ok((topics, from <= self.unexpired_from(0, true)?))
+    }
+
     /// Counts the archived messages from an offset on that are in `segments` and that `is_counted` accepts. That
     /// function gets the topic and the physical offset of each.
     pub(crate) fn count_archived(
         &self,
         from: u64,
         segments: Range<u64>,
-        is_counted: impl Fn(&str, u64) -> bool,
+        mut is_counted: impl FnMut(&str, u64) -> bool,
     ) -> Result<u64, StoreError> {
         let mut offsets = self.offset_from(from, segments.start)?..self.offset_from(from, segments.end)?;
         let mut count = 0;

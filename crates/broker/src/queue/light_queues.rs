@@ -9,6 +9,7 @@ use raftmq_message::child::{
     LIGHT_QUEUE_NAME_LEN_MAX, LIGHT_QUEUE_PREFIX, is_light_queue, light_queues_in, reserved_part,
 };
 use raftmq_message::properties::{self, names};
+use raftmq_message::record::sys_flag;
 use raftmq_store::{ChildQueue, NO_PARENT, Store};
 
 use crate::error::Error;
@@ -22,6 +23,12 @@ impl Replica {
     /// Members of earlier releases would drop the offsets in a light queue, so this needs the feature level.
     pub fn is_light_queue(&self, name: &str) -> bool {
         QueueKind::of(self.state(), name, 0) == QueueKind::LightQueue && self.allows_light_name(name)
+    }
+
+    /// Returns true for a light queue that has had a message, or in which a consumer group has an offset.
+    pub fn has_light_queue(&self, name: &str) -> bool {
+        let has_offsets = || !self.state().offsets.groups_with_offsets(name).is_empty();
+        self.is_light_queue(name) && (light_queue(self.store(), name).is_some() || has_offsets())
     }
 
     pub fn is_device_group(&self, name: &str) -> bool {
@@ -81,9 +88,15 @@ pub(crate) fn light_queue<'a>(store: &'a Store, name: &str) -> Option<ChildQueue
     is_light_queue(name).then(|| store.children().find(NO_PARENT, name))?
 }
 
-/// Returns the light queues that a stored message names.
-pub(crate) fn light_queues_of<'a>(message: &RecordView<'a>) -> BTreeSet<&'a str> {
-    light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default())
+/// Returns the light queues that a stored message has entered, or that its original has.
+pub fn light_queues_of<'a>(message: &RecordView<'a>) -> BTreeSet<&'a str> {
+    let list = message.property(names::MULTI_DISPATCH);
+    light_queues_in(list.filter(|_| message.sys_flag() & sys_flag::IN_LIGHT_QUEUES != 0).unwrap_or_default())
+}
+
+/// Returns true if a stored message is in a light queue. Its retries, and a message that still waits, are not.
+pub fn is_in_light_queue(message: &RecordView<'_>, name: &str) -> bool {
+    may_enter_children(message.topic()) && light_queues_of(message).contains(name)
 }
 
 /// Returns the light queues that a message to `topic` names in its properties. Its sender needs Pub on each.

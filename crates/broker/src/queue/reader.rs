@@ -80,11 +80,12 @@ impl<'a> QueueReader<'a> {
     }
 
     /// Returns up to `max` consecutive units of the first unexpired messages from an offset on, and the
-    /// offset of the first. There are none only at the end, and in a child.
+    /// offset of the first. There are none only at the end. The units of a child have no tags codes, and their messages
+    /// may have expired in their topics.
     pub fn units_from(&self, mut from: u64, max: usize) -> Result<(u64, Vec<Unit>), StoreError> {
         loop {
             let Some(queue) = self.store.queue(self.topic, self.queue_id) else {
-                return Ok((from, Vec::new()));
+                return self.child().map_or(Ok((from, Vec::new())), |child| child.units_from(from, max));
             };
             if let Some(units) = local_units(&queue, from, max)? {
                 return Ok((from, units));

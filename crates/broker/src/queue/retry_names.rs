@@ -6,6 +6,9 @@ use raftmq_message::topic::{
     CONSUMER_GROUP_LEN_MAX, group_of_retry_topic, pop_retry_origins, pop_retry_topic,
 };
 
+/// The queue of a topic that stores the dead letters which were resent into its children. No topic has this many
+/// queues, so no producer writes to it and no consumer of the whole topic reads it.
+pub const RESEND_QUEUE_ID: u32 = 1024;
 /// A spare name has a `%` and eight hexadecimal digits after the group.
 const SPARE_MARK_LEN: usize = 9;
 
@@ -30,8 +33,17 @@ pub fn popped_topic<'a>(group: &'a str, name: &'a str) -> &'a str {
     Pair::of_queue(group, name).map_or(name, |pair| pair.topic)
 }
 
-/// Returns the group that a message in a retry queue is meant for.
+/// Returns true for a dead letter that was resent into a lite topic or a light queue.
+pub fn is_resent_into_child(record: &RecordView<'_>) -> bool {
+    record.queue_id() == RESEND_QUEUE_ID.cast_signed()
+}
+
+/// Returns the only consumer group that a message is meant for. It is `None` unless the message is a retry, or a
+/// dead letter that was resent.
 pub fn addressee<'a>(record: &RecordView<'a>) -> Option<&'a str> {
+    if is_resent_into_child(record) {
+        return record.property(names::ORIGIN_GROUP);
+    }
     let of_name = group_of_retry_topic(record.topic())?;
     Some(Pair::of_retry(record).map_or(of_name, |pair| pair.group))
 }

@@ -9,11 +9,12 @@ use raftmq_message::RecordView;
 use raftmq_message::hash::tags_code;
 use raftmq_message::properties::names::TAGS;
 use raftmq_store::{
-    ChildQueue, ConsumeQueue, LogSlice, RecordRun, Store, StoreError, Unit, UnreadableReason,
+    ChildQueue, ChildUnit, ConsumeQueue, LogSlice, RecordRun, Store, StoreError, Unit, UnreadableReason,
 };
 
 use super::archived::ArchiveView;
 use super::denied_topics::TopicCheck;
+use super::retry_names::addressee;
 use crate::error::{Error, NotServing};
 
 /// This many ConsumeQueue units are read at a time, which is enough for most pulls.
@@ -204,18 +205,31 @@ impl MessageSource for QueueSource<'_> {
     }
 }
 
+/// The consumer that reads a child. A child can have messages that this consumer must not get.
+pub(crate) struct ChildConsumer<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) topics: TopicCheck<'a>,
+}
+
+impl ChildConsumer<'_> {
+    /// Returns false for a dead letter that was resent to another consumer group.
+    fn is_addressed_by(&self, record: &RecordView<'_>) -> bool {
+        addressee(record).is_none_or(|group| group == self.group)
+    }
+}
+
 /// The messages of a child in the log. It passes over those that have expired, or whose topic was deleted.
 pub(crate) struct ChildSource<'a> {
     pages: LogPages<'a>,
     child: &'a ChildQueue<'a>,
-    topics: TopicCheck<'a>,
+    consumer: ChildConsumer<'a>,
     /// The record of the message that the scan looks at. A child's units have no tags code, so each is read.
     current: Option<LogSlice>,
 }
 
 impl<'a> ChildSource<'a> {
-    pub(crate) fn new(pages: LogPages<'a>, child: &'a ChildQueue<'a>, topics: TopicCheck<'a>) -> Self {
-        Self { pages, child, topics, current: None }
+    pub(crate) fn new(pages: LogPages<'a>, child: &'a ChildQueue<'a>, consumer: ChildConsumer<'a>) -> Self {
+        Self { pages, child, consumer, current: None }
     }
 
     fn current_record(&self) -> Option<RecordView<'_>> {
@@ -245,21 +259,18 @@ impl MessageSource for ChildSource<'_> {
         let may_block = self.pages.may_block;
         let from = self.child.unexpired_from(from, may_block)?;
         let found = self.child.units(from..from + wanted.unwrap_or(UNITS_PER_READ) as u64, may_block)?;
-        let units = found.iter().map(|unit| Unit {
-            physical_offset: unit.physical_offset,
-            size: unit.size,
-            tags_code: 0,
-        });
+        let units = found.iter().map(unit_of_child);
         Ok(UnitBatch { first_offset: found.first().map_or(from, |unit| unit.offset), units: units.collect() })
     }
 
     fn tags_code(&mut self, _: u64, unit: &Unit) -> Result<Option<i64>, Obstacle> {
         self.current = self.pages.record(unit)?;
-        let Some(record) = self.current.as_ref().and_then(|slice| RecordView::parse(slice).ok()) else {
+        let record = self.current.as_ref().and_then(|slice| RecordView::parse(slice).ok());
+        let Some(record) = record.filter(|record| self.consumer.is_addressed_by(record)) else {
             return Ok(None);
         };
         // This comes before the filter, whose result would tell the reader something about the message.
-        if self.topics.is_denied(record.topic()) {
+        if self.consumer.topics.is_denied(record.topic()) {
             let is_kept = self.is_in_its_topic(&record)?;
             return if is_kept { Err(Obstacle::Denied(record.topic().to_owned())) } else { Ok(None) };
         }
@@ -278,6 +289,10 @@ impl MessageSource for ChildSource<'_> {
         }
         Ok(is_kept)
     }
+}
+
+pub(super) fn unit_of_child(unit: &ChildUnit) -> Unit {
+    Unit { physical_offset: unit.physical_offset, size: unit.size, tags_code: 0 }
 }
 
 pub(crate) fn unit_of(archived: &ArchivedUnit) -> Unit {
@@ -300,7 +315,17 @@ pub(crate) struct ArchiveSource<'a> {
 /// Finds the records of a child in the objects of their topics.
 struct ChildRecords<'a> {
     view: ArchiveView<'a>,
-    topics: TopicCheck<'a>,
+    consumer: ChildConsumer<'a>,
+}
+
+impl ChildRecords<'_> {
+    /// Returns `None` if the message is gone, or is meant for another consumer group.
+    fn record(&self, batch: &ArchivedUnits<'_>, unit: &ArchivedUnit) -> Result<Option<Bytes>, ReadError> {
+        let is_addressed = |bytes: &Bytes| {
+            RecordView::parse(bytes).is_ok_and(|record| self.consumer.is_addressed_by(&record))
+        };
+        Ok(self.view.record_of_child(batch, unit)?.filter(is_addressed))
+    }
 }
 
 impl<'a> ArchiveSource<'a> {
@@ -312,9 +337,9 @@ impl<'a> ArchiveSource<'a> {
         queue: &'a ArchivedQueue<'a>,
         end: u64,
         view: ArchiveView<'a>,
-        topics: TopicCheck<'a>,
+        consumer: ChildConsumer<'a>,
     ) -> Self {
-        Self { child: Some(ChildRecords { view, topics }), ..Self::new(queue, end) }
+        Self { child: Some(ChildRecords { view, consumer }), ..Self::new(queue, end) }
     }
 
     /// Starts to load the messages from an offset on. Nothing waits for that.
@@ -362,9 +387,9 @@ impl MessageSource for ArchiveSource<'_> {
     fn tags_code(&mut self, offset: u64, unit: &Unit) -> Result<Option<i64>, Obstacle> {
         if let Some((batch, child)) = self.batch.as_ref().zip(self.child.as_mut())
             && let Some(topic) =
-                batch.topic_of(unit_at(batch, offset)).filter(|topic| child.topics.is_denied(topic))
+                batch.topic_of(unit_at(batch, offset)).filter(|topic| child.consumer.topics.is_denied(topic))
         {
-            let record = child.view.record_of_child(batch, unit_at(batch, offset))?;
+            let record = child.record(batch, unit_at(batch, offset))?;
             return record.map_or(Ok(None), |_| Err(Obstacle::Denied(topic.to_owned())));
         }
         Ok(Some(unit.tags_code))
@@ -374,7 +399,7 @@ impl MessageSource for ArchiveSource<'_> {
         let Some(batch) = &self.batch else { return Ok(None) };
         let unit = unit_at(batch, offset);
         Ok(match &self.child {
-            Some(child) => child.view.record_of_child(batch, unit)?,
+            Some(child) => child.record(batch, unit)?,
             None => Some(batch.record(unit)?),
         })
     }

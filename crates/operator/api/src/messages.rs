@@ -22,6 +22,9 @@ pub struct ListMessages {
     /// Only this queue
     #[arg(skip)]
     pub queue: Option<u32>,
+    /// Only this lite topic of the topic
+    #[arg(long, value_name = "NAME")]
+    pub lite_topic: Option<String>,
     /// Start at `first`, at a queue offset, at a time such as 2026-03-01T14:30, or at an age such as 15m. Default: `last`, which
     /// lists the newest message first
     #[arg(long, value_name = "POSITION")]

@@ -147,6 +147,9 @@ pub struct TopicConfig {
     pub retention_ms: Option<i64>,
     /// The messages that only the archive has.
     pub archived_messages: Option<u64>,
+    /// True for a light queue. It has no settings, and its messages expire with their own topics.
+    #[serde(default)]
+    pub is_light_queue: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use futures_util::future::join;
 use raftmq_api::*;
 use raftmq_front::{AdminHandler, Refusal};
+use raftmq_message::child::is_light_queue;
 use raftmq_message::properties::names;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -151,6 +152,7 @@ impl Admin {
             }
             Request::ListMessages(list) => {
                 let size = page_size(list.limit)?;
+                operation.check_light_queue_reader(&list.topic, caller).await?;
                 let key = |one: &Message| message_key(one, direction_of(list));
                 let mut page = merge_pages(operation.parts().await?, size, key, |_, _| {});
                 page.items.retain(|message| caller.may_see(message));
@@ -267,11 +269,27 @@ impl Execution<'_> {
         Ok(done)
     }
 
+    /// Refuses the list of a light queue unless the caller may read all topics. A filter and the end of a page would
+    /// tell about a message, even if the page leaves that message out.
+    async fn check_light_queue_reader(&self, name: &str, caller: &Caller) -> Result<(), Problem> {
+        if !is_light_queue(name) || caller.may_read("") {
+            return Ok(());
+        }
+        let parts =
+            self.fan_out.execute::<Topic>(self.broker, Call::of(GetTopic { topic: name.to_owned() })).await?;
+        if parts.iter().flat_map(|(_, topic)| &topic.configs).any(|config| config.is_light_queue) {
+            return Err(ProblemKind::Forbidden.with(
+                "a light queue has messages of any topic, so its list needs the right to read all topics",
+            ));
+        }
+        Ok(())
+    }
+
     async fn search(&self, search: &SearchMessages, caller: &Caller) -> Result<Page<Message>, Problem> {
         let size = page_size(search.limit)?;
         // Messages that the caller may not read must not take the places of the others.
-        let limit =
-            if search.topic.is_none() && !caller.may_read("") { Some(PAGE_ITEMS_MAX) } else { search.limit };
+        let has_many_topics = search.topic.as_deref().is_none_or(is_light_queue);
+        let limit = if has_many_topics && !caller.may_read("") { Some(PAGE_ITEMS_MAX) } else { search.limit };
         let parts =
             self.fan_out.execute::<Found>(None, Call::of(SearchMessages { limit, ..search.clone() })).await?;
         let is_complete = parts.iter().all(|(_, part)| part.is_complete);
@@ -333,8 +351,9 @@ impl Execution<'_> {
         let original: MessageDetails =
             self.fan_out.execute(self.broker, Call::of(query)).await.ok()?.pop()?.1;
         // A client can name any origin, and a deleted consumer group has no events.
-        let is_this =
-            |own: &GetMessage| (&own.topic, own.queue, own.offset) == (&copy.topic, copy.queue, copy.offset);
+        let is_this = |named: &GetMessage| {
+            (&named.topic, named.queue, named.offset) == (&copy.topic, copy.queue, copy.offset)
+        };
         original.timeline.iter().flat_map(|event| &event.message).any(is_this).then_some(original)
     }
 
@@ -369,7 +388,9 @@ impl Execution<'_> {
         let mut brokers =
             if resend.all { self.fan_out.directory.select(None)? } else { named.into_iter().collect() };
         brokers.sort_by(|one, other| compare_brokers(one, other));
-        let (mut total, mut missing, count) = (Resent::default(), Vec::new(), brokers.len());
+        let mut total = Resent::default();
+        let mut missing = Vec::new();
+        let count = brokers.len();
         for broker in brokers {
             match self
                 .fan_out

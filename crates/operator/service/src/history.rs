@@ -27,7 +27,7 @@ pub(crate) struct History {
 #[derive(Default)]
 pub(crate) struct Resends {
     /// The physical offset from which each queue is unread.
-    pub(crate) unread_from: BTreeMap<u32, u64>,
+    pub(crate) unread_from: BTreeMap<(String, u32), u64>,
     /// The physical offsets of the dead letters.
     pub(crate) dead_letters: BTreeSet<u64>,
 }

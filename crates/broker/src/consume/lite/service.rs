@@ -14,11 +14,11 @@ use tokio::time::Instant;
 use crate::consume::owed::{ChildBacklog, Retries, child_backlogs};
 use crate::consume::pop::PopService;
 use crate::error::{ChildError, Error, LimitReached, NotServing};
-use crate::leader::{Entry, Leadership};
+use crate::leader::{CopyLock, Entry, Leadership};
 use crate::limits::{CHILD_OFFSETS_MAX, CHILDREN_PER_COMMAND_MAX};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::replica::Replica;
-use crate::state::{PopCommand, Pops, Subscriber, SubscriptionGroup};
+use crate::state::{LiteGroup, PopCommand, Pops, Subscriber, SubscriptionGroup};
 
 /// Exclusive groups share this many locks, by the hash of their names.
 const TURN_LOCKS: usize = 256;
@@ -112,6 +112,39 @@ impl LiteService {
         self.load_archived(find.clone()).await;
         let lock = leadership.lock_copies().await;
         let moves = self.read(find).await?;
+        self.store_moves(&lock, lite, &moves, purpose).await.map(|()| moves.len())
+    }
+
+    /// Gives a consumer group the offsets that another one has in the lite topics of their common parent.
+    pub(crate) async fn copy_offsets(
+        self: &Arc<Self>,
+        source: &str,
+        destination: Arc<SubscriptionGroup>,
+    ) -> Result<(), Error> {
+        let service = self.clone();
+        let source = source.to_owned();
+        // Receives have to learn of a move even if the caller has stopped waiting.
+        let copying = raftmq_world::spawn(async move {
+            let lite = destination.lite().ok_or_else(|| ChildError::Unbound(destination.name.clone()))?;
+            let mut leadership = Leadership::current(&service.replica)?;
+            let lock = leadership.lock_copies().await;
+            let offsets = &service.replica.state().offsets;
+            let offset_in = |queue_id| Some((queue_id, offsets.get(&source, lite.parent, queue_id)?));
+            let moves: Vec<_> =
+                offsets.children.ids_of(&source, lite.parent).into_iter().filter_map(offset_in).collect();
+            service.store_moves(&lock, lite, &moves, Purpose::FreeingSpace).await
+        });
+        copying.await.unwrap_or(Err(NotServing::Stopping.into()))
+    }
+
+    /// Stores new offsets by queue id, and ends the leases in these lite topics.
+    async fn store_moves(
+        &self,
+        lock: &CopyLock<'_>,
+        lite: LiteGroup<'_>,
+        moves: &[(u32, u64)],
+        purpose: Purpose,
+    ) -> Result<(), Error> {
         let offsets = &self.replica.state().offsets;
         let new =
             || moves.iter().filter(|moved| offsets.get(lite.name, lite.parent, moved.0).is_none()).count();
@@ -128,7 +161,7 @@ impl LiteService {
             lock.write(Entry::command::<Pops>(purpose, &seek)?).await.stored()?;
             self.pops.wake_children(lite, moves.iter().map(|(queue_id, _)| *queue_id));
         }
-        Ok(moves.len())
+        Ok(())
     }
 
     /// Loads what `read` needs from the archive. A later run under a lock then finds it in memory, and it reports

@@ -1,24 +1,28 @@
 //! Finds the state of one message for one group. An offset beyond the message does not prove that it was
 //! consumed, as a copy may have taken its place. The newest copy then decides.
 
+use std::ops::Range;
+
 use raftmq_archive::optional;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
+use raftmq_message::record::sys_flag;
 use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic, retry_topic};
 use raftmq_store::{IndexFiles, LogSlice, StoreError};
 
 use super::backlog::Backlog;
 use super::children::{ChildBacklog, is_bound, is_owed};
 use super::light::light_backlog;
-use crate::consume::retry_queues::{Pair, addressee, popped_topic};
-use crate::produce::send::origin_message_id;
+use crate::consume::retry_queues::{Pair, RESEND_QUEUE_ID, addressee, popped_topic};
+use crate::produce::send::{origin_message_id, origin_topic};
 use crate::queue::child_reader::ChildReader;
+use crate::queue::kind::QueueKind;
 use crate::queue::light_queues::{light_queue, light_queues_of};
 use crate::queue::message_search::{KeyQuery, find_archived};
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
-use crate::state::{LeaseTerms, PopQueue};
+use crate::state::{LeaseTerms, PopQueue, State, may_enter_children};
 
 /// The search for a copy reads at most this many messages of one topic.
 const CANDIDATES_MAX: usize = 1024;
@@ -37,23 +41,14 @@ pub enum Fate {
 
 /// Returns `None` if the state is unknown. May block on the disk.
 pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &RecordView<'_>) -> Option<Fate> {
-    let fate = match lite_place(replica, group, message).ok()? {
-        Some((backlog, offset)) if offset >= backlog.next => Fate::Ready,
-        Some((backlog, offset)) if backlog.in_flight.contains(&offset) => Fate::InFlight,
-        _ if is_bound(replica, group, message.topic()) => Fate::Passed,
-        _ => fate_in_light_queues(replica, group, message)
-            .ok()?
-            .unwrap_or_else(|| fate_in_queue(replica, group, message)),
-    };
+    let fate = fate_of_record(replica, group, message).ok()?;
     if fate != Fate::Passed {
         return Some(fate);
     }
     let state = replica.state();
     let search = CopySearch { replica, index, group, message };
-    let popped = Pair { group, topic: popped_topic(group, message.topic()) };
-    let others = [retry_topic(group), dlq_topic(group), SCHEDULE_TOPIC.to_owned()];
     let mut copies = Vec::new();
-    for topic in popped.queues(state).chain(others) {
+    for topic in topics_of_copies(state, group, message) {
         copies.extend(search.newest_in(&topic)?);
     }
     let Some(newest) = copies.iter().max_by_key(|copy| copy.physical_offset()) else { return Some(fate) };
@@ -66,10 +61,47 @@ pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &Rec
         SCHEDULE_TOPIC if is_waiting() => Fate::Retrying,
         SCHEDULE_TOPIC => Fate::Passed,
         topic if topic == dlq_topic(group) => Fate::Dead,
-        _ => match fate_in_queue(replica, group, &copy) {
+        _ => match fate_of_record(replica, group, &copy).ok()? {
             Fate::Ready => Fate::Retrying,
             other => other,
         },
+    })
+}
+
+/// Returns the topics in which a consumer group can have copies of a message.
+pub fn topics_of_copies(state: &State, group: &str, message: &RecordView<'_>) -> Vec<String> {
+    let mut topics: Vec<_> =
+        Pair { group, topic: popped_topic(group, message.topic()) }.queues(state).collect();
+    topics.extend([retry_topic(group), dlq_topic(group), SCHEDULE_TOPIC.to_owned()]);
+    topics.extend(topic_of_child_copies(message).map(str::to_owned));
+    topics
+}
+
+/// Returns the topic that stores the copies with which a message, or its dead letter, enters a child again.
+pub fn topic_of_child_copies<'a>(message: &RecordView<'a>) -> Option<&'a str> {
+    let was_in_child = message.sys_flag() & (sys_flag::IN_LITE_TOPIC | sys_flag::IN_LIGHT_QUEUES) != 0;
+    Some(origin_topic(message)).filter(|topic| was_in_child && may_enter_children(topic))
+}
+
+/// Returns true if a record in one of the [`topics_of_copies`] is meant for this consumer group.
+pub fn is_copy_for(group: &str, record: &RecordView<'_>) -> bool {
+    match QueueKind::of_topic(record.topic()) {
+        _ if record.topic() == SCHEDULE_TOPIC => {
+            record.property(names::REAL_TOPIC) == Some(&retry_topic(group))
+        }
+        QueueKind::DeadLetters { group: owner } => owner == group,
+        _ => addressee(record) == Some(group),
+    }
+}
+
+/// Returns the state of one record, whatever has become of its copies.
+fn fate_of_record(replica: &Replica, group: &str, record: &RecordView<'_>) -> Result<Fate, StoreError> {
+    Ok(match lite_place(replica, group, record)? {
+        Some((backlog, offset)) if offset >= backlog.next => Fate::Ready,
+        Some((backlog, offset)) if backlog.in_flight.contains(&offset) => Fate::InFlight,
+        _ if is_bound(replica, group, record.topic()) => Fate::Passed,
+        _ => fate_in_light_queues(replica, group, record)?
+            .unwrap_or_else(|| fate_in_queue(replica, group, record)),
     })
 }
 
@@ -185,7 +217,7 @@ impl CopySearch<'_> {
             return (!is_partial).then(|| copies.pop());
         }
         let mut later = Vec::new();
-        for queue_id in 0..self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues()) {
+        for queue_id in self.queues_with_copies(topic) {
             let queue = QueueReader::new(self.replica, topic, queue_id);
             let Some((_, end)) = queue.archived() else { continue };
             let first = queue.offset_from(self.message.physical_offset().cast_unsigned()).ok()?;
@@ -199,6 +231,13 @@ impl CopySearch<'_> {
         Some(later.into_iter().flatten().filter(is_copy).max_by_key(LogSlice::physical_offset))
     }
 
+    fn queues_with_copies(&self, topic: &str) -> Range<u32> {
+        if topic_of_child_copies(self.message) == Some(topic) {
+            return RESEND_QUEUE_ID..RESEND_QUEUE_ID + 1;
+        }
+        0..self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues())
+    }
+
     /// Returns the positions of later messages in the log that may be copies, the newest first.
     fn candidates(&self, topic: &str) -> Option<Vec<u64>> {
         let store = self.replica.store();
@@ -206,9 +245,8 @@ impl CopySearch<'_> {
             let since = (self.message.store_timestamp_ms(), i64::MAX);
             return self.index.query_with_repair(store, (topic, key), since, CANDIDATES_MAX).ok();
         }
-        let queues = self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues());
         let mut positions = Vec::new();
-        for queue in (0..queues).filter_map(|queue_id| store.queue(topic, queue_id)) {
+        for queue in self.queues_with_copies(topic).filter_map(|queue_id| store.queue(topic, queue_id)) {
             let later = queue.offset_from(self.message.physical_offset().cast_unsigned()).ok()?;
             let first = later.max(queue.max_offset().saturating_sub(CANDIDATES_MAX as u64));
             let units = queue.try_read(first, CANDIDATES_MAX).ok()?;
@@ -220,15 +258,11 @@ impl CopySearch<'_> {
     }
 
     fn is_copy(&self, topic: &str, other: &RecordView<'_>) -> bool {
-        let is_for_group = match topic {
-            SCHEDULE_TOPIC => other.property(names::REAL_TOPIC) == Some(&retry_topic(self.group)),
-            _ => addressee(other).is_none_or(|group| group == self.group),
-        };
         // A client that sends a message back by itself names it by its unique key.
         let origin = origin_message_id(other);
         let is_same = origin == origin_message_id(self.message)
             || self.message.property(names::UNIQ_KEY) == Some(&origin);
-        is_for_group
+        is_copy_for(self.group, other)
             && is_same
             && other.topic() == topic
             && other.physical_offset() > self.message.physical_offset()

@@ -1,13 +1,14 @@
 //! The messages that groups are owed in light queues. Neither such a queue nor a device's group has an entry
 //! in a table, so only offsets name them. Every function may block on the disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use raftmq_message::RecordView;
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_store::StoreError;
 
 use super::children::{ChildBacklog, LiteLag};
-use crate::queue::light_queues::{has_device_name, light_queue};
+use crate::queue::light_queues::{has_device_name, light_queue, light_queues_of};
 use crate::replica::Replica;
 
 /// Returns `None` if there is no light queue of this name.
@@ -27,6 +28,20 @@ pub fn light_backlogs<'a>(
 ) -> impl Iterator<Item = Result<ChildBacklog<'a>, StoreError>> {
     let commits = replica.state().offsets.of_group(group);
     commits.into_iter().filter_map(move |commit| light_backlog(replica, group, &commit.topic))
+}
+
+/// Returns the first `max` consumer groups, by name, that have an offset in one of a message's light queues.
+pub fn light_readers(replica: &Replica, message: &RecordView<'_>, max: usize) -> BTreeSet<String> {
+    let queues = light_queues_of(message);
+    let mut readers = BTreeSet::new();
+    if !queues.is_empty() {
+        replica.state().offsets.for_each_topic(|group, topic, _| {
+            if queues.contains(topic) && readers.insert(group.to_owned()) && readers.len() > max {
+                readers.pop_last();
+            }
+        });
+    }
+    readers
 }
 
 /// Returns the lag of each group in all its light queues, named as in [`for_each_light_backlog`].

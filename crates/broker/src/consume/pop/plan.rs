@@ -542,6 +542,7 @@ impl<'a> SubscriptionPlan<'a> {
         let is_loaded = self.loaded.take_if(|loaded| *loaded == source).is_some();
         let topic = self.topic_of(source);
         let search = QueueSearch {
+            group: self.group,
             topic,
             queue_id: source.1,
             offset: offset.cast_signed(),

@@ -338,6 +338,7 @@ impl PopService {
             let mut next = cursor.unwrap_or(0).max(min);
             if max_messages > 0 && max_bytes > 0 {
                 let search = QueueSearch {
+                    group,
                     topic,
                     queue_id,
                     offset: next.cast_signed(),

@@ -16,6 +16,7 @@ use crate::replica::Replica;
 /// A search that has to wait for the disk or the archive.
 #[derive(Clone)]
 pub(crate) struct ColdRead {
+    group: String,
     topic: String,
     queue_id: u32,
     offset: i64,
@@ -26,14 +27,31 @@ pub(crate) struct ColdRead {
 
 impl ColdRead {
     pub(crate) fn of(search: &QueueSearch<'_>) -> Self {
-        let QueueSearch { topic, queue_id, offset, max_messages, max_bytes, filter, .. } = *search;
-        Self { topic: topic.to_owned(), queue_id, offset, max_messages, max_bytes, filter: filter.clone() }
+        let QueueSearch { group, topic, queue_id, offset, max_messages, max_bytes, filter, .. } = *search;
+        Self {
+            group: group.to_owned(),
+            topic: topic.to_owned(),
+            queue_id,
+            offset,
+            max_messages,
+            max_bytes,
+            filter: filter.clone(),
+        }
     }
 
     fn search(&self) -> QueueSearch<'_> {
-        let Self { ref topic, queue_id, offset, max_messages, max_bytes, ref filter } = *self;
+        let Self { ref group, ref topic, queue_id, offset, max_messages, max_bytes, ref filter } = *self;
         // A load gives its reader nothing. The search that follows it checks the topics.
-        QueueSearch { topic, queue_id, offset, max_messages, max_bytes, filter, denied: DeniedTopics::none() }
+        QueueSearch {
+            group,
+            topic,
+            queue_id,
+            offset,
+            max_messages,
+            max_bytes,
+            filter,
+            denied: DeniedTopics::none(),
+        }
     }
 }
 

@@ -158,6 +158,7 @@ mod tests {
         // The log grows by 100 MB/s, and the queue has a message every `gap` bytes.
         let wait = |offset, gap: u64, size| {
             let search = QueueSearch {
+                group: "G",
                 topic: "T",
                 queue_id: 0,
                 offset,

@@ -118,7 +118,16 @@ pub(super) struct ValidPull {
 impl ValidPull {
     pub(super) fn search(&self) -> QueueSearch<'_> {
         let Self { ref topic, queue_id, offset, max_messages, max_bytes, ref filter, ref denied, .. } = *self;
-        QueueSearch { topic: &topic.name, queue_id, offset, max_messages, max_bytes, filter, denied }
+        QueueSearch {
+            group: &self.group.name,
+            topic: &topic.name,
+            queue_id,
+            offset,
+            max_messages,
+            max_bytes,
+            filter,
+            denied,
+        }
     }
 }
 

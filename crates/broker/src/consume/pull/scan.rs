@@ -12,7 +12,7 @@ use crate::queue::child_reader::ChildReader;
 use crate::queue::denied_topics::{DeniedTopics, TopicCheck};
 use crate::queue::reader::QueueReader;
 use crate::queue::sources::{
-    ArchiveSource, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
+    ArchiveSource, ChildConsumer, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
 };
 use crate::replica::{ReadRole, Replica};
 
@@ -38,6 +38,8 @@ impl Reach {
 /// The parameters of a search in one queue.
 #[derive(Clone, Debug)]
 pub(crate) struct QueueSearch<'a> {
+    /// The consumer group that reads.
+    pub(crate) group: &'a str,
     pub(crate) topic: &'a str,
     pub(crate) queue_id: u32,
     /// The first offset to return. Negative if the client has sent a negative value.
@@ -292,7 +294,7 @@ fn find_in_child(replica: &Replica, search: &QueueSearch<'_>, reach: Reach) -> R
         };
         let child = ChildReader::new(replica, child);
         let offsets = child.offsets();
-        let topics = TopicCheck::new(search.denied);
+        let consumer = ChildConsumer { group: search.group, topics: TopicCheck::new(search.denied) };
         let offset = search.offset.cast_unsigned();
         if offsets.contains(&offset) && child.may_be_archived() {
             let first_local = child.local().unexpired_from(offset, reach.may_block())?;
@@ -300,12 +302,12 @@ fn find_in_child(replica: &Replica, search: &QueueSearch<'_>, reach: Reach) -> R
                 && let Some(archived) = child.archived()?
             {
                 let source =
-                    ArchiveSource::of_child(&archived.queue, first_local, ArchiveView::of(replica), topics);
+                    ArchiveSource::of_child(&archived.queue, first_local, ArchiveView::of(replica), consumer);
                 return find_in_archive(search, offsets, source, reach);
             }
         }
         let pages = LogPages::new(store, reach.may_block());
-        let found = scan(search, offsets, &mut ChildSource::new(pages, child.local(), topics));
+        let found = scan(search, offsets, &mut ChildSource::new(pages, child.local(), consumer));
         // The scan passes over messages that leave the log meanwhile, although the archive may have them.
         if store.expired_end() == log_start {
             return found;
@@ -343,6 +345,7 @@ mod tests {
     /// Returns the parameters of an unfiltered search that starts at `offset`.
     fn search(offset: i64) -> QueueSearch<'static> {
         QueueSearch {
+            group: "g",
             topic: "t",
             queue_id: 0,
             offset,

@@ -1,15 +1,16 @@
 //! Encodes the copy that replaces a message whose lease has ended, or a retry that moves to another queue.
 
 use bytes::BytesMut;
-use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::dlq_topic;
+use raftmq_message::{RecordParts, RecordView};
 
 use super::records::{RecordBuffer, SendSettings};
 use super::redirect::Redirect;
-use super::send_back::{append_message_copy, dead_letter_redirect, properties_with_origin};
+use super::send_back::{append_copy, dead_letter_redirect, properties_with_origin};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
+use crate::queue::copies::copied_parts;
 use crate::replica::Replica;
 use crate::state::CHILDREN_FEATURE_LEVEL;
 
@@ -101,7 +102,9 @@ impl<'a> FailedDelivery<'a> {
         record: &RecordView<'_>,
     ) -> Result<MessageCopy, Error> {
         let mut out = RecordBuffer::default();
-        append_message_copy(settings, &redirect, (record, self.attempts), &mut out)?;
+        let parts =
+            RecordParts { reconsume_times: self.attempts, ..copied_parts(record, settings.store_host) };
+        append_copy(settings, &redirect, parts, &mut out)?;
         Ok(MessageCopy {
             topic: redirect.topic.into(),
             queue_id: redirect.queue_id.cast_unsigned(),

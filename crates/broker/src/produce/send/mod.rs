@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `message` | checks of a send request, and its records |
 //! | `send_back` | the copy of a message that a consumer sends back |
+//! | `resend` | the copy of a dead letter that an operator resends |
 //! | `failed_delivery` | the copy of a message that a consumer pops and does not acknowledge |
 //! | `redirect` | system topics for delayed messages and half messages; dead letter topics |
 //! | `broker_properties` | the properties that clients cannot set |
@@ -18,6 +19,7 @@ mod failed_delivery;
 mod message;
 mod records;
 mod redirect;
+mod resend;
 mod send_back;
 
 use std::sync::Arc;
@@ -31,7 +33,7 @@ pub use records::{
     BufferPosition, EncodedSend, MissingTarget, REGION_NAME, RecordBuffer, SendError, SendSettings,
 };
 pub use send_back::SendBack;
-pub(crate) use send_back::origin_message_id;
+pub(crate) use send_back::{origin_message_id, origin_topic};
 
 use raftmq_message::RecordView;
 use raftmq_store::IndexFiles;
@@ -108,14 +110,14 @@ impl SendEncoder {
         send_back::encode_send_back(&self.settings, &self.replica, send_back, out)
     }
 
-    /// Appends a copy of a dead letter for the retry topic of its group. Writes nothing on an error.
+    /// Appends a copy of a dead letter for the queue that its consumer group reads. Writes nothing on an error.
     pub fn resend(
         &self,
         group: &str,
         dead_letter: &RecordView<'_>,
         out: &mut RecordBuffer,
     ) -> Result<EncodedSend, SendError> {
-        send_back::encode_resend(&self.settings, self.replica.state(), group, dead_letter, out)
+        resend::encode_resend(&self.settings, &self.replica, group, dead_letter, out)
     }
 
     /// Returns a message's copy for a retry queue or the dead-letter topic; `None` if no entry can hold it.

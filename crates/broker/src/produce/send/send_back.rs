@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, names};
+use raftmq_message::record::sys_flag;
 use raftmq_message::topic::{dlq_topic, retry_topic};
 use raftmq_message::{RecordParts, RecordView};
 
@@ -25,7 +26,7 @@ use crate::observe::traffic::{TrafficCounts, TrafficKind};
 use crate::queue::copies::copied_parts;
 use crate::queue::reader::record_at;
 use crate::replica::Replica;
-use crate::state::{State, SubscriptionGroup};
+use crate::state::{State, SubscriptionGroup, may_enter_children};
 
 /// Delay level of a message's first retry, 10 s by default. Each further redelivery adds one level.
 const FIRST_RETRY_LEVEL: i32 = 3;
@@ -73,8 +74,9 @@ pub(super) fn encode_send_back(
     } else {
         retry_redirect(settings, &group.name, retry_queue, send_back, &record)
     };
-    let encoded =
-        append_message_copy(settings, &redirect, (&record, record.reconsume_times().saturating_add(1)), out)?;
+    let reconsume_times = record.reconsume_times().saturating_add(1);
+    let parts = RecordParts { reconsume_times, ..copied_parts(&record, settings.store_host) };
+    let encoded = append_copy(settings, &redirect, parts, out)?;
     let one = TrafficCounts { messages: 1, operations: 1, ..TrafficCounts::default() };
     // A consumer can give its retry any origin, and each name would get a counter.
     let topic = Some(origin_topic(&record)).filter(|topic| state.topics.has(topic)).unwrap_or(record.topic());
@@ -83,30 +85,12 @@ pub(super) fn encode_send_back(
     Ok(Some(encoded))
 }
 
-/// Appends a copy of a dead letter for the retry topic of `group`, whose consumers get it at once and with a new count of retries.
-/// The copy names the dead letter in [`names::RESENT_FROM`], and has a unique key by which the index finds it.
-pub(super) fn encode_resend(
+/// Selects the next queue of the group's retry topic.
+pub(super) fn retry_queue(
     settings: &SendSettings,
     state: &State,
-    group: &str,
-    record: &RecordView<'_>,
-    out: &mut RecordBuffer,
-) -> Result<EncodedSend, SendError> {
-    let queue_id = retry_queue(settings, state, &*existing_group(state, group)?)?;
-    let (position, id) = (record.physical_offset().to_string(), origin_message_id(record));
-    let own = [
-        (names::RESENT_FROM, &*position),
-        (names::UNIQ_KEY, record.property(names::UNIQ_KEY).unwrap_or(&id)),
-    ];
-    let outdated =
-        [names::DELAY, names::RECONSUME_TIME, names::DLQ_ORIGIN_TOPIC, names::DLQ_ORIGIN_MESSAGE_ID];
-    let properties = properties::remove_all(&properties_with_origin(record, &own), &outdated);
-    let redirect = Redirect { topic: retry_topic(group).into(), queue_id, properties };
-    Ok(append_message_copy(settings, &redirect, (record, 0), out)?)
-}
-
-/// Selects the next queue of the group's retry topic.
-fn retry_queue(settings: &SendSettings, state: &State, group: &SubscriptionGroup) -> Result<i32, SendError> {
+    group: &SubscriptionGroup,
+) -> Result<i32, SendError> {
     let name = retry_topic(&group.name);
     let topic = state
         .topics
@@ -148,9 +132,12 @@ pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redi
     Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties: properties_with_origin(record, &own) }
 }
 
-/// Returns the topic to which the message was first sent.
-fn origin_topic<'a>(record: &RecordView<'a>) -> &'a str {
-    record.property(names::RETRY_TOPIC).unwrap_or(record.topic())
+/// Returns the topic to which the message was first sent. A producer can name any origin, but a dead letter from a child
+/// is later resent into that topic. So a message in a child always has its own topic as its origin.
+pub(crate) fn origin_topic<'a>(record: &RecordView<'a>) -> &'a str {
+    let has_child_flags = record.sys_flag() & (sys_flag::IN_LITE_TOPIC | sys_flag::IN_LIGHT_QUEUES) != 0;
+    let is_in_child = has_child_flags && may_enter_children(record.topic());
+    record.property(names::RETRY_TOPIC).filter(|_| !is_in_child).unwrap_or(record.topic())
 }
 
 /// Returns the offset message id under which the message was originally stored, before any retries.
@@ -184,18 +171,17 @@ pub(super) fn properties_with_origin(record: &RecordView<'_>, added: &[(&str, &s
 }
 
 /// Appends a copy of the message with its body unchanged, compressed or not.
-pub(super) fn append_message_copy(
+pub(super) fn append_copy(
     settings: &SendSettings,
     redirect: &Redirect,
-    (record, reconsume_times): (&RecordView<'_>, i32),
+    copied: RecordParts<'_>,
     out: &mut RecordBuffer,
 ) -> Result<EncodedSend, Error> {
     let parts = RecordParts {
         topic: &redirect.topic,
         queue_id: redirect.queue_id,
-        reconsume_times,
         properties: &[&redirect.properties],
-        ..copied_parts(record, settings.store_host)
+        ..copied
     };
     let bytes = parts.encoded_len() + redirect.delivery_growth_bytes();
     check_entry_size(settings, bytes.saturating_sub(COPY_GROWTH_BYTES_MAX))?;

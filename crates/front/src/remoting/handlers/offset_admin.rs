@@ -59,10 +59,10 @@ fn reset_target(header: &ResetOffsetHeader) -> (Option<i32>, OffsetTarget) {
 pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> HandlerResult {
     context.leader_term()?;
     let header = CloneOffsetsHeader::decode(command)?;
-    let (source, destination) = (&header.source, &header.destination);
-    if let Some(reason) = context.broker.resets().copy_refusal(source, destination) {
-        return Err(Refusal::invalid_parameter(reason));
-    }
+    let source = &header.source;
+    let destination = &header.destination;
+    let check = context.broker.check_offset_copy(source, destination);
+    check.map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
     context.create_group(destination).await?;
     let subscribed: BTreeSet<_> = context.broker.clients().subscribed_topics(source).into_iter().collect();
     let requested_topic = header.topic.filter(|topic| !topic.is_empty());
@@ -70,6 +70,6 @@ pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> 
         requested_topic.as_deref().is_none_or(|requested_topic| requested_topic == topic)
             && (header.offline || subscribed.is_empty() || subscribed.contains(topic))
     };
-    context.broker.resets().copy_offsets(source, destination, is_selected).await?;
+    context.broker.copy_offsets(source, destination, is_selected).await?;
     Reply::empty()
 }

@@ -135,7 +135,11 @@ pub(crate) async fn query_consume_queue(context: &Arc<GroupContext>, command: &C
 
 fn read_consume_queue(context: &GroupContext, header: &QueryConsumeQueueHeader) -> HandlerResult {
     let (topic, queue_id) = (&header.topic, header.queue_id);
-    let id = u32::try_from(queue_id).ok().filter(|id| context.replica.store().queue(topic, *id).is_some());
+    let exists = |id: &u32| {
+        context.replica.store().queue(topic, *id).is_some()
+            || *id == 0 && context.replica.has_light_queue(topic)
+    };
+    let id = u32::try_from(queue_id).ok().filter(exists);
     let Some(queue) = id.map(|id| QueueReader::new(&context.replica, topic, id)) else {
         return Err(Refusal::error(format!("{queue_id}@{topic} is not exist!")));
     };

@@ -17,13 +17,15 @@ impl LocalMember {
     }
 
     /// Returns the backlog of each queue of a topic, and nothing for a group that keeps its offsets itself
-    /// or is bound to the topic.
+    /// or that reads children.
     pub(super) fn backlogs(&self, group: &str, topic: &Topic) -> Vec<Backlog> {
-        let has_none = self.is_broadcasting(group) || is_bound(self.broker().replica(), group, &topic.name);
+        let replica = self.broker().replica();
+        let reads_children = is_bound(replica, group, &topic.name) || replica.is_light_queue(&topic.name);
+        let has_none = self.is_broadcasting(group) || reads_children;
         let queues = if has_none { 0 } else { topic.read_queues };
         // Consumers from before a change of the binding still name the old parent.
-        let is_old_parent =
-            topic.is_parent() && self.state().groups.get(group).is_some_and(|own| own.lite().is_some());
+        let is_old_parent = topic.is_parent()
+            && self.state().groups.get(group).is_some_and(|settings| settings.lite().is_some());
         let backlogs = (0..queues).map(|queue_id| self.backlog(group, &topic.name, queue_id));
         backlogs.filter(|backlog| !is_old_parent || backlog.committed.is_some()).collect()
     }

@@ -1,17 +1,20 @@
 //! Lists and resends the dead letters of one broker.
 //!
-//! A dead letter stays in its topic when it is resent. Its copy in the retry topic names it, so the index tells whether it was resent,
+//! A dead letter stays in its topic when it is resent. Its copy names it, so the index tells whether it was resent,
 //! and no table has to. The copy is newer, and so does not expire before the dead letter.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use raftmq_api::*;
 use raftmq_broker::archive::optional;
+use raftmq_broker::consume::owed::{light_backlogs, topic_of_child_copies};
+use raftmq_broker::consume::retry_queues::{RESEND_QUEUE_ID, addressee};
 use raftmq_broker::produce::send::{RecordBuffer, SendError};
 use raftmq_broker::queue::message_search::{KeyQuery, find_archived};
 use raftmq_broker::queue::reader::QueueReader;
+use raftmq_broker::state::Topic;
 use raftmq_message::RecordView;
-use raftmq_message::child::light_queues_in;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{dlq_topic, retry_topic};
@@ -40,6 +43,13 @@ struct Copies {
     report: Resent,
 }
 
+/// Returns the physical offset of the dead letter of which a record is the resent copy.
+fn resent_from(record: &RecordView<'_>) -> Option<u64> {
+    // The retries of a copy inherit its properties, and so does a message that a client publishes again.
+    let is_copy = record.reconsume_times() == 0 && addressee(record).is_some();
+    record.property(names::RESENT_FROM).filter(|_| is_copy)?.parse().ok()
+}
+
 impl LocalMember {
     pub(super) fn list_dead_letters(&self, list: &ListDeadLetters) -> Result<Page<Message>, Problem> {
         let topic = dlq_topic(&list.group);
@@ -62,25 +72,31 @@ impl LocalMember {
     /// # Errors
     /// It is unknown whether it was resent.
     fn resent_ms(&self, group: &str, dead_letter: &RecordView<'_>) -> Result<Option<i64>, Problem> {
-        let (store_host, physical_offset) =
-            (dead_letter.store_host(), dead_letter.physical_offset().cast_unsigned());
-        let own_id = OffsetMessageId { store_host, physical_offset }.format();
+        let physical_offset = dead_letter.physical_offset().cast_unsigned();
+        let own_id = OffsetMessageId { store_host: dead_letter.store_host(), physical_offset }.format();
         let id = dead_letter
             .property(names::UNIQ_KEY)
             .or(dead_letter.property(names::ORIGIN_MESSAGE_ID))
             .unwrap_or(own_id.as_str());
+        let mut latest_ms = None;
+        for topic in [retry_topic(group).as_str()].into_iter().chain(topic_of_child_copies(dead_letter)) {
+            latest_ms = latest_ms.max(self.copy_ms_in(topic, id, dead_letter)?);
+        }
+        Ok(latest_ms)
+    }
+
+    /// Returns the time of the newest copy that a dead letter with this id has in a topic.
+    fn copy_ms_in(
+        &self,
+        topic: &str,
+        id: &str,
+        dead_letter: &RecordView<'_>,
+    ) -> Result<Option<i64>, Problem> {
         let store = self.broker().replica().store();
-        let topic = retry_topic(group);
         let since_ms = dead_letter.store_timestamp_ms();
-        let newest =
-            self.broker().candidates_for_key(&topic, id, since_ms, COPIES_MAX).map_err(unreadable)?;
-        let position = physical_offset.to_string();
-        // The retries of a copy inherit its properties.
-        let is_copy = |copy: &RecordView<'_>| {
-            copy.reconsume_times() == 0
-                && copy.topic() == topic
-                && copy.property(names::RESENT_FROM) == Some(&position)
-        };
+        let newest = self.broker().candidates_for_key(topic, id, since_ms, COPIES_MAX).map_err(unreadable)?;
+        let position = dead_letter.physical_offset().cast_unsigned();
+        let is_copy = |copy: &RecordView<'_>| copy.topic() == topic && resent_from(copy) == Some(position);
         let copy_time =
             |slice: &[u8]| Some(RecordView::parse(slice).ok().filter(is_copy)?.store_timestamp_ms());
         match newest.iter().find_map(|at| copy_time(&store.record_at(*at)?.into_slice())) {
@@ -88,7 +104,7 @@ impl LocalMember {
                 Err(ProblemKind::Failed.with("too many messages have its id to tell whether it was resent"))
             }
             None => {
-                let query = KeyQuery::since(dead_letter, &topic, id, 1);
+                let query = KeyQuery::since(dead_letter, topic, id, 1);
                 let (copies, is_partial) =
                     find_archived(self.broker().replica(), &query, is_copy).map_err(unreadable)?;
                 if copies.is_empty() && is_partial {
@@ -119,10 +135,9 @@ impl LocalMember {
         let resends = self.history.lock().resends.entry(group.to_owned()).or_default().clone();
         let mut resends = resends.lock();
         resends.dead_letters = resends.dead_letters.split_off(&oldest);
-        let topic = retry_topic(group);
-        for queue_id in 0..self.state().topics.get(&topic).map_or(0, |topic| topic.queues()) {
-            let queue = QueueReader::new(replica, &topic, queue_id);
-            let from = resends.unread_from.get(&queue_id).map_or(oldest, |from| oldest.max(*from));
+        for name in self.queues_with_resends(group) {
+            let queue = QueueReader::new(replica, &name.0, name.1);
+            let from = resends.unread_from.get(&name).map_or(oldest, |from| oldest.max(*from));
             let mut next = queue.offset_from(from).ok()?;
             loop {
                 let (offset, mut units) = queue.units_from(next, 1).ok()?;
@@ -132,12 +147,30 @@ impl LocalMember {
                     reads_max.checked_sub(1).filter(|_| resends.dead_letters.len() < COUNTED_RESENDS_MAX)?;
                 let slice = queue.unexpired_message(offset).ok()??;
                 let copy = RecordView::parse(&slice).ok()?;
-                let source = copy.property(names::RESENT_FROM).and_then(|at| at.parse::<u64>().ok());
-                resends.dead_letters.extend(source.filter(|at| *at >= oldest && copy.reconsume_times() == 0));
-                resends.unread_from.insert(queue_id, unit.physical_offset + 1);
+                let source = resent_from(&copy).filter(|at| *at >= oldest && addressee(&copy) == Some(group));
+                resends.dead_letters.extend(source);
+                resends.unread_from.insert(name.clone(), unit.physical_offset + 1);
             }
         }
         Some(resends.dead_letters.len() as u64)
+    }
+
+    /// Returns the topics and the ids of the queues in which a consumer group can have resent dead letters.
+    fn queues_with_resends(&self, group: &str) -> Vec<(String, u32)> {
+        let replica = self.broker().replica();
+        let retries = retry_topic(group);
+        let retry_queues = self.state().topics.get(&retries).map_or(0, |topic| topic.queues());
+        let mut queues: Vec<_> = (0..retry_queues).map(|queue_id| (retries.clone(), queue_id)).collect();
+        let parent = self.state().groups.get(group).and_then(|group| Some(group.lite()?.parent.to_owned()));
+        let mut topics = Vec::from_iter(parent);
+        if light_backlogs(replica, group).next().is_some() {
+            let has_copies =
+                |topic: &&Arc<Topic>| replica.store().queue(&topic.name, RESEND_QUEUE_ID).is_some();
+            topics
+                .extend(self.state().topics.all().iter().filter(has_copies).map(|topic| topic.name.clone()));
+        }
+        queues.extend(topics.into_iter().map(|topic| (topic, RESEND_QUEUE_ID)));
+        queues
     }
 
     /// Returns the store time of a group's newest dead letter, unless it was resent.
@@ -161,14 +194,11 @@ impl LocalMember {
     }
 
     pub(super) async fn resend_dead_letters(&self, resend: ResendDeadLetters) -> Result<ResentPart, Problem> {
-        let (group, broker) = (self.existing_group(&resend.group)?, self.broker());
-        if group.lite().is_some() {
-            return Err(ProblemKind::Refused.with(
-                "consumers of lite topics read no retries: send the message again with `message send \
-                 --lite-topic`, or go back to it with `offset reset --lite-topic`",
-            ));
+        let group = self.existing_group(&resend.group)?;
+        let broker = self.broker();
+        if group.lite().is_none() {
+            broker.consumer_groups().create_retry_topic(&group.name).await.map_err(problem_of)?;
         }
-        broker.consumer_groups().create_retry_topic(&group.name).await.map_err(problem_of)?;
         // An action has to find the copies of all earlier ones in the index.
         let _turn = self.resend_lock.lock().await;
         if !broker.replica().wait_until_visible().await {
@@ -192,7 +222,7 @@ impl LocalMember {
         let named = resend.positions.iter().filter_map(|position| parse_position(position).ok());
         for (_, queue, offset) in named.filter(|(broker, ..)| *broker == self.name()).collect::<BTreeSet<_>>()
         {
-            self.copy_dead_letter(resend, (queue, offset), &mut copies)?;
+            self.copy_dead_letter(resend, queue, offset, &mut copies)?;
             if copies.bytes > BATCH_BYTES_MAX {
                 return Err(ProblemKind::Invalid
                     .with("these dead letters are too large for one action: choose fewer"));
@@ -208,7 +238,7 @@ impl LocalMember {
         let mut blocks = NeededBlocks::default();
         let first = first_offset_after(resend.after.as_deref(), self.name())?.max(min);
         for offset in first..max.min(first.saturating_add(BATCH_MESSAGES_MAX)) {
-            if let Err(problem) = self.copy_dead_letter(resend, (0, offset), &mut copies) {
+            if let Err(problem) = self.copy_dead_letter(resend, 0, offset, &mut copies) {
                 copies.report.add(Resent {
                     failed: 1,
                     first_failure: Some(format!("{}/0/{offset}: {problem}", self.name())),
@@ -226,19 +256,11 @@ impl LocalMember {
         Ok(copies)
     }
 
-    /// Returns false if the group also reads the message's topic, and so gets its retries.
-    fn was_popped_from_light_queue(&self, group: &str, dead: &RecordView<'_>) -> bool {
-        let topic = dead.property(names::RETRY_TOPIC).unwrap_or_default();
-        let reads = |name: &str| self.state().offsets.get(group, name, 0).is_some();
-        let pops = |name: &str| self.broker().consumer_groups().request_mode(group, name).is_pop;
-        let queues = light_queues_in(dead.property(names::MULTI_DISPATCH).unwrap_or_default());
-        !reads(topic) && queues.into_iter().any(|name| reads(name) && (pops(name) || pops(topic)))
-    }
-
     fn copy_dead_letter(
         &self,
         resend: &ResendDeadLetters,
-        (queue, offset): (u32, u64),
+        queue: u32,
+        offset: u64,
         copies: &mut Copies,
     ) -> Result<(), Problem> {
         let slice = self.record(&dlq_topic(&resend.group), queue, offset)?;
@@ -246,10 +268,6 @@ impl LocalMember {
         if resend.all && self.resent_ms(&resend.group, &record)?.is_some() {
             copies.report.skipped += 1;
             return Ok(());
-        }
-        if self.was_popped_from_light_queue(&resend.group, &record) {
-            return Err(ProblemKind::Refused
-                .with("pops of a light queue read no retries: send the message again, or reset the offset"));
         }
         if copies.entries.last().is_none_or(|(records, _)| records.bytes.len() + slice.len() > ENTRY_BYTES) {
             copies.entries.push(Default::default());

@@ -139,6 +139,15 @@ impl LocalMember {
         self.state().topics.get(name).ok_or_else(|| not_found("topic", name))
     }
 
+    /// Returns the settings of a topic, or those that a light queue with this name counts as having.
+    pub(super) fn existing_topic_or_light_queue(&self, name: &str) -> Result<Arc<Topic>, Problem> {
+        let replica = self.broker().replica();
+        if replica.has_light_queue(name) {
+            return replica.topic_or_light_queue(name).map_err(problem_of);
+        }
+        self.existing_topic(name)
+    }
+
     /// The group of a device exists while it has offsets.
     pub(super) fn existing_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Problem> {
         if self.broker().replica().is_device_group(name) && !self.state().offsets.of_group(name).is_empty() {

@@ -1,10 +1,12 @@
 //! Shows one message with its consumer groups and its timeline.
 
 use raftmq_api::*;
-use raftmq_broker::consume::owed::{Fate, is_bound, lite_place};
+use raftmq_broker::consume::owed::{Fate, is_bound, light_readers, lite_place};
+use raftmq_broker::consume::retry_queues::{addressee, is_resent_into_child};
 
 use super::local::LocalMember;
 use super::messages::BODY_BYTES_MAX;
+use super::topics::LISTED_GROUPS_MAX;
 
 impl LocalMember {
     pub(super) fn message(&self, get: &GetMessage) -> Result<MessageDetails, Problem> {
@@ -44,6 +46,13 @@ impl LocalMember {
                 && view.as_ref().is_ok_and(|message| matches!(lite_place(replica, group, message), Ok(None)))
         };
         groups.extend(self.groups_of_topic(topic).into_iter().filter(|group| !is_for_others(group)));
+        if let Ok(message) = &view {
+            if is_resent_into_child(message) {
+                groups = addressee(message).map(str::to_owned).into_iter().collect();
+            } else if original.is_some() {
+                groups.extend(light_readers(replica, message, LISTED_GROUPS_MAX));
+            }
+        }
         let consumption: Vec<_> = groups.into_iter().map(consumption).collect();
         let timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
         Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption, timeline })

@@ -10,11 +10,13 @@ use raftmq_api::*;
 use raftmq_broker::archive::BLOCK_BYTES;
 use raftmq_broker::consume::filter::Filter;
 use raftmq_broker::limits::QUERY_BYTES_MAX;
+use raftmq_broker::queue::light_queues::is_in_light_queue;
 use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery};
 use raftmq_broker::queue::queues::read_all;
 use raftmq_broker::queue::reader::{QueueReader, record_at};
 use raftmq_broker::{Error, Replica};
 use raftmq_client::MessageExt;
+use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, split_keys};
 use raftmq_message::record::{store_timestamp_ms, sys_flag};
@@ -31,6 +33,8 @@ pub(super) const BODY_BYTES_MAX: usize = 4 << 20;
 pub(super) const PAGE_WORK_MAX: usize = 10_000_000;
 /// A search gives each topic the work of a page, so that it hides no other, and all topics this much.
 const SEARCH_WORK_MAX: usize = 8 * PAGE_WORK_MAX;
+/// A search in a light queue asks the archive for the topics of this many of its newest archived messages.
+const SEARCHED_CHILD_UNITS_MAX: u64 = 100_000;
 /// The work of reading a record, and that of copying and decompressing a byte of a body.
 const RECORD_WORK: usize = 500;
 const BODY_BYTES_PER_WORK: usize = 4;
@@ -148,10 +152,8 @@ impl LocalMember {
         direction: Direction,
     ) -> Result<u64, Problem> {
         let queue = QueueReader::new(self.broker().replica(), topic, queue_id);
-        let (first, end) = (
-            self.offset_at(topic, queue_id, cursor.time_ms)?,
-            self.offset_at(topic, queue_id, cursor.time_ms.saturating_add(1))?,
-        );
+        let first = self.offset_at(topic, queue_id, cursor.time_ms)?;
+        let end = self.offset_at(topic, queue_id, cursor.time_ms.saturating_add(1))?;
         let is_forward = direction == Direction::OldestFirst;
         Ok(match cursor.order_of(self.name()) {
             Ordering::Equal => {
@@ -172,7 +174,7 @@ impl LocalMember {
         cursor: Option<Cursor<'_>>,
     ) -> Result<u64, Problem> {
         let Some(cursor) = cursor else { return Ok(0) };
-        let is_listed = |record: &raftmq_message::RecordView<'_>| {
+        let is_listed = |record: &RecordView<'_>| {
             let order = record.store_timestamp_ms().cmp(&cursor.time_ms).then(cursor.order_of(self.name()));
             order.then(record.physical_offset().cast_unsigned().cmp(&cursor.physical_offset)).is_le()
         };
@@ -180,12 +182,14 @@ impl LocalMember {
     }
 
     fn scan_of<'a>(&'a self, list: &'a ListMessages, queue_id: u32) -> Result<QueueScan<'a>, Problem> {
-        let (topic, direction) = (&list.topic, direction_of(list));
+        let topic = &list.topic;
+        let direction = direction_of(list);
+        let queue = QueueReader::new(self.broker().replica(), topic, queue_id);
         let from = list.from.as_deref().map(Position::parse).transpose()?;
         let until_ms = list.until.as_deref().map(parse_time).transpose()?;
         let cursor = list.after.as_deref().map(|after| Cursor::parse(after, direction)).transpose()?;
         let mut start = match from {
-            Some(Position::Offset(_)) if list.queue.is_none() => {
+            Some(Position::Offset(_)) if list.queue.is_none() && queue.child().is_none() => {
                 return Err(ProblemKind::Invalid.with("an offset belongs to one queue: name the queue too"));
             }
             Some(Position::Offset(offset)) => offset,
@@ -202,28 +206,39 @@ impl LocalMember {
             (Some(offset), Direction::NewestFirst) => end = end.min(offset),
             (None, _) => {}
         }
-        let queue = QueueReader::new(self.broker().replica(), topic, queue_id);
         let stored = queue.unexpired();
         Ok(QueueScan { queue, offsets: start.max(stored.start)..end.min(stored.end) })
     }
 
+    /// Returns the ids of the queues that a list reads.
+    fn listed_queues(&self, list: &ListMessages) -> Result<Range<u32>, Problem> {
+        let topic = self.existing_topic_or_light_queue(&list.topic)?;
+        let queue_id = match (list.queue, &list.lite_topic) {
+            (None, None) => return Ok(0..topic.queues()),
+            (Some(_), Some(_)) => {
+                return Err(ProblemKind::Invalid.with("name a queue or a lite topic, but not both"));
+            }
+            (Some(queue), None) => {
+                let existing = self.broker().queues().existing_queue_id(&topic.name, queue.cast_signed());
+                existing.ok_or_else(|| not_found("queue", &format!("{}/{queue}", self.name())))?
+            }
+            (None, Some(name)) => {
+                let child = self.broker().replica().store().children().find(&topic.name, name);
+                child.ok_or_else(|| not_found("lite topic", name))?.queue_id
+            }
+        };
+        Ok(queue_id..queue_id + 1)
+    }
+
     pub(super) fn list_messages(&self, list: &ListMessages) -> Result<Page<Message>, Problem> {
-        let (topic, size, direction) =
-            (self.existing_topic(&list.topic)?, page_size(list.limit)?, direction_of(list));
+        let queue_ids = self.listed_queues(list)?;
+        let size = page_size(list.limit)?;
+        let direction = direction_of(list);
         let given = [(&list.tag, "TAG"), (&list.sql, "SQL92")].into_iter();
         let filters =
             given.filter_map(|(expression, kind)| Some(Filter::parse(expression.as_deref()?, Some(kind))));
         let filters =
             filters.collect::<Result<Vec<_>, _>>().map_err(|error| ProblemKind::Invalid.with(error))?;
-        let queue_ids = match list.queue {
-            Some(queue)
-                if self.broker().queues().existing_queue_id(&topic.name, queue.cast_signed()).is_none() =>
-            {
-                return Err(not_found("queue", &format!("{}/{queue}", self.name())));
-            }
-            Some(queue) => queue..queue + 1,
-            None => 0..topic.queues(),
-        };
         let mut scans = read_all(queue_ids.map(|id| self.scan_of(list, id)))?;
         let mut next = BinaryHeap::new();
         for (at, first) in
@@ -231,7 +246,9 @@ impl LocalMember {
         {
             next.extend(first.map(|unit| (unit, at)));
         }
-        let (mut items, mut work, mut property_bytes) = (Vec::new(), 0, 0);
+        let mut items = Vec::new();
+        let mut work = 0;
+        let mut property_bytes = 0;
         let mut blocks = NeededBlocks::default();
         let mut unloaded = 0;
         while let Some((NextMessage { physical_offset, offset, bytes, .. }, at)) = next.pop() {
@@ -241,14 +258,16 @@ impl LocalMember {
                 // This run's result is dropped. It goes on, so that the page's blocks load side by side.
                 Err(StoreError::Archive(_)) if items.len() + unloaded < size && !blocks.are_too_many() => {
                     unloaded += 1;
-                    None
+                    continue;
                 }
                 read => read.map_err(unreadable)?,
             };
-            let Some(record) = record else { continue };
+            // A child still has the units of messages that are gone from their topics.
             work += RECORD_WORK;
-            if filters.iter().all(|filter| filter.matches(&record, &mut work)) {
-                let message = self.decompress(&record, &mut work)?;
+            if let Some(record) = &record
+                && filters.iter().all(|filter| filter.matches(record, &mut work))
+            {
+                let message = self.decompress(record, &mut work)?;
                 if list.containing.as_deref().is_none_or(|text| contains(&message, text)) {
                     let message = self.describe(message, LISTED_BODY_BYTES_MAX);
                     property_bytes += property_bytes_of(&message);
@@ -261,7 +280,11 @@ impl LocalMember {
                     || work > PAGE_WORK_MAX
                     || property_bytes > PAGE_PROPERTY_BYTES_MAX)
             {
-                let time_ms = store_timestamp_ms(&record).unwrap_or_default();
+                let time_ms = match &record {
+                    Some(record) => store_timestamp_ms(record),
+                    None => scans[at].queue.stored_ms(offset).map_err(unreadable)?,
+                };
+                let Some(time_ms) = time_ms else { continue };
                 return Ok(Page {
                     items,
                     after: Some(Cursor { time_ms, broker: self.name(), physical_offset }.key(direction)),
@@ -343,9 +366,13 @@ impl LocalMember {
             return Err(ProblemKind::Invalid.with("give either a key or an id"));
         };
         let time = |text: &Option<String>, default| text.as_deref().map_or(Ok(default), parse_time);
-        let (stored_ms, size) =
-            ((time(&search.since, 0)?, time(&search.until, i64::MAX)?), page_size(search.limit)?);
-        let topics = match &search.topic {
+        let stored_ms = (time(&search.since, 0)?, time(&search.until, i64::MAX)?);
+        let size = page_size(search.limit)?;
+        // A light queue has messages of any topics, and no index of its own.
+        let light_queue =
+            search.topic.as_deref().filter(|name| self.broker().replica().has_light_queue(name));
+        let only_topic = search.topic.as_deref().filter(|_| light_queue.is_none());
+        let topics = match only_topic {
             Some(topic) => vec![self.existing_topic(topic)?],
             // Traces have the keys of the messages that they are about.
             None => self.state().topics.all().into_iter().filter(|topic| topic.name != TRACE_TOPIC).collect(),
@@ -357,16 +384,29 @@ impl LocalMember {
             let query = KeyQuery { topic: topic.name.clone(), key: key.clone(), stored_ms, max: size + 1 };
             in_log.push((self.broker().message_search().find(&query).map_err(problem_of)?, query));
         }
-        let has_hit = !records.is_empty() || in_log.iter().any(|(found, _)| !found.is_empty());
+        let is_in_named_queue = |slice: &LogSlice| {
+            light_queue.is_none_or(|name| {
+                RecordView::parse(slice).is_ok_and(|record| is_in_light_queue(&record, name))
+            })
+        };
+        let has_hit =
+            !records.is_empty() || in_log.iter().any(|(found, _)| found.iter().any(is_in_named_queue));
+        let child = light_queue.and_then(|name| QueueReader::new(self.broker().replica(), name, 0).child());
+        let archived_topics = child.map(|child| child.archived_topics(SEARCHED_CHILD_UNITS_MAX));
+        let (archived_topics, has_all_topics) = archived_topics.transpose().map_err(unreadable)?.unzip();
+        is_complete &= has_all_topics != Some(false);
         let mut archive = if search.topic.is_some() {
             ArchiveSearch::default()
         } else {
             ArchiveSearch::of_all_topics(self.broker().replica())
         };
         for (mut found, query) in in_log {
-            if search.id.is_none() || !has_hit {
+            let may_be_archived = archived_topics.as_ref().is_none_or(|topics| topics.contains(&query.topic));
+            if may_be_archived && (search.id.is_none() || !has_hit) {
                 archive.add_by_key(self.broker().replica(), &query, &mut found);
             }
+            // The messages of other queues may have taken the places of those in the light queue.
+            is_complete &= light_queue.is_none() || found.len() < query.max;
             // The search stops at the message that would exceed its limit of bytes.
             is_complete &= found.iter().map(|record| record.len()).sum::<usize>() < QUERY_BYTES_MAX / 3;
             records.extend(found);
@@ -376,14 +416,17 @@ impl LocalMember {
             return Err(ProblemKind::Unavailable.with(failure.clone()));
         }
         is_complete &= archive.has_failed() || archive.gap().is_none();
+        records.retain(is_in_named_queue);
         records.sort_by_key(|record| Reverse(store_timestamp_ms(record)));
-        let (mut messages, mut work, mut bytes) = (Vec::new(), 0, 0);
+        let mut messages = Vec::new();
+        let mut work = 0;
+        let mut bytes = 0;
         let mut work_by_topic = BTreeMap::new();
         for record in &records {
             if messages.len() == size || work >= SEARCH_WORK_MAX || bytes > PAGE_PROPERTY_BYTES_MAX {
                 return Ok(Found { messages, is_complete: false, archive_failure });
             }
-            let topic = raftmq_message::RecordView::parse(record).map_or("", |record| record.real_topic());
+            let topic = RecordView::parse(record).map_or("", |record| record.real_topic());
             let topic_work = work_by_topic.entry(topic).or_default();
             let before = *topic_work;
             if before >= PAGE_WORK_MAX {
@@ -394,8 +437,7 @@ impl LocalMember {
             work += *topic_work - before;
             bytes += property_bytes_of(&message);
             messages.extend(
-                Some(message)
-                    .filter(|message| search.topic.as_ref().is_none_or(|topic| *topic == message.topic)),
+                Some(message).filter(|message| only_topic.is_none_or(|topic| topic == message.topic)),
             );
         }
         Ok(Found { messages, is_complete, archive_failure })
@@ -405,7 +447,7 @@ impl LocalMember {
     fn record_with_offset_id(&self, id: &str) -> Option<LogSlice> {
         let OffsetMessageId { store_host, physical_offset } = OffsetMessageId::parse(id).ok()?;
         let slice = record_at(self.broker().replica(), physical_offset)?;
-        let record = raftmq_message::RecordView::parse(&slice).ok()?;
+        let record = RecordView::parse(&slice).ok()?;
         (record.store_host() == store_host).then_some(slice)
     }
 

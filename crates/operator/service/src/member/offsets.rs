@@ -3,11 +3,12 @@
 use raftmq_api::time::Position;
 use raftmq_api::*;
 use raftmq_broker::consume::lite::ChildPosition;
-use raftmq_broker::consume::owed::{ChildBacklog, child_backlogs, is_bound};
+use raftmq_broker::consume::owed::{ChildBacklog, child_backlogs, is_bound, light_backlog};
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::consume::retry_queues::Pair;
 use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::queue::queues::read_all;
+use raftmq_store::StoreError;
 
 use super::lite_topics::LISTED_CHILDREN_MAX;
 use super::local::{LocalMember, not_found, problem_of};
@@ -53,8 +54,17 @@ impl LocalMember {
         });
         let named = named.transpose()?.map(|child| ChildBacklog::new(replica, lite, child));
         let all = named.is_none().then(|| child_backlogs(replica, lite)).into_iter().flatten();
+        self.preview_in_children(all.chain(named), position)
+    }
+
+    /// Returns the effect of moving a consumer group in lite topics, or in a light queue.
+    fn preview_in_children<'a>(
+        &self,
+        backlogs: impl Iterator<Item = Result<ChildBacklog<'a>, StoreError>>,
+        position: ChildPosition,
+    ) -> Result<Reset, Problem> {
         let mut effect = Reset::default();
-        for backlog in all.chain(named) {
+        for backlog in backlogs {
             let backlog = backlog.map_err(unreadable)?;
             let after = position.offset_in(&backlog).map_err(unreadable)?;
             let lag_after = backlog.child.offsets().end.saturating_sub(after);
@@ -64,7 +74,7 @@ impl LocalMember {
             if effect.queues.len() < LISTED_CHILDREN_MAX {
                 effect.queues.push(QueueReset {
                     broker: self.name().to_owned(),
-                    queue: backlog.child.queue_id(),
+                    queue: backlog.child.consumed_queue_id(),
                     lite_topic: Some(backlog.child.name().to_owned()),
                     before: backlog.committed,
                     after,
@@ -90,11 +100,25 @@ impl LocalMember {
         if self.is_lite_reset(reset) {
             return self.preview_lite_reset(reset);
         }
-        let (target, topic) = (target_of(reset)?, self.existing_topic(&reset.topic)?);
-        self.existing_group(&reset.group)?;
+        let replica = self.broker().replica();
+        let target = target_of(reset)?;
+        let topic = self.existing_topic_or_light_queue(&reset.topic)?;
+        let is_light_queue = replica.is_light_queue(&topic.name);
+        // A device's consumer group begins to exist with its first offset.
+        if !is_light_queue || !replica.is_device_group(&reset.group) {
+            self.existing_group(&reset.group)?;
+        }
         if self.is_broadcasting(&reset.group) {
             return Err(ProblemKind::Refused
                 .with("the consumer group broadcasts, so its consumers keep their offsets themselves"));
+        }
+        if is_light_queue
+            && reset.queue.is_none_or(|queue| queue == 0)
+            && let Some(backlog) = light_backlog(replica, &reset.group, &topic.name)
+        {
+            // This checks that the queue has an offset that is named.
+            self.broker().resets().target_offset(&topic.name, 0, target).map_err(problem_of)?;
+            return self.preview_in_children([backlog].into_iter(), target.into());
         }
         let mut effect = Reset::default();
         let queues = (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue));
@@ -105,9 +129,9 @@ impl LocalMember {
             effect.repeated +=
                 backlog.max_offset.saturating_sub(after).saturating_sub(backlog.lag() - skipped);
             effect.skipped += skipped;
-            let (broker, lag_after) = (self.name().to_owned(), backlog.max_offset.saturating_sub(after));
+            let lag_after = backlog.max_offset.saturating_sub(after);
             effect.queues.push(QueueReset {
-                broker,
+                broker: self.name().to_owned(),
                 queue,
                 lite_topic: None,
                 before: backlog.committed,
@@ -131,8 +155,10 @@ impl LocalMember {
         if self.is_lite_reset(&reset) {
             return self.reset_lite_topics(reset).await;
         }
-        let (target, topic) = (target_of(&reset)?, self.existing_topic(&reset.topic)?);
-        let (group, queue) = (reset.group.clone(), reset.queue.map(u32::cast_signed));
+        let target = target_of(&reset)?;
+        let topic = self.existing_topic_or_light_queue(&reset.topic)?;
+        let group = reset.group.clone();
+        let queue = reset.queue.map(u32::cast_signed);
         let mut effect = self.on_thread(move |member| member.preview_reset(&reset)).await?;
         let reached = self
             .broker()
@@ -151,15 +177,13 @@ impl LocalMember {
     pub(super) async fn copy_offsets(&self, copy: &CopyOffsets) -> Result<(), Problem> {
         self.leadership()?;
         let source = self.existing_group(&copy.source)?;
-        copy.topic.as_deref().map(|topic| self.existing_topic(topic)).transpose()?;
-        if let Some(reason) = self.broker().resets().copy_refusal(&copy.source, &copy.group) {
-            return Err(ProblemKind::Refused.with(reason));
-        }
-        if !self.state().groups.has(&copy.group) {
+        copy.topic.as_deref().map(|topic| self.existing_topic_or_light_queue(topic)).transpose()?;
+        self.broker().check_offset_copy(&copy.source, &copy.group).map_err(problem_of)?;
+        if !self.state().groups.has(&copy.group) && !self.broker().replica().is_device_group(&copy.group) {
             let creation = GroupChange::new(&copy.group);
             self.broker().consumer_groups().change_group(&creation).await.map_err(problem_of)?;
         }
         let is_selected = |topic: &str| copy.topic.as_deref().is_none_or(|only| only == topic);
-        self.broker().resets().copy_offsets(&source.name, &copy.group, is_selected).await.map_err(problem_of)
+        self.broker().copy_offsets(&source.name, &copy.group, is_selected).await.map_err(problem_of)
     }
 }

@@ -4,17 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_api::*;
 use raftmq_broker::archive::optional;
-use raftmq_broker::consume::owed::lease_of;
+use raftmq_broker::consume::owed::{is_copy_for, lease_of, topics_of_copies};
 use raftmq_broker::consume::pop::attempts_of;
-use raftmq_broker::consume::retry_queues::{Pair, addressee, is_retry_queue, popped_topic};
+use raftmq_broker::consume::retry_queues::is_retry_queue;
 use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery, find_archived};
 use raftmq_broker::state::{Recall, short_id};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{
-    DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, dlq_topic, retry_topic,
-};
+use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
 use raftmq_store::LogSlice;
 
 use super::local::LocalMember;
@@ -90,7 +88,7 @@ impl LocalMember {
             (TRANS_HALF_TOPIC, _) => {
                 let offset = message.queue_offset().cast_unsigned();
                 let open = self.broker().transactions().pending_transactions(None, offset, 1);
-                let is_open = open.iter().any(|own| own.queue_offset == offset);
+                let is_open = open.iter().any(|transaction| transaction.queue_offset == offset);
                 let state = if is_open { EventKind::Undecided } else { EventKind::TransactionEnded };
                 vec![Event { kind: EventKind::Prepared, ..stored }, event(state, None)]
             }
@@ -121,9 +119,9 @@ impl LocalMember {
         let id = message.property(names::UNIQ_KEY)?;
         let before = (0, message.store_timestamp_ms());
         let found = self.find(SCHEDULE_TOPIC, id, before, SCHEDULED_CANDIDATES_MAX).ok()?;
-        let scheduled = found.iter().filter_map(|slice| RecordView::parse(slice).ok()).rfind(|own| {
-            own.property(names::REAL_TOPIC) == Some(message.topic())
-                && own.born_timestamp_ms() == message.born_timestamp_ms()
+        let scheduled = found.iter().filter_map(|slice| RecordView::parse(slice).ok()).rfind(|waiting| {
+            waiting.property(names::REAL_TOPIC) == Some(message.topic())
+                && waiting.born_timestamp_ms() == message.born_timestamp_ms()
         })?;
         Some((scheduled.store_timestamp_ms(), self.level_due_ms(&scheduled)))
     }
@@ -165,17 +163,13 @@ impl LocalMember {
         // A client that sends a message back by itself names it by its unique key.
         let origins = [message.property(names::ORIGIN_MESSAGE_ID).unwrap_or(own_id.as_str()), key];
         let is_copy = |other: &RecordView<'_>| {
-            let is_for_group = match other.topic() {
-                SCHEDULE_TOPIC => other.property(names::REAL_TOPIC) == Some(&retry_topic(group)),
-                _ => addressee(other).is_none_or(|own| own == group),
-            };
-            is_for_group && other.property(names::ORIGIN_MESSAGE_ID).is_some_and(|id| origins.contains(&id))
+            is_copy_for(group, other)
+                && other.property(names::ORIGIN_MESSAGE_ID).is_some_and(|id| origins.contains(&id))
         };
         let store = self.broker().replica().store();
         let since_ms = message.store_timestamp_ms();
-        let popped = Pair { group, topic: popped_topic(group, message.topic()) }.queues(self.state());
         let mut copies = BTreeMap::new();
-        for topic in popped.chain([retry_topic(group), dlq_topic(group), SCHEDULE_TOPIC.to_owned()]) {
+        for topic in topics_of_copies(self.state(), group, message) {
             let found = self.broker().candidates_for_key(&topic, key, since_ms, COPY_CANDIDATES_MAX).ok();
             for at in found.filter(|found| found.len() < COPY_CANDIDATES_MAX)? {
                 let Some(record) = store.record_at(at).filter(|_| at > physical_offset) else { continue };

@@ -14,7 +14,7 @@ use crate::attributes::attribute_changes;
 use crate::merge::Listed;
 
 const LISTED_QUEUES_MAX: u32 = 1024;
-const LISTED_GROUPS_MAX: usize = 1000;
+pub(super) const LISTED_GROUPS_MAX: usize = 1000;
 const PERMISSIONS: [(TopicPermission, u32); 4] = [
     (TopicPermission::None, 0),
     (TopicPermission::Read, perm::READ),
@@ -56,10 +56,12 @@ impl LocalMember {
     }
 
     pub(super) fn topic(&self, name: &str) -> Result<Topic, Problem> {
-        let topic = self.existing_topic(name)?;
+        let topic = self.existing_topic_or_light_queue(name)?;
+        let is_light_queue = self.broker().replica().is_light_queue(name);
         let lookup = self.broker().queues();
         let queue = |queue| {
-            let (min_offset, max_offset) = lookup.offset_bounds(name, queue);
+            let min_offset = lookup.first_offset(name, queue, true);
+            let max_offset = lookup.offset_bounds(name, queue).1;
             let last_stored_ms =
                 max_offset.checked_sub(1).and_then(|last| lookup.store_time_at(name, queue, last));
             Queue { broker: self.name().to_owned(), queue, min_offset, max_offset, last_stored_ms }
@@ -84,15 +86,19 @@ impl LocalMember {
                 .unwrap_or_default(),
             ordered: topic.order,
             attributes: topic.attributes.clone(),
-            retention_ms: Some(self.retention_ms(&topic)),
-            archived_messages: Some(self.archived_count(&topic)),
+            // The messages of a light queue expire with their own topics.
+            retention_ms: (!is_light_queue).then(|| self.retention_ms(&topic)),
+            archived_messages: (!is_light_queue).then(|| self.archived_count(&topic)),
+            is_light_queue,
         };
-        Ok(Topic {
-            summary: self.topic_summary(&topic),
-            configs: vec![config],
-            queue_offsets: (0..topic.queues().min(LISTED_QUEUES_MAX)).map(queue).collect(),
-            groups,
-        })
+        let queue_offsets: Vec<_> = (0..topic.queues().min(LISTED_QUEUES_MAX)).map(queue).collect();
+        let mut summary = self.topic_summary(&topic);
+        if is_light_queue {
+            // Only a read tells how many of its first messages have expired.
+            summary.messages =
+                queue_offsets.iter().map(|queue| queue.max_offset.saturating_sub(queue.min_offset)).sum();
+        }
+        Ok(Topic { summary, configs: vec![config], queue_offsets, groups })
     }
 
     pub(super) async fn create_topic(&self, new: CreateTopic) -> Result<Vec<String>, Problem> {
@@ -115,6 +121,11 @@ impl LocalMember {
     }
 
     pub(super) async fn change_topic(&self, change: ChangeTopic) -> Result<Vec<String>, Problem> {
+        if self.broker().replica().has_light_queue(&change.topic) {
+            return Err(
+                ProblemKind::Invalid.with("a light queue has no settings: change the topics of its messages")
+            );
+        }
         self.existing_topic(&change.topic)?;
         self.put_topic(change).await
     }
@@ -150,9 +161,7 @@ impl LocalMember {
             self.existing_topic(name)?;
             return self.broker().empty_topic(name).await.map_err(problem_of);
         }
-        if self.broker().replica().store().children().get(name, 0).is_none() {
-            self.existing_topic(name)?;
-        }
+        self.existing_topic_or_light_queue(name)?;
         if self.server.is_system_topic(name) {
             return Err(ProblemKind::Refused.with(format!("{name} is a system topic, which brokers need")));
         }

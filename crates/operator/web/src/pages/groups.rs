@@ -136,13 +136,11 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             (input("Topic", "topic").required())
             (select("Mode", "mode", [("pop", "pop"), ("pull", "pull")], None))
         }))
-        @if !group.attributes.contains_key("lite.bind.topic") {
-            (visit.form("Copy offsets from another consumer group",
-                CopyOffsets { source: name(), group: name(), topic: None }, &["group"], html! {
-                (input("Other consumer group", "source").required())
-                (input("Topic", "topic").hint("Empty for all"))
-            }))
-        }
+        (visit.form("Copy offsets from another consumer group",
+            CopyOffsets { source: name(), group: name(), topic: None }, &["group"], html! {
+            (input("Other consumer group", "source").required())
+            (input("Topic", "topic").hint("Empty for all"))
+        }))
         (visit.button("Delete the consumer group", "", DeleteGroup { group: name(), broker: None }))
     }
 }

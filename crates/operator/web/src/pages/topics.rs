@@ -94,8 +94,10 @@ pub(super) async fn topic(visit: &mut Visit, get: GetTopic) -> Result<View, Prob
         };
         html! { a href=(url_of(list)) { "Browse" span.unseen { " queue " (queue) " of " (text::one_line(broker)) } } }
     };
-    let is_parent =
-        topic.configs.iter().any(|own| own.attributes.get("message.type").is_some_and(|kind| kind == "LITE"));
+    let is_parent = topic
+        .configs
+        .iter()
+        .any(|config| config.attributes.get("message.type").is_some_and(|kind| kind == "LITE"));
     let children = ListLiteTopics { topic: Some(name.clone()), ..Default::default() };
     let may_read = visit.may(ListMessages { topic: name.clone(), ..Default::default() });
     let content = html! {
@@ -103,15 +105,17 @@ pub(super) async fn topic(visit: &mut Visit, get: GetTopic) -> Result<View, Prob
         div #facts data-live { (facts(&topic.summary)) }
         @if is_parent && may_read { p.controls { a href=(url_of(children)) { "Lite topics" } } }
         div.actions {
-            (send_form(visit, &name))
-            (visit.form("Change the topic", ChangeTopic { topic: name.clone(), ..Default::default() }, &["topic"], html! {
-                (input("Read queues", "read_queues").number().hint("Empty for unchanged"))
-                (input("Write queues", "write_queues").number().hint("Empty for unchanged"))
-                (select("Permission", "permission", [("", "unchanged")].into_iter().chain(PERMISSIONS), None))
-                (switch("Ordered", "ordered", topic.configs.iter().any(|config| config.ordered)))
-                (select_name("Broker", "broker", "all", &topic.summary.brokers, None))
-                (input("Attributes", "attributes").lines().hint("One NAME=VALUE on each line; NAME= removes one"))
-            }))
+            @if !topic.configs.iter().all(|config| config.is_light_queue) {
+                (send_form(visit, &name))
+                (visit.form("Change the topic", ChangeTopic { topic: name.clone(), ..Default::default() }, &["topic"], html! {
+                    (input("Read queues", "read_queues").number().hint("Empty for unchanged"))
+                    (input("Write queues", "write_queues").number().hint("Empty for unchanged"))
+                    (select("Permission", "permission", [("", "unchanged")].into_iter().chain(PERMISSIONS), None))
+                    (switch("Ordered", "ordered", topic.configs.iter().any(|config| config.ordered)))
+                    (select_name("Broker", "broker", "all", &topic.summary.brokers, None))
+                    (input("Attributes", "attributes").lines().hint("One NAME=VALUE on each line; NAME= removes one"))
+                }))
+            }
             (visit.button("Delete the topic", "", DeleteTopic { topic: name.clone(), ..Default::default() }))
         }
         div #tables data-live {

@@ -1,0 +1,122 @@
+//! Encodes the copy with which an operator gives a dead letter back to its consumer group.
+//!
+//! Consumers of lite topics and light queues read no retries, so their copy enters the child again. It is stored in the
+//! queue [`RESEND_QUEUE_ID`] of the original's topic and names its consumer group, and all other readers pass over it.
+
+use raftmq_message::RecordView;
+use raftmq_message::properties::{self, names};
+use raftmq_message::record::sys_flag::{IN_LIGHT_QUEUES, IN_LITE_TOPIC};
+use raftmq_message::topic::retry_topic;
+use raftmq_raft::FeatureLevel;
+
+use super::dead_letter::existing_group;
+use super::records::{EncodedSend, RecordBuffer, SendError, SendSettings};
+use super::redirect::Redirect;
+use super::send_back::{append_copy, origin_message_id, origin_topic, properties_with_origin, retry_queue};
+use crate::error::Error;
+use crate::queue::copies::copied_parts;
+use crate::queue::light_queues::light_queues_of;
+use crate::queue::retry_names::RESEND_QUEUE_ID;
+use crate::replica::Replica;
+use crate::state::{State, SubscriptionGroup};
+
+/// A leader below this level would give a copy in a child to every consumer group.
+const CHILD_RESEND_FEATURE_LEVEL: FeatureLevel = 9;
+/// These properties describe a dead letter, and are not true of its copy.
+const OUTDATED_PROPERTIES: [&str; 4] =
+    [names::DELAY, names::RECONSUME_TIME, names::DLQ_ORIGIN_TOPIC, names::DLQ_ORIGIN_MESSAGE_ID];
+
+/// The queue in which a consumer group gets a dead letter again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Destination<'a> {
+    Retries,
+    LiteTopic,
+    LightQueue(&'a str),
+}
+
+impl<'a> Destination<'a> {
+    fn of(replica: &Replica, group: &SubscriptionGroup, dead_letter: &RecordView<'a>) -> Result<Self, Error> {
+        let state = replica.state();
+        let topic = origin_topic(dead_letter);
+        let destination = match group.lite() {
+            Some(lite) if lite.parent == topic && dead_letter.sys_flag() & IN_LITE_TOPIC != 0 => {
+                Self::LiteTopic
+            }
+            Some(lite) => {
+                return Err(Error::ChangeRejected(format!(
+                    "the consumer group reads only lite topics of {}, and this dead letter is from none of them: \
+                     send the message again with `raftmq message send`",
+                    lite.parent
+                )));
+            }
+            None => match light_queue_read_by(state, &group.name, dead_letter) {
+                Some(name) => Self::LightQueue(name),
+                None => return Ok(Self::Retries),
+            },
+        };
+        let has_level = replica.check_feature_level(CHILD_RESEND_FEATURE_LEVEL, "resending this dead letter");
+        let has_topic = has_level.and_then(|()| state.topics.existing_topic(topic));
+        let pulls_retries =
+            || group.lite().is_none() && state.offsets.has_begun(&group.name, &retry_topic(&group.name));
+        match has_topic {
+            Ok(_) => Ok(destination),
+            Err(_) if pulls_retries() => Ok(Self::Retries),
+            Err(Error::NoTopic(_)) => Err(Error::ChangeRejected(format!(
+                "the topic {topic}, from which this dead letter came, was deleted: create it again first"
+            ))),
+            Err(other) => Err(other),
+        }
+    }
+}
+
+/// Returns a light queue of a message in which a consumer group has an offset, unless it also reads the message's topic.
+fn light_queue_read_by<'a>(state: &State, group: &str, dead_letter: &RecordView<'a>) -> Option<&'a str> {
+    let reads = |name: &str| state.offsets.has_begun(group, name);
+    light_queues_of(dead_letter)
+        .into_iter()
+        .find(|name| reads(name))
+        .filter(|_| !reads(origin_topic(dead_letter)))
+}
+
+/// Appends a copy of a dead letter, which the consumers of `group` get at once and with a new count of retries. The copy
+/// names the dead letter in [`names::RESENT_FROM`], and has a unique key by which the index finds it.
+pub(super) fn encode_resend(
+    settings: &SendSettings,
+    replica: &Replica,
+    group: &str,
+    dead_letter: &RecordView<'_>,
+    out: &mut RecordBuffer,
+) -> Result<EncodedSend, SendError> {
+    let consumer_group = existing_group(replica.state(), group)?;
+    let destination = Destination::of(replica, &consumer_group, dead_letter)?;
+    let position = dead_letter.physical_offset().to_string();
+    let id = origin_message_id(dead_letter);
+    let unique_key = dead_letter.property(names::UNIQ_KEY).unwrap_or(&id);
+    let mut added = vec![(names::RESENT_FROM, &*position), (names::UNIQ_KEY, unique_key)];
+    let mut parts = copied_parts(dead_letter, settings.store_host);
+    parts.reconsume_times = 0;
+    match destination {
+        Destination::Retries => {}
+        Destination::LiteTopic => parts.sys_flag &= !IN_LIGHT_QUEUES,
+        Destination::LightQueue(name) => {
+            parts.sys_flag &= !IN_LITE_TOPIC;
+            added.push((names::MULTI_DISPATCH, name));
+        }
+    }
+    added.extend((destination != Destination::Retries).then_some((names::ORIGIN_GROUP, group)));
+    let properties =
+        properties::remove_all(&properties_with_origin(dead_letter, &added), &OUTDATED_PROPERTIES);
+    let redirect = match destination {
+        Destination::Retries => Redirect {
+            topic: retry_topic(group).into(),
+            queue_id: retry_queue(settings, replica.state(), &consumer_group)?,
+            properties,
+        },
+        Destination::LiteTopic | Destination::LightQueue(_) => Redirect {
+            topic: origin_topic(dead_letter).to_owned().into(),
+            queue_id: RESEND_QUEUE_ID.cast_signed(),
+            properties,
+        },
+    };
+    Ok(append_copy(settings, &redirect, parts, out)?)
+}
