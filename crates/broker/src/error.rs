@@ -9,8 +9,13 @@ use raftmq_store::UnreadableReason;
 use crate::consume::filter::FilterError;
 use crate::metadata::{AttributeError, MetadataError};
 
-/// The reason for an unknown outcome if another leader has taken over.
-pub(crate) const LEADER_CHANGED: &str = "the leader changed";
+/// Says why nobody knows whether a proposal was stored.
+pub(crate) fn reason_of_unknown_outcome(error: &ProposeError) -> String {
+    match error {
+        ProposeError::OutcomeUnknown => "the leader changed".to_owned(),
+        other => other.to_string(),
+    }
+}
 
 /// The reasons for which this member refuses a request that only a leader can handle.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -395,8 +400,9 @@ impl From<&ProposeError> for Error {
             ProposeError::FeatureNotEnabled(missing) => missing.clone().into(),
             ProposeError::Busy { .. } => LimitReached::Log(error.to_string()).into(),
             ProposeError::DiskFull(what) => LimitReached::Disk(what.clone()).into(),
-            ProposeError::OutcomeUnknown => Self::OutcomeUnknown(LEADER_CHANGED.to_owned()),
-            ProposeError::Stopped(_) => Self::OutcomeUnknown(error.to_string()),
+            ProposeError::OutcomeUnknown | ProposeError::Stopped(_) => {
+                Self::OutcomeUnknown(reason_of_unknown_outcome(error))
+            }
             ProposeError::NotLeader { .. } => NotServing::NoLeader.into(),
         }
     }

@@ -201,7 +201,8 @@ fn forward_to_client(context: &Arc<GroupContext>, mux: &Arc<MuxSession>, mut req
         }
         return;
     }
-    let (mux, request) = (mux.clone(), request.with_own_memory());
+    let mux = mux.clone();
+    let request = request.with_own_memory();
     raftmq_world::spawn(async move {
         let request_head = request.without_content();
         let answer = match client {
@@ -226,7 +227,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
     let grpc_calls = ForwardedCalls::new(context.clone(), (number, mux.clone()));
     let served = handle_events(&mux, reader, |event| match event {
         MuxEvent::StreamOpened { stream, client, address } => {
-            connection::serve_remote_client(&context, (number, &mux), stream, client, address);
+            connection::serve_remote_client(&context, number, &mux, stream, client, address);
         }
         MuxEvent::Command(command) if command.code == request::REGISTER_BROKER => {
             name_server::forward_registration(&context, &mux, command)
@@ -253,7 +254,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
         }
         MuxEvent::Command(command) if command.code == GRPC_CALL => grpc_calls.start(command),
         MuxEvent::Command(command) if command.code == GRPC_CALL_CANCELLED => grpc_calls.cancel(&command),
-        MuxEvent::Command(command) => apply_client_update(&context, (number, &mux), &command),
+        MuxEvent::Command(command) => apply_client_update(&context, number, &mux, &command),
     });
     if let Err(error) = served.await {
         tracing::debug!(member, %error, "the connection from another member has ended");
@@ -268,19 +269,16 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
 
 /// Applies a heartbeat, unregistration or disconnect that another member reports for one of its clients. `number` is the
 /// connection id of `mux`, over which the report came.
-fn apply_client_update(
-    context: &Arc<GroupContext>,
-    (number, mux): (u64, &Arc<MuxSession>),
-    command: &Command,
-) {
-    let Some(connection) = RemoteClient::named_in(&command.ext, (number, mux)) else {
+fn apply_client_update(context: &Arc<GroupContext>, number: u64, mux: &Arc<MuxSession>, command: &Command) {
+    let Some(connection) = RemoteClient::named_in(&command.ext, number, mux) else {
         return tracing::warn!(
             code = command.code,
             "another member's command names no client and is ignored"
         );
     };
     let connection = ClientConnection::Remote(connection);
-    let (id, address) = (connection.id(), connection.address());
+    let id = connection.id();
+    let address = connection.address();
     let result = match command.code {
         request::HEART_BEAT => Heartbeat::decode(command).and_then(|heartbeat| {
             let outcome = apply_heartbeat(context, connection, heartbeat)?;

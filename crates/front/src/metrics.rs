@@ -95,7 +95,8 @@ pub struct ConnectionCount {
 impl BrokerMetrics {
     /// May block on disk reads.
     pub(crate) fn collect(context: &GroupContext) -> Self {
-        let (broker, state) = (&context.broker, &context.state);
+        let broker = &context.broker;
+        let state = &context.state;
         let histograms = &broker.traffic().histograms;
         let by_topic = || histograms.by_topic.iter().map(|(topic, histograms)| (topic.clone(), histograms));
         let mut metrics = Self {
@@ -136,7 +137,8 @@ impl BrokerMetrics {
     }
 
     fn add_group_figures(&mut self, context: &GroupContext) {
-        let (broker, delay) = (&context.broker, &context.state.delay);
+        let broker = &context.broker;
+        let delay = &context.state.delay;
         let stored = |topic, queue_id| broker.queues().offset_bounds(topic, queue_id).1;
         let waiting =
             |level| stored(SCHEDULE_TOPIC, level - 1).saturating_sub(delay.next_offset_of_level(level));
@@ -180,8 +182,8 @@ fn topic_metrics(context: &GroupContext) -> Vec<TopicMetrics> {
         let topic = context.state.topics.get(&traffic.topic);
         let is_system = context.broker.topics().is_system_topic(&traffic.topic);
         let attribute = topic.as_ref().and_then(|topic| topic.attributes.get("message.type"));
-        let message_type =
-            attribute.and_then(|own| MESSAGE_TYPES.into_iter().find(|known| known.eq_ignore_ascii_case(own)));
+        let message_type = attribute
+            .and_then(|stated| MESSAGE_TYPES.into_iter().find(|known| known.eq_ignore_ascii_case(stated)));
         (topic.is_some() || is_system || *traffic.topic == *LIGHT_QUEUE_PREFIX).then(|| TopicMetrics {
             traffic,
             is_system,

@@ -32,7 +32,8 @@ use repeats::Repeats;
 /// The filter of servers, unless a setting changes it.
 pub(crate) const DEFAULT_FILTER: &str = "info,openraft=error";
 /// This module of openraft logs an error for each request that arrives after the Raft core has ended, even at a planned
-/// stop. The same error is returned to the caller, and a member that fails logs its own reason.
+/// stop. The same error is returned to the caller, and a member that fails logs its own reason. A filter that names
+/// the module turns its lines on again.
 const STOPPED_CORE_DIRECTIVE: &str = "openraft::raft::raft_inner=off";
 /// The process keeps this many of its latest lines, for bug reports.
 const RECENT_LINES_MAX: usize = 2000;
@@ -104,7 +105,7 @@ pub(crate) fn start(filter: &str, format: LogFormat, node_id: Option<u64>) -> an
         state: Mutex::default(),
     });
     tracing_subscriber::registry()
-        .with(EnvFilter::new(filter).add_directive(STOPPED_CORE_DIRECTIVE.parse()?))
+        .with(EnvFilter::new(format!("{STOPPED_CORE_DIRECTIVE},{filter}")))
         .with(log)
         .try_init()
         .context("start the log")?;

@@ -102,7 +102,7 @@ impl<C: Connection> Broker<C> {
         let open = self.transactions.open_transactions();
         let replica = self.replica.clone();
         let find = move || {
-            EndTransaction::find(&search, (&topic, key), is_commit, |key| open.find(&replica, &topic, key))
+            EndTransaction::find(&search, &topic, key, is_commit, |key| open.find(&replica, &topic, key))
         };
         let found = self.threads.run(find).await;
         match found.ok_or_else(|| Error::Store("the search for the half message has failed".to_owned()))?? {

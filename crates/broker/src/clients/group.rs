@@ -140,7 +140,8 @@ impl<C: Connection> ConsumerGroup<C> {
             subscriptions.iter().map(|data| &data.topic).filter(|topic| !newer.contains_key(topic));
         let unchanged: HashSet<_> = unchanged.collect();
         let unchanged = unchanged.into_iter().filter_map(|topic| self.subscriptions.get(topic));
-        let (mut memory_bytes, mut operations) = (0, 0);
+        let mut memory_bytes = 0;
+        let mut operations = 0;
         for subscription in unchanged {
             memory_bytes += subscription.memory_bytes();
             operations += subscription.filter_operations();

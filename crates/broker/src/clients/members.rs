@@ -139,7 +139,8 @@ impl<C: Connection> Members<C> {
 
     /// Adds a member, and returns the previous member with the same connection.
     pub(super) fn insert(&mut self, member: Member<C>) -> Option<Member<C>> {
-        let (connection, id) = (member.client.connection.id(), member.client.id.clone());
+        let connection = member.client.connection.id();
+        let id = member.client.id.clone();
         let before = self.remove(connection);
         self.by_connection.insert(connection, member);
         self.by_id.entry(id.clone()).or_default().push(connection);

@@ -101,7 +101,8 @@ impl<C: Connection> ClientRegistry<C> {
             known_fingerprint,
             fingerprint,
         );
-        let (mut are_topics_changed, mut is_filter_changed) = (false, false);
+        let mut are_topics_changed = false;
+        let mut is_filter_changed = false;
         if let Some(change) = change {
             if change.memory_bytes != group.memory_bytes {
                 if let Some(holder) = group.holder.replace(address) {

@@ -94,7 +94,8 @@ impl QueueLockManager {
     ) -> Result<Vec<TopicQueue>, Error> {
         // Queues that do not exist cannot be locked. But after an operator has reduced a topic's queue count, consumers can still
         // lock the removed queues to consume their remaining messages.
-        let (topics, store) = (&self.replica.state().topics, self.replica.store());
+        let topics = &self.replica.state().topics;
+        let store = self.replica.store();
         let has_queue = |topic: &str, queue: u32| store.queue(topic, queue).is_some();
         queues.retain(|(name, queue)| {
             topics.get(name).is_some_and(|topic| *queue < topic.queues() || has_queue(name, *queue))
@@ -123,7 +124,8 @@ impl QueueLockManager {
         // Invariant 9: `now_ms` comes from this leader's lock clock, so the command must not be appended in any other term.
         let leadership = Leadership::current(&self.replica)?;
         let now_ms = self.clock.now_ms(leadership.term(), &self.replica.state().locks);
-        let (group, client_id) = (group.to_owned(), client_id.to_owned());
+        let group = group.to_owned();
+        let client_id = client_id.to_owned();
         let request = QueueLockRequest { group, client_id, queues, now_ms, lease_ms };
         leadership
             .write(Entry::command::<Locks>(Purpose::Consumption, &request)?)

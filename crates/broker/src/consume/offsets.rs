@@ -222,7 +222,9 @@ impl PendingOffsets {
     pub fn apply_reset(
         &self,
         connection: u64,
-        (group, topic, queue_id): (&str, &str, u32),
+        group: &str,
+        topic: &str,
+        queue_id: u32,
         offset: i64,
     ) -> Option<u64> {
         let PendingReset { offset: reset, number } = self.committed.pending_reset(group, topic, queue_id)?;
@@ -282,7 +284,8 @@ impl PendingOffsets {
         let mut table = self.table();
         for OffsetCommit { group, topic, queue_id, .. } in commits {
             if let Some(&mut offset) = table.get_mut(group, topic, *queue_id) {
-                let (group, topic) = (group.clone(), topic.clone());
+                let group = group.clone();
+                let topic = topic.clone();
                 table.remove_if_unchanged(&OffsetCommit { group, topic, queue_id: *queue_id, offset });
             }
         }
@@ -455,7 +458,9 @@ pub fn split_into_batches(commits: impl Iterator<Item = OffsetCommit>) -> Vec<Ve
 
 /// Splits items into batches, each of which fits a command. `names_len` returns the length of the names in an item.
 fn split_by_size<T>(items: impl Iterator<Item = T>, names_len: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
-    let (mut pieces, mut piece, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut piece = Vec::new();
+    let mut bytes = 0;
     for item in items {
         let size = OFFSET_NUMBERS_BYTES_MAX + names_len(&item);
         if bytes + size > OFFSETS_COMMAND_BYTES && !piece.is_empty() {
@@ -659,7 +664,7 @@ mod tests {
     fn reset_is_sent_once_to_each_connection_until_applied() {
         let offsets = pending(10);
         let reset = |offset| vec![OffsetCommit { group: "g".into(), topic: "t".into(), queue_id: 0, offset }];
-        let pull = |connection, offset| offsets.apply_reset(connection, ("g", "t", 0), offset);
+        let pull = |connection, offset| offsets.apply_reset(connection, "g", "t", 0, offset);
         let commit = |offset| offsets.commit_offset("g", "t", 0, offset).unwrap();
         assert_eq!(pull(1, 9), None);
         commit(50);

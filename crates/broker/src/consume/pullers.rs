@@ -18,8 +18,8 @@ pub struct LastPull {
 pub(crate) struct Pullers(Mutex<HashMap<u64, LastPull>>);
 
 impl Pullers {
-    pub(crate) fn record(&self, queue: (&str, &str, u32), pull: LastPull) {
-        let key = hash_of(queue);
+    pub(crate) fn record(&self, group: &str, topic: &str, queue_id: u32, pull: LastPull) {
+        let key = hash_of((group, topic, queue_id));
         let mut pulls = self.0.lock();
         if pulls.len() >= QUEUES_MAX {
             pulls.clear();
@@ -27,7 +27,7 @@ impl Pullers {
         pulls.insert(key, pull);
     }
 
-    pub(crate) fn get(&self, queue: (&str, &str, u32)) -> Option<LastPull> {
-        self.0.lock().get(&hash_of(queue)).copied()
+    pub(crate) fn get(&self, group: &str, topic: &str, queue_id: u32) -> Option<LastPull> {
+        self.0.lock().get(&hash_of((group, topic, queue_id))).copied()
     }
 }

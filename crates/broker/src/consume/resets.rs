@@ -105,7 +105,8 @@ impl OffsetResetter {
             match committed.filter(|committed| !is_force && *committed <= offset) {
                 Some(committed) => offset = committed,
                 None => {
-                    let (group, topic) = (group.to_owned(), topic.name.clone());
+                    let group = group.to_owned();
+                    let topic = topic.name.clone();
                     resets.push(OffsetCommit { group, topic, queue_id, offset });
                 }
             }

@@ -89,7 +89,8 @@ pub(crate) fn is_shared(state: &State, group: &str, name: &str) -> bool {
 /// Returns the first error of `require`.
 pub fn require_topic<E>(
     state: &State,
-    (name, reader): (&str, Option<&str>),
+    name: &str,
+    reader: Option<&str>,
     actions: Actions,
     mut require: impl FnMut(Need<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -132,7 +133,7 @@ mod tests {
             needs.push(need.to_string().replace("Sub on ", ""));
             Ok::<_, ()>(())
         };
-        require_topic(state, (name, reader), Actions::of(&[Action::Sub]), collect).unwrap();
+        require_topic(state, name, reader, Actions::of(&[Action::Sub]), collect).unwrap();
         needs.join(" ")
     }
 

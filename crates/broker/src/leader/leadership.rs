@@ -13,7 +13,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::entry::{Entry, NotStored, WriteOutcome};
 use super::term::Term;
-use crate::error::{Error, LEADER_CHANGED, NotServing};
+use crate::error::{Error, NotServing, reason_of_unknown_outcome};
 use crate::replica::Replica;
 
 /// Clients do not wait longer than this for a response.
@@ -138,10 +138,7 @@ impl Leadership {
             ) => WriteOutcome::NotStored(NotStored::ForNow(self.replica.store_error(&error))),
             Err(error @ (ProposeError::OutcomeUnknown | ProposeError::Stopped(_))) => {
                 self.term.is_lost.send_replace(true);
-                WriteOutcome::Unknown(match error {
-                    ProposeError::OutcomeUnknown => LEADER_CHANGED.to_owned(),
-                    stopped => stopped.to_string(),
-                })
+                WriteOutcome::Unknown(reason_of_unknown_outcome(&error))
             }
         }
     }

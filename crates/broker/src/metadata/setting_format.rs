@@ -26,7 +26,7 @@ pub enum Format {
 impl Format {
     pub fn unit(&self) -> String {
         match self {
-            Self::Choice(all, _) => all.iter().map(|(own, ..)| *own).collect::<Vec<_>>().join("|"),
+            Self::Choice(all, _) => all.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join("|"),
             Self::Number(unit, _) => (*unit).into(),
             Self::Seconds(_) => "SECONDS".into(),
             Self::Size(..) => "SIZE".into(),
@@ -38,7 +38,7 @@ impl Format {
     pub(crate) fn to_rocketmq(&self, text: &str) -> Result<String, String> {
         Ok(self.write(match self {
             Self::Choice(all, _) => {
-                let chosen = all.iter().find(|(own, ..)| own.eq_ignore_ascii_case(text));
+                let chosen = all.iter().find(|(name, ..)| name.eq_ignore_ascii_case(text));
                 chosen.ok_or_else(|| self.unit().replace('|', " or "))?.2
             }
             Self::Size(..) => size(text)?,

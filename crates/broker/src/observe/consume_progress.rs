@@ -97,7 +97,7 @@ impl<C: Connection> ConsumeProgress<C> {
 
     /// Returns a group's unconsumed messages in a queue. May block on the disk.
     pub fn backlog(&self, group: &str, topic: &str, queue_id: u32) -> Backlog {
-        Backlog::new(&self.replica, (group, topic, queue_id), self.offsets.get(group, topic, queue_id))
+        Backlog::new(&self.replica, group, topic, queue_id, self.offsets.get(group, topic, queue_id))
     }
 
     /// Returns how far `group` has consumed a queue. A missing consumer offset counts as 0.

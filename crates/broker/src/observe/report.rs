@@ -91,7 +91,9 @@ pub fn report_group<C: Connection>(broker: &Broker<C>, name: &str) -> Option<Gro
     let group = state.groups.get(name)?;
     let locks = state.locks.of_group(name).into_iter();
     let locks = locks.map(|lock| ((lock.topic, lock.queue_id), lock.client_id)).collect();
-    let (mut queues, mut queues_omitted, mut lag) = (Vec::new(), 0, 0);
+    let mut queues = Vec::new();
+    let mut queues_omitted = 0;
+    let mut lag = 0;
     for topic in broker.consume_progress().consumed_topics(name) {
         if owed::is_bound(broker.replica(), name, &topic.name) {
             continue;

@@ -63,7 +63,8 @@ impl TableUsageMonitor {
     }
 
     fn usages(&self) -> [TableUsage; 8] {
-        let (state, limits) = (self.replica.state(), self.dynamic_config.current().tables);
+        let state = self.replica.state();
+        let limits = self.dynamic_config.current().tables;
         let (children, name_bytes) = self.replica.store().children().totals();
         [
             TableUsage {

@@ -215,18 +215,19 @@ impl Traffic {
     }
 
     /// `queue` names the consumer group, the topic and the queue id.
-    pub(crate) fn record_pull(&self, queue: (&str, &str, u32), connection: u64) {
-        self.pullers.record(queue, LastPull { connection, time_ms: self.clock.now_ms() });
+    pub(crate) fn record_pull(&self, group: &str, topic: &str, queue_id: u32, connection: u64) {
+        self.pullers.record(group, topic, queue_id, LastPull { connection, time_ms: self.clock.now_ms() });
     }
 
     /// Returns a consumer group's last pull of a queue that this member has served.
     pub fn last_pull(&self, group: &str, topic: &str, queue_id: u32) -> Option<LastPull> {
-        self.pullers.get((group, topic, queue_id))
+        self.pullers.get(group, topic, queue_id)
     }
 
     /// Counts messages that were stored.
     pub fn messages_arrived(&self, arrivals: &[Arrival], is_leader: bool) {
-        let (tick, now_ms) = (tick_number(self.clock.monotonic()), self.clock.now_ms());
+        let tick = tick_number(self.clock.monotonic());
+        let now_ms = self.clock.now_ms();
         let mut table = self.table.lock();
         table.is_leader = is_leader;
         for Arrival { topic, queue_id, messages, bytes, store_timestamp_ms, .. } in arrivals {

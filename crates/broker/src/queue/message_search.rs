@@ -151,11 +151,11 @@ impl MessageSearch {
     pub fn find_by_tag(&self, query: &KeyQuery) -> Result<Vec<LogSlice>, Error> {
         let Some(topic) = self.replica.state().topics.get(&query.topic) else { return Ok(Vec::new()) };
         let queues = topic.queues().max(1);
-        let bounds =
-            (QUERY_QUEUE_UNITS_MAX / u64::from(queues), QUERY_INDEX_ENTRIES_MAX.div_ceil(queues as usize));
+        let units_max = QUERY_QUEUE_UNITS_MAX / u64::from(queues);
+        let records_max = QUERY_INDEX_ENTRIES_MAX.div_ceil(queues as usize);
         let mut found = Vec::new();
         for queue_id in 0..queues {
-            self.find_in_queue(query, queue_id, bounds, &mut found)?;
+            self.find_in_queue(query, queue_id, units_max, records_max, &mut found)?;
         }
         found.sort_unstable_by_key(|(physical_offset, _)| Reverse(*physical_offset));
         found.truncate(query.max);
@@ -168,13 +168,15 @@ impl MessageSearch {
         &self,
         query: &KeyQuery,
         queue_id: u32,
-        (units_max, mut records_max): (u64, usize),
+        units_max: u64,
+        mut records_max: usize,
         found: &mut Vec<(u64, LogSlice)>,
     ) -> Result<(), Error> {
         const UNITS_PER_READ: u64 = 4096;
         let store = self.replica.store();
         let Some(queue) = store.queue(&query.topic, queue_id) else { return Ok(()) };
-        let (code, full) = (hash::tags_code(&query.key), found.len() + query.max);
+        let code = hash::tags_code(&query.key);
+        let full = found.len() + query.max;
         let store_error = |error: StoreError| Error::Store(error.to_string());
         let newest = queue.offset_by_time(query.stored_ms.1, Boundary::Upper, |unit| store_time(store, unit));
         let mut end = queue.max_offset().min(newest.map_err(store_error)? + 1);

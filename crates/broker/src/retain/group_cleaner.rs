@@ -103,7 +103,8 @@ impl<C: Connection> GroupCleaner<C> {
         clients: Arc<ClientRegistry<C>>,
         env: &BrokerEnv,
     ) -> Self {
-        let (clock, threads) = (env.clock.clone(), env.threads.clone());
+        let clock = env.clock.clone();
+        let threads = env.threads.clone();
         Self { replica, dynamic_config, offsets, clients, clock, threads }
     }
 
@@ -255,7 +256,7 @@ impl UnusedGroupSearch {
             return Some(Claim::GroupState);
         }
         queues_of(replica, name).into_iter().find_map(|(topic, queue_id)| {
-            if Backlog::replicated(replica, (name, &topic, queue_id)).lag() > 0 {
+            if Backlog::replicated(replica, name, &topic, queue_id).lag() > 0 {
                 return Some(backlog(name, &topic));
             }
             // A new group of this name would get these messages again, or skip those that follow.

@@ -146,7 +146,8 @@ impl Retention {
         store_host: SocketAddr,
         env: &BrokerEnv,
     ) -> Self {
-        let (clock, threads) = (env.clock.clone(), env.threads.clone());
+        let clock = env.clock.clone();
+        let threads = env.threads.clone();
         Self {
             carrier: Carrier { replica: replica.clone(), store_host, threads: threads.clone() },
             waiting_room,

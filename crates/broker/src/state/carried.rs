@@ -80,7 +80,7 @@ impl Carried {
     }
 
     pub(super) fn forget_topic(&self, topic: &str) {
-        self.queues.write().retain(|(own, _), _| own != topic);
+        self.queues.write().retain(|(name, _), _| name != topic);
     }
 
     fn put(&self, queue: QueueName, parcel: Parcel) {

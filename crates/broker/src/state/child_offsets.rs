@@ -57,7 +57,7 @@ fn position_in(block: &Block, queue_id: u32) -> Result<usize, usize> {
     if block.len() == BLOCK_IDS as usize {
         return Ok((queue_id % BLOCK_IDS) as usize);
     }
-    block.binary_search_by_key(&(queue_id as u8), |(own, _)| *own)
+    block.binary_search_by_key(&(queue_id as u8), |(id, _)| *id)
 }
 
 /// Returns the queue ids and offsets in the block with this number.

@@ -41,12 +41,15 @@ fn sample_commits() -> Vec<OffsetCommit> {
 }
 
 fn sample_lock_request() -> QueueLockRequest {
-    let (group, client_id) = ("g".to_owned(), "c".to_owned());
+    let group = "g".to_owned();
+    let client_id = "c".to_owned();
     QueueLockRequest { group, client_id, queues: vec![("t".into(), 3)], now_ms: 1000, lease_ms: 60_000 }
 }
 
 fn kv_put() -> KvCommand {
-    let (namespace, key, value) = ("n".to_owned(), "k".to_owned(), "v".to_owned());
+    let namespace = "n".to_owned();
+    let key = "k".to_owned();
+    let value = "v".to_owned();
     KvCommand::Put { namespace, key, value, keys_max: 9, bytes_max: 70_000, entry_bytes_max: 300 }
 }
 
@@ -59,7 +62,8 @@ fn add_unused_groups_command() -> UnusedGroupCommand {
 }
 
 fn user_command() -> UserCommand {
-    let (directory, key) = (Directory::default(), AclKey::new(&[1; 32]).unwrap());
+    let directory = Directory::default();
+    let key = AclKey::new(&[1; 32]).unwrap();
     let editor = Editor { directory: &directory, key: &key, salt: 7 };
     let mut user =
         editor.updated_or_new("u", UserUpdate { secret: Some("s"), ..UserUpdate::default() }).unwrap();

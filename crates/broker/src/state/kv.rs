@@ -91,7 +91,8 @@ impl Table for KvConfigTable {
     }
 
     fn capture_image(&self) -> impl FnOnce() -> Self::Image + Send + Sync + 'static {
-        let (config, version) = (self.config(), self.version());
+        let config = self.config();
+        let version = self.version();
         move || (config.namespaces().clone(), version)
     }
 

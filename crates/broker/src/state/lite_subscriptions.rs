@@ -67,7 +67,8 @@ impl LiteSubscriptions {
         let first = Subscriber { group: group.into(), parent: parent.into(), client_id: String::new() };
         let content = self.0.read();
         let later = content.by_subscriber.range::<Subscriber, _>(first..);
-        let own = later.take_while(|(own, _)| own.group == group && own.parent == parent);
+        let own =
+            later.take_while(|(subscriber, _)| subscriber.group == group && subscriber.parent == parent);
         own.map(|(subscriber, names)| (subscriber.clone(), names.clone())).collect()
     }
 

@@ -142,7 +142,8 @@ pub struct State {
 
 impl Default for State {
     fn default() -> Self {
-        let (topics, locks) = (Arc::<Topics>::default(), Arc::<Locks>::default());
+        let topics = Arc::<Topics>::default();
+        let locks = Arc::<Locks>::default();
         let offsets = Arc::new(Offsets::new(topics.clone()));
         let delay = Arc::<DelayTable>::default();
         let recalls = Arc::new(Recalls::new(delay.clone()));

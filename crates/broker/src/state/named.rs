@@ -220,7 +220,8 @@ impl<T: Named> Table for NamedTable<T> {
     }
 
     fn capture_image(&self) -> impl FnOnce() -> Self::Image + Send + Sync + 'static {
-        let (all, version) = (self.all(), self.version());
+        let all = self.all();
+        let version = self.version();
         move || (all.iter().map(|value| (**value).clone()).collect(), version)
     }
 

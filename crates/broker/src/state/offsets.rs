@@ -281,7 +281,8 @@ impl Table for Offsets {
     /// Takes a cheap snapshot. The returned function builds the checkpoint data from it, which takes a second for a million
     /// offsets.
     fn capture_image(&self) -> impl FnOnce() -> OffsetsImage + Send + Sync + 'static {
-        let (committed, resets) = (self.committed.read().clone(), self.resets.read().clone());
+        let committed = self.committed.read().clone();
+        let resets = self.resets.read().clone();
         move || OffsetsImage {
             committed: committed.all().map(|(g, t, q, offset)| commit((g, t, q), *offset)).collect(),
             resets: resets

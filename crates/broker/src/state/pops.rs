@@ -279,7 +279,8 @@ impl Pops {
         for OffsetCommit { group, topic, queue_id, offset } in leased {
             let parcels = self.carried.of_queue(&topic, queue_id);
             self.change_queue(&PopQueue { group, topic, queue_id }, |leases| {
-                let passed: Vec<_> = leases.messages_from(0).take_while(|(own, _)| *own < offset).collect();
+                let passed: Vec<_> =
+                    leases.messages_from(0).take_while(|(leased, _)| *leased < offset).collect();
                 for (passed, terms) in passed {
                     leases.remove(passed);
                     // No pull gets a carried message, so it has to become a retry now.

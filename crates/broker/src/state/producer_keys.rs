@@ -152,7 +152,8 @@ impl ProcessKeys {
         } else if is_sent {
             self.outdated = 0;
         }
-        let (number, used) = (counter / COUNTERS_PER_BLOCK, 1 << (counter % COUNTERS_PER_BLOCK));
+        let number = counter / COUNTERS_PER_BLOCK;
+        let used = 1 << (counter % COUNTERS_PER_BLOCK);
         let block = &mut self.blocks[usize::from(number) % BLOCKS_PER_PROCESS];
         if block.used != 0 {
             let is_same = block.number == number;
@@ -263,7 +264,8 @@ fn hash_of_process(id: &str) -> u64 {
 fn parse_grpc_key(key: &str) -> Option<(&str, KeyStamp)> {
     let (process, tail) = key.strip_prefix("01").filter(|rest| rest.len() == 32)?.split_at_checked(16)?;
     let tail = u64::from_str_radix(tail, 16).ok()?;
-    let (seconds, counter) = ((tail >> 32) as u32, tail as u32);
+    let seconds = (tail >> 32) as u32;
+    let counter = tail as u32;
     // The counter's high bits stand for the ms, so that more keys in a second than the low bits can order keep their order.
     Some((process, (seconds.wrapping_mul(1000).wrapping_add((counter >> 14) % 1000), counter as u16)))
 }
@@ -421,7 +423,8 @@ impl View for ProducerKeys {
         if self.processes.read().is_incomplete {
             return Ok(());
         }
-        let (path, mut content) = (self.path(), self.encode());
+        let path = self.path();
+        let mut content = self.encode();
         content.extend(checksum_of(&content));
         self.disk.replace(&path, &content).map_err(StoreError::io("write", &path))
     }

@@ -102,14 +102,15 @@ impl SendDedup {
     pub(crate) fn is_intentional(
         &self,
         earlier: &StoredDuplicate,
-        (channel, connections): (&Channel, &Connections),
+        channel: &Channel,
+        connections: &Connections,
         candidate: &DuplicateCandidate,
     ) -> bool {
         let Some(physical_offset) = earlier.positions.first().map(|position| position.physical_offset) else {
             return false;
         };
         let is_from_other = earlier.born_host != channel.peer
-            && self.is_from_other_producer((earlier, physical_offset), (channel, connections), candidate);
+            && self.is_from_other_producer(earlier, physical_offset, channel, connections, candidate);
         if is_from_other || !may_be_same_send(earlier.send_times, candidate.send_times) {
             return true;
         }
@@ -147,11 +148,14 @@ impl SendDedup {
     /// arrived over different connections.
     fn is_from_other_producer(
         &self,
-        (earlier, physical_offset): (&StoredDuplicate, u64),
-        (channel, connections): (&Channel, &Connections),
+        earlier: &StoredDuplicate,
+        physical_offset: u64,
+        channel: &Channel,
+        connections: &Connections,
         candidate: &DuplicateCandidate,
     ) -> bool {
-        let (before, now) = (earlier.born_host, channel.peer);
+        let before = earlier.born_host;
+        let now = channel.peer;
         // An official client has one connection per broker address, and gives up on it only after a request has timed out. So two
         // sends over two open connections, made too close together for a timeout, come from two different clients.
         let are_both_connected = || {

@@ -193,7 +193,8 @@ impl GroupContext {
         if oldest_wait < limit {
             return Ok(());
         }
-        let (wait_ms, limit) = (oldest_wait.as_millis(), limit.as_millis());
+        let wait_ms = oldest_wait.as_millis();
+        let limit = limit.as_millis();
         Err(Refusal::busy(format!("a message waits for {wait_ms} ms to be stored, the limit is {limit} ms")))
     }
 
@@ -322,7 +323,8 @@ impl GroupContext {
 
     pub(crate) fn stats(&self) -> BrokerStats {
         let (producer_groups, consumer_groups) = self.broker.clients().producer_and_consumer_group_counts();
-        let (now_ms, report_time_ms) = (self.process.uptime_ms(), OVERLOAD_REPORT_TIME.as_millis() as u64);
+        let now_ms = self.process.uptime_ms();
+        let report_time_ms = OVERLOAD_REPORT_TIME.as_millis() as u64;
         let disk_full =
             self.replica.group().check_disk_space().err().map(|full| format!("the disk is full: {full}"));
         let busy = self

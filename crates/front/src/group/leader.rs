@@ -145,7 +145,8 @@ async fn exchange(mut stream: Stream, request: &Command) -> Option<Command> {
 
 /// Waits until a leader may be known. Thousands of calls may wait, and must not delay the election.
 pub(crate) async fn wait_for_leader(context: &GroupContext, deadline: Instant) {
-    let (mut role, mut sessions) = (context.replica.watch_role(), context.mux_sessions.subscribe());
+    let mut role = context.replica.watch_role();
+    let mut sessions = context.mux_sessions.subscribe();
     role.mark_unchanged();
     if CurrentLeader::find(context).unknown_reason().is_some() {
         tokio::select! {

@@ -31,7 +31,7 @@ struct KnownSenders {
 impl ProducerGroups {
     /// Records that a producer group sends from an address. `term` is the leader's term, and `log_end` the end of its log before
     /// that send. `group` is the hash of the producer group's name.
-    pub(crate) fn record(&self, (term, log_end): (u64, u64), now_ms: u64, address: SocketAddr, group: u64) {
+    pub(crate) fn record(&self, term: u64, log_end: u64, now_ms: u64, address: SocketAddr, group: u64) {
         let mut senders = self.0.lock();
         if senders.term != term || senders.recent.len() >= PRODUCER_GROUPS_MAX {
             *senders = KnownSenders {
@@ -67,15 +67,15 @@ mod tests {
         let groups = ProducerGroups::default();
         let [first, second] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let kept_ms = PRODUCER_GROUP_EXPIRY.as_millis() as u64;
-        groups.record((5, 100), 0, first, 7);
+        groups.record(5, 100, 0, first, 7);
         assert!(!groups.is_from_other_group(100, first, 7) && groups.is_from_other_group(100, first, 8));
         assert!(!groups.is_from_other_group(99, first, 8), "another leader has stored it");
         assert!(!groups.is_from_other_group(100, second, 8), "nothing is known of that address");
-        groups.record((5, 200), kept_ms, second, 7);
+        groups.record(5, 200, kept_ms, second, 7);
         assert!(groups.is_from_other_group(100, first, 8));
-        groups.record((5, 300), 2 * kept_ms, second, 7);
+        groups.record(5, 300, 2 * kept_ms, second, 7);
         assert!(!groups.is_from_other_group(100, first, 8), "it was forgotten");
-        groups.record((6, 400), 2 * kept_ms, second, 7);
+        groups.record(6, 400, 2 * kept_ms, second, 7);
         assert!(!groups.is_from_other_group(300, second, 8) && groups.is_from_other_group(400, second, 8));
     }
 }

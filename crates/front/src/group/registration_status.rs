@@ -53,7 +53,9 @@ struct DataVersionCache {
 impl RegistrationStatus {
     pub(crate) fn new(name_servers: &[String]) -> Self {
         Self {
-            name_servers: Mutex::new(name_servers.iter().map(|own| KnownNameServer::new(own)).collect()),
+            name_servers: Mutex::new(
+                name_servers.iter().map(|address| KnownNameServer::new(address)).collect(),
+            ),
             of_members: watch::Sender::default(),
             is_leaving: watch::Sender::default(),
             data_version: Mutex::default(),

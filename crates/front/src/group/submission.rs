@@ -44,7 +44,8 @@ impl GroupContext {
     pub(crate) fn batch_of_sends(
         self: &Arc<Self>,
         records: BytesMut,
-        (count, requests): (u32, u64),
+        count: u32,
+        requests: u64,
         one_way: u64,
         answer: impl FnOnce(&Self, Outcome<'_>, Duration) + Send + Sync + 'static,
     ) -> MessageBatch {

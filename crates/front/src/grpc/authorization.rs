@@ -21,7 +21,8 @@ pub(super) struct Caller {
 impl Caller {
     /// Checks the signature in the headers, so a stranger's request is never read.
     pub(super) fn authenticate(call: &Call, method: Method) -> Result<Self, Failure> {
-        let (context, mut caller) = (&call.context, Self { principal: None, method });
+        let context = &call.context;
+        let mut caller = Self { principal: None, method };
         let Some(access) = context.enforced_access() else { return Ok(caller) };
         let connection = call.connection();
         // The users are read under the lock, so a call either is among the grants or is checked against newer users.
@@ -52,7 +53,7 @@ impl Caller {
         let actions = Actions::of(spec.actions);
         let group = Need::group(request.group(), actions);
         let topic = |reader| {
-            require_topic(&call.context.state, (request.topic(), reader), actions, |need| {
+            require_topic(&call.context.state, request.topic(), reader, actions, |need| {
                 self.require(call, need)
             })
         };

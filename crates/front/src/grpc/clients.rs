@@ -124,7 +124,8 @@ pub(super) fn add_produced_topic(state: &mut ClientState, topic: &str) -> bool {
 /// operators: each receive has its own filter.
 pub(super) fn subscribe(
     state: &mut ClientState,
-    (topic, filter): (&str, &Option<pb::FilterExpression>),
+    topic: &str,
+    filter: &Option<pb::FilterExpression>,
     now_ms: i64,
 ) -> bool {
     let (expression, expression_type) =
@@ -138,8 +139,9 @@ pub(super) fn subscribe(
     if !is_new || expression.len() > EXPRESSION_BYTES_MAX || bytes() > HEARTBEAT_BYTES_MAX / 4 {
         return false;
     }
-    let (topic, expression, expression_type) =
-        (topic.to_owned(), expression.to_owned(), expression_type.to_owned());
+    let topic = topic.to_owned();
+    let expression = expression.to_owned();
+    let expression_type = expression_type.to_owned();
     state.subscriptions.insert(
         topic.clone(),
         Subscription { topic, expression, expression_type, version: now_ms, ..Subscription::default() },
@@ -175,8 +177,8 @@ fn record_consumer(
         if is_new {
             (state.consumer, state.subscriptions) = (Some((group.to_owned(), kind)), Default::default());
         }
-        let has_changed =
-            subscription.is_some_and(|own| subscribe(&mut state, own, context.process.epoch_ms()));
+        let has_changed = subscription
+            .is_some_and(|(topic, filter)| subscribe(&mut state, topic, filter, context.process.epoch_ms()));
         is_new
             || has_changed
             || state

@@ -80,7 +80,8 @@ pub(crate) async fn serve(
 
 /// Returns true if the peer has made a single call, and has closed the connection in order after its answer.
 async fn run(service: &Arc<Service>, stream: Stream) -> bool {
-    let (connection, socket) = (&service.connection, stream.into_socket());
+    let connection = &service.connection;
+    let socket = stream.into_socket();
     let call_count = AtomicU64::new(0);
     let calls = service_fn(|request| {
         call_count.fetch_add(1, Ordering::Relaxed);

@@ -123,9 +123,12 @@ impl ForwardedResult {
 pub(super) async fn execute_at_leader(
     call: &Call,
     caller: &Caller,
-    (method, request, encoded): (Method, &Request, &Bytes),
+    method: Method,
+    request: &Request,
+    encoded: &Bytes,
 ) -> CallResult {
-    let (context, polls) = (&call.context, spec_of(method).traffic == Traffic::Polls);
+    let context = &call.context;
+    let polls = spec_of(method).traffic == Traffic::Polls;
     // The refusal has to reach the client before its timeout.
     let patience = call
         .metadata
@@ -138,7 +141,7 @@ pub(super) async fn execute_at_leader(
     let attempt = |leader| async move {
         match leader {
             None => execute_here(call, caller, request).await,
-            Some(leader) => Box::pin(forward(call, leader, (method, encoded))).await,
+            Some(leader) => Box::pin(forward(call, leader, method, encoded)).await,
         }
     };
     context.at_leader(deadline, |failure: &Failure| failure.needs_leader, attempt).await
@@ -176,7 +179,7 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
-async fn forward(call: &Call, leader: RemoteLeader, (method, request): (Method, &Bytes)) -> CallResult {
+async fn forward(call: &Call, leader: RemoteLeader, method: Method, request: &Bytes) -> CallResult {
     let polls = spec_of(method).traffic == Traffic::Polls;
     let mut cancel = CancelOnDrop(&leader.mux, polls.then(|| call.context.process.next_call_number()));
     let command = {
@@ -239,7 +242,8 @@ impl ForwardedCalls {
     }
 
     pub(crate) fn start(&self, command: Command) {
-        let (mux, mut answer) = (self.mux.clone(), Command::response_to(&command, response::SUCCESS));
+        let mux = self.mux.clone();
+        let mut answer = Command::response_to(&command, response::SUCCESS);
         let mut reply = move |result: CallResult| {
             answer.body = ForwardedResult::new(result, mux.output.accepts_positions()).encode_to_vec().into();
             mux.send_oneway(&answer);
@@ -250,7 +254,8 @@ impl ForwardedCalls {
             Err(failure) => return reply(Err(failure)),
         };
         // The lock keeps the task from removing its entry before that is added.
-        let (mut waiting, own_waiting) = (self.waiting.lock(), self.waiting.clone());
+        let mut waiting = self.waiting.lock();
+        let own_waiting = self.waiting.clone();
         let task = raftmq_world::spawn(async move {
             let executing = async {
                 let caller = Caller::authenticate(&call, method)?;

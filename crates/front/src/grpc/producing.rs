@@ -40,7 +40,7 @@ pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallR
     let mut submissions = Vec::with_capacity(records.len());
     for (record, message) in records.iter().zip(&request.messages) {
         let own_queue = record.message_group.map(|group| queue_of_message_group(group, topic.write_queues));
-        match submit(call, (name, own_queue.or(shared_queue)), record, message).await {
+        match submit(call, name, own_queue.or(shared_queue), record, message).await {
             Err(failure) if failure.needs_leader => return Err(failure),
             submission => submissions.push(submission),
         }
@@ -54,7 +54,7 @@ pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallR
     }
     if let Some(failure) = results
         .iter()
-        .find_map(|result| result.as_ref().err().filter(|own| own.needs_leader || results.len() == 1))
+        .find_map(|result| result.as_ref().err().filter(|refusal| refusal.needs_leader || results.len() == 1))
     {
         return Err(failure.clone());
     }
@@ -136,7 +136,8 @@ impl Submission {
 /// stored message with the same id and content is always an earlier attempt.
 async fn submit(
     call: &Call,
-    (topic, queue_id): (&str, Option<u32>),
+    topic: &str,
+    queue_id: Option<u32>,
     record: &SentRecord<'_>,
     message: &pb::Message,
 ) -> Result<Submission, Failure> {
@@ -158,7 +159,8 @@ async fn submit(
         born_host: call.peer,
     };
     // The send is in flight before its key is recorded, so that another attempt that finds the key waits for it.
-    let (mut in_flight, mut records) = (context.open_sends.begin(), RecordBuffer::default());
+    let mut in_flight = context.open_sends.begin();
+    let mut records = RecordBuffer::default();
     let encoded = context.broker.send_encoder().encode_send(&mut TopicCache::default(), &send, &mut records);
     let encoded = encoded.map_err(|error| match error {
         SendError::Refused(error) => Failure::from(error),
@@ -179,7 +181,7 @@ async fn submit(
     }
     // The message itself was counted when its call was admitted.
     context.charge(call.metadata.access_key(), records.bytes.len().saturating_sub(message.encoded_len()));
-    context.replica.submit(context.batch_of_sends(records.bytes, (1, 1), 0, move |context, outcome, _| {
+    context.replica.submit(context.batch_of_sends(records.bytes, 1, 1, 0, move |context, outcome, _| {
         // The message has stayed in flight even if its client has cancelled the call.
         drop(in_flight);
         let _ = reply.send(match outcome {

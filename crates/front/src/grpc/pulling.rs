@@ -59,7 +59,8 @@ impl PullResponder for HeldPull {
 /// The responses are the status, the messages, and the offset for the next pull. After `ILLEGAL_OFFSET`, that is the nearest valid one.
 pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallResult {
     let queue = call.own_queue(&request.message_queue)?;
-    let (topic, filter) = (name_of(&queue.topic), request.filter_expression.as_ref());
+    let topic = name_of(&queue.topic);
+    let filter = request.filter_expression.as_ref();
     let pull = PullRequest {
         connection: call.connection_id,
         group: call.consumer_group(name_of(&request.group)).await?,
@@ -134,8 +135,8 @@ fn offset_answer(offset: u64) -> CallResult {
 
 /// Answers once the offset is in the log. An offset that an operator has reset meanwhile stays.
 pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest) -> CallResult {
-    let (offsets, (topic, queue_id)) =
-        (call.context.broker.offsets(), existing_queue(call, &request.message_queue)?);
+    let offsets = call.context.broker.offsets();
+    let (topic, queue_id) = existing_queue(call, &request.message_queue)?;
     let offset = u64::try_from(request.offset)
         .map_err(|_| Failure::new(Code::IllegalOffset, "the offset is below 0"))?;
     let group = call.consumer_group(name_of(&request.group)).await?;
@@ -158,7 +159,8 @@ pub(super) fn get_offset(call: &Call, request: &pb::GetOffsetRequest) -> CallRes
 }
 
 pub(super) async fn query_offset(call: &Call, request: &pb::QueryOffsetRequest) -> CallResult {
-    let (context, (topic, queue_id)) = (&call.context, existing_queue(call, &request.message_queue)?);
+    let context = &call.context;
+    let (topic, queue_id) = existing_queue(call, &request.message_queue)?;
     // Without this wait, the queue could lack messages that were only just acknowledged.
     context.replica.wait_until_visible().await;
     context.leader_term()?;

@@ -24,8 +24,10 @@ use crate::limits::{BATCH_ACK_MESSAGES_MAX, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX
 use crate::network::pieces::Piece;
 
 pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) -> CallResult {
-    let (context, queue) = (&call.context, call.own_queue(&request.message_queue)?);
-    let (service, topic) = (context.broker.pop_service(), name_of(&queue.topic));
+    let context = &call.context;
+    let queue = call.own_queue(&request.message_queue)?;
+    let service = context.broker.pop_service();
+    let topic = name_of(&queue.topic);
     let max_messages = usize::try_from(request.batch_size).ok().filter(|count| *count > 0);
     let max_messages =
         max_messages.ok_or_else(|| Failure::new(Code::BadRequest, "batch_size has to be above 0"))?;
@@ -92,11 +94,13 @@ fn encode(content: Content) -> Piece {
 }
 
 fn responses_with(call: &Call, topic: &str, Popped { popped_ms, batches, .. }: Popped) -> Answer {
-    let (mut responses, broker_name) =
-        (vec![encode(Content::Status(pb::Status::ok()))], &call.context.config.broker_name);
+    let mut responses = vec![encode(Content::Status(pb::Status::ok()))];
+    let broker_name = &call.context.config.broker_name;
     for batch in batches {
         call.context.stats.count_get(batch.messages.len() as u64, batch.bytes() as u64);
-        let (is_retry, queue_id, mut leased) = (batch.is_retry, batch.queue_id, batch.messages.into_iter());
+        let is_retry = batch.is_retry;
+        let queue_id = batch.queue_id;
+        let mut leased = batch.messages.into_iter();
         for slice in batch.records {
             let is_copy = slice.is_copy();
             let stored = Bytes::from(slice);
@@ -133,14 +137,16 @@ fn invisible_time(
 /// Returns the delivery that a handle names. The group and the topic are those of the request, for which the caller has rights.
 fn receipt_of(
     call: &Call,
-    (group, topic): (&Option<pb::Resource>, &Option<pb::Resource>),
+    group: &Option<pb::Resource>,
+    topic: &Option<pb::Resource>,
     handle: &str,
 ) -> Result<(PopQueue, Receipt), Failure> {
     let handle =
         ReceiptHandle::parse(handle).filter(|handle| handle.broker_name == call.context.config.broker_name);
     let ReceiptHandle { is_retry, queue_id, offset, popped_ms, .. } =
         handle.ok_or_else(|| invalid_handle("this is not the handle of a message from this broker"))?;
-    let (group, topic) = (name_of(group), name_of(topic));
+    let group = name_of(group);
+    let topic = name_of(topic);
     call.context.state.topics.existing_topic(topic)?;
     if !call.context.state.groups.has(group) {
         return Err(Error::NoGroup(group.chars().take(256).collect()).into());
@@ -171,12 +177,12 @@ pub(super) async fn acknowledge(call: &Call, request: &pb::AckMessageRequest) ->
     // A leadership transfer waits for the call. If it were repeated, it would fail although it has had its effect.
     let _in_flight = call.context.open_sends.begin();
     let results = join_all(request.entries.iter().map(|entry| async {
-        let (queue, receipt) = receipt_of(call, (&request.group, &request.topic), &entry.receipt_handle)?;
+        let (queue, receipt) = receipt_of(call, &request.group, &request.topic, &entry.receipt_handle)?;
         require_in_flight(call.context.broker.pop_service().acknowledge(&queue, &[receipt]).await?)
     }))
     .await;
     if let Some(failure) =
-        results.iter().find_map(|result| result.as_ref().err().filter(|own| own.needs_leader))
+        results.iter().find_map(|result| result.as_ref().err().filter(|refusal| refusal.needs_leader))
     {
         return Err(failure.clone());
     }
@@ -198,7 +204,7 @@ pub(super) async fn change_invisible_time(
     call: &Call,
     request: &pb::ChangeInvisibleDurationRequest,
 ) -> CallResult {
-    let (queue, receipt) = receipt_of(call, (&request.group, &request.topic), &request.receipt_handle)?;
+    let (queue, receipt) = receipt_of(call, &request.group, &request.topic, &request.receipt_handle)?;
     let invisible = invisible_time(call, request.invisible_duration, Duration::ZERO)?;
     let is_attempt = !request.suspend();
     require_in_flight(
@@ -220,7 +226,7 @@ pub(super) async fn make_dead_letter(
     call: &Call,
     request: &pb::ForwardMessageToDeadLetterQueueRequest,
 ) -> CallResult {
-    let (queue, receipt) = receipt_of(call, (&request.group, &request.topic), &request.receipt_handle)?;
+    let (queue, receipt) = receipt_of(call, &request.group, &request.topic, &request.receipt_handle)?;
     call.context.broker.pop_service().make_dead_letter(queue, receipt).await?;
     answer_ok()
 }

@@ -112,7 +112,8 @@ async fn brokers_of(
     topic: &Option<pb::Resource>,
     configured: &Option<Endpoints>,
 ) -> Result<Vec<BrokerQueues>, Failure> {
-    let (context, name) = (&call.context, name_of(topic));
+    let context = &call.context;
+    let name = name_of(topic);
     let own_name = &context.config.broker_name;
     validate_topic(name).map_err(raftmq_broker::Error::from)?;
     // Each queue of the answer repeats the topic and the endpoints.
@@ -140,15 +141,16 @@ async fn brokers_of(
         };
         counts.insert(own_name, own_counts);
     }
-    if own.as_ref().is_some_and(|own| own.is_parent()) {
+    if own.as_ref().is_some_and(|topic| topic.is_parent()) {
         // Producers use brokers in turn, which would break the order of each lite topic.
-        let writable =
-            counts.values_mut().filter(|own| own.perm & perm::WRITE != 0 && own.write_queue_nums > 0);
+        let writable = counts
+            .values_mut()
+            .filter(|queues| queues.perm & perm::WRITE != 0 && queues.write_queue_nums > 0);
         writable.skip(1).for_each(|other| other.perm &= !perm::WRITE);
     }
-    let configured = configured
-        .as_ref()
-        .filter(|own| call.is_address_own && counts.len() == 1 && own.encoded_len() <= REPEATED_BYTES_MAX);
+    let configured = configured.as_ref().filter(|address| {
+        call.is_address_own && counts.len() == 1 && address.encoded_len() <= REPEATED_BYTES_MAX
+    });
     let with_endpoints = |(broker_name, counts): (&String, QueueData)| {
         let endpoints = if broker_name == own_name {
             own_endpoints(call, configured)
@@ -173,7 +175,8 @@ async fn brokers_of(
 /// A client that cannot use the list of members stays with the addresses that it was given, or with this member. Learners are not
 /// listed, as they may be at another site.
 fn own_endpoints(call: &Call, configured: Option<&Endpoints>) -> Endpoints {
-    let (group, config) = (call.context.replica.group(), &call.context.config);
+    let group = call.context.replica.group();
+    let config = &call.context.config;
     let is_mapped = |configured: &&Endpoints| {
         let nodes = group.other_nodes().into_iter().chain([config.node_id]);
         let members = nodes.filter_map(|node| group.member_info(node));
@@ -212,8 +215,8 @@ fn is_behind_mapping(configured: &Endpoints, of_members: &Endpoints) -> bool {
     };
     let known = &of_members.addresses;
     !configured.addresses.iter().any(|used| {
-        known.iter().any(|own| own.port == used.port)
-            && ip_of(used).is_none_or(|ip| known.iter().any(|own| ip_of(own) == Some(ip)))
+        known.iter().any(|address| address.port == used.port)
+            && ip_of(used).is_none_or(|ip| known.iter().any(|address| ip_of(address) == Some(ip)))
     })
 }
 

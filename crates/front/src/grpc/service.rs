@@ -112,7 +112,8 @@ impl Service {
     }
 
     fn open_call(&self) -> Result<OpenCall, RpcStatus> {
-        let (process, connection) = (&self.home.process, &self.connection);
+        let process = &self.home.process;
+        let connection = &self.connection;
         connection.active_ms.store(process.uptime_ms(), Ordering::Relaxed);
         let own = connection.open_calls.add(1);
         let open = OpenCall { claim: None, connection: connection.clone() };
@@ -176,7 +177,7 @@ impl Service {
         let meter = self.admit(open, &outlet)?;
         let caller = match caller {
             Ok(caller) if method == Method::Telemetry => {
-                return Ok(telemetry::start(call, caller, (meter, body)));
+                return Ok(telemetry::start(call, caller, meter, body));
             }
             Ok(caller) => caller,
             Err(failure) if method == Method::Telemetry => return Err(telemetry::stream_error(&failure)),
@@ -194,7 +195,7 @@ impl Service {
         let mut brokers = self.brokers_for(&request).into_iter();
         let result = loop {
             call.context = brokers.next().unwrap_or(call.context);
-            match self.execute(&mut call, &caller, (method, &request, &encoded)).await {
+            match self.execute(&mut call, &caller, method, &request, &encoded).await {
                 // The id of a transaction names no broker, so each one with the topic is asked.
                 Err(failure) if failure.code == Code::InvalidTransactionId && brokers.len() > 0 => {}
                 result => break result,
@@ -250,9 +251,12 @@ impl Service {
         &self,
         call: &mut Call,
         caller: &Caller,
-        (method, request, encoded): (Method, &Request, &Bytes),
+        method: Method,
+        request: &Request,
+        encoded: &Bytes,
     ) -> CallResult {
-        let (spec, connection) = (spec_of(method), &self.connection);
+        let spec = spec_of(method);
+        let connection = &self.connection;
         caller.authorize(call, request)?;
         let last_receive = clients::record_call(call, request)?;
         if spec.served_by == ServedBy::Any {
@@ -264,7 +268,7 @@ impl Service {
             return answer_ok();
         }
         call.charged_bytes = encoded.len() as u64;
-        let at_leader = forwarding::execute_at_leader(call, caller, (method, request, encoded));
+        let at_leader = forwarding::execute_at_leader(call, caller, method, request, encoded);
         let result = if spec.traffic == Traffic::Polls {
             tokio::select! {
                 biased;

@@ -52,7 +52,7 @@ struct Telemetry {
 }
 
 /// Returns the response at once, as the Rust client sends nothing before it has the headers.
-pub(super) fn start(call: Call, caller: Caller, (meter, body): (Arc<InputMeter>, Incoming)) -> Response {
+pub(super) fn start(call: Call, caller: Caller, meter: Arc<InputMeter>, body: Incoming) -> Response {
     let (output, mut commands) = mpsc::unbounded_channel();
     let mut telemetry = Telemetry { call, caller, output, client: None };
     raftmq_world::spawn(async move {
@@ -180,8 +180,9 @@ impl Telemetry {
         client_type: pb::ClientType,
     ) -> Result<(Arc<GrpcClient>, pb::RetryPolicy), Failure> {
         let kind = consume_type_of(client_type)?.unwrap_or_default();
-        let (context, name, actions) =
-            (self.call.context.clone(), name_of(&subscription.group), Actions::of(&[Action::Sub]));
+        let context = self.call.context.clone();
+        let name = name_of(&subscription.group);
+        let actions = Actions::of(&[Action::Sub]);
         let topics =
             || subscription.subscriptions.iter().map(|entry| (name_of(&entry.topic), &entry.expression));
         self.caller.require(&self.call, Need::group(name, actions))?;
@@ -203,8 +204,8 @@ impl Telemetry {
                 let named: std::collections::BTreeSet<_> = topics().map(|(topic, _)| topic).collect();
                 state.subscriptions.retain(|topic, _| named.contains(topic.as_str()));
             }
-            for entry in topics() {
-                subscribe(&mut state, entry, context.process.epoch_ms());
+            for (topic, filter) in topics() {
+                subscribe(&mut state, topic, filter, context.process.epoch_ms());
             }
         }
         if let Some(lite) = group.lite() {
@@ -228,7 +229,8 @@ impl Telemetry {
     fn detach(&self) {
         let Some(client) = &self.client else { return };
         let mut state = client.state.lock();
-        if state.telemetry.take_if(|own| own.same_channel(&self.output)).is_some() && state.consumer.is_none()
+        if state.telemetry.take_if(|output| output.same_channel(&self.output)).is_some()
+            && state.consumer.is_none()
         {
             drop(state);
             clients::unregister(&self.call.context, client);
@@ -241,7 +243,8 @@ fn duration_of_ms(ms: i64) -> ProtoDuration {
 }
 
 fn exponential((initial_ms, max_ms, multiplier): (i64, i64, i64)) -> Strategy {
-    let (initial, max) = (Some(duration_of_ms(initial_ms)), Some(duration_of_ms(max_ms)));
+    let initial = Some(duration_of_ms(initial_ms));
+    let max = Some(duration_of_ms(max_ms));
     Strategy::ExponentialBackoff(pb::ExponentialBackoff { initial, max, multiplier: multiplier as f32 })
 }
 

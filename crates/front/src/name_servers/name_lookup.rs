@@ -49,7 +49,8 @@ impl BrokerLookup {
 
 impl NameLookup for BrokerLookup {
     fn find_brokers(&self, mut known: BTreeSet<String>) -> BoxFuture<'static, NameLookupResult> {
-        let (process, name) = (self.process.clone(), self.broker_name.clone());
+        let process = self.process.clone();
+        let name = self.broker_name.clone();
         known.insert(self.own_address.clone());
         let name_servers = self.name_servers.clone();
         Box::pin(async move {

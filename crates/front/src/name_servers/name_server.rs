@@ -228,8 +228,9 @@ impl NameServer<'_> {
             Err(PeerError::Refused { code: response::REQUEST_CODE_NOT_SUPPORTED, .. }) if is_optional => {}
             outcome => drop(outcome?),
         }
-        let (path, unlisted_topics, now) =
-            (RegistrationPath::Direct(connection), Some(unlisted_topics), Instant::now());
+        let path = RegistrationPath::Direct(connection);
+        let unlisted_topics = Some(unlisted_topics);
+        let now = Instant::now();
         Ok(RegistrationSession {
             path,
             identity,
@@ -470,8 +471,10 @@ pub(crate) fn forward_registration(
     for field in [NAME_SERVER_FIELD, CLIENT_CONNECTION_FIELD, CLIENT_ADDRESS_FIELD] {
         register.ext.remove(field);
     }
-    let (context, mux, opaque, register) =
-        (context.clone(), mux.clone(), register.opaque, register.with_own_memory());
+    let context = context.clone();
+    let mux = mux.clone();
+    let opaque = register.opaque;
+    let register = register.with_own_memory();
     tokio::spawn(async move {
         let request_head = register.without_content();
         let answer = if context.registration_status.addresses().contains(&address) {
@@ -492,7 +495,7 @@ pub(crate) fn forward_registration(
 
 /// Returns the address at which other members reach this one, or an empty string if the group does not know it yet.
 fn raft_address(context: &GroupContext) -> String {
-    context.replica.group().member_info(context.config.node_id).map(|own| own.raft).unwrap_or_default()
+    context.replica.group().member_info(context.config.node_id).map(|member| member.raft).unwrap_or_default()
 }
 
 /// Reads the policy for unlisted topics from a name server's settings, which are in Java properties format.

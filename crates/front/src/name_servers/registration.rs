@@ -33,7 +33,8 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
     let mut is_leaving = context.registration_status.is_leaving.subscribe();
     let mut session = None;
     let mut guard = NameGuard::default();
-    let (mut was_cut_off, mut not_forwarded) = (false, None);
+    let mut was_cut_off = false;
+    let mut not_forwarded = None;
     loop {
         role.mark_unchanged();
         topics.mark_unchanged();

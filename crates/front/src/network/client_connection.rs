@@ -44,10 +44,10 @@ pub(crate) struct RemoteClient {
 
 impl RemoteClient {
     /// Returns the client that a command of the member at the other end of `mux` names in its `fields`.
-    pub(crate) fn named_in(fields: &Ext, (mux_number, mux): (u64, &Arc<MuxSession>)) -> Option<Self> {
+    pub(crate) fn named_in(fields: &Ext, mux_number: u64, mux: &Arc<MuxSession>) -> Option<Self> {
         let remote_id = fields.get(CLIENT_CONNECTION_FIELD)?.parse().ok()?;
-        let (address, is_grpc) =
-            (fields.get(CLIENT_ADDRESS_FIELD)?.parse().ok()?, fields.get(CLIENT_GRPC_FIELD).is_some());
+        let address = fields.get(CLIENT_ADDRESS_FIELD)?.parse().ok()?;
+        let is_grpc = fields.get(CLIENT_GRPC_FIELD).is_some();
         Some(Self {
             id: remote_connection_id(mux_number, remote_id),
             remote_id,

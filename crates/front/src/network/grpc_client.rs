@@ -154,7 +154,7 @@ impl GrpcClient {
         };
         let Some(message) = message.filter(is_own) else { return };
         let transaction_id =
-            message.system_properties.as_ref().map(|own| own.message_id.clone()).unwrap_or_default();
+            message.system_properties.as_ref().map(|system| system.message_id.clone()).unwrap_or_default();
         let check = pb::RecoverOrphanedTransactionCommand { message: Some(message), transaction_id };
         if let Err(error) = self.send(Telemetry::RecoverOrphanedTransactionCommand(check)) {
             tracing::debug!(client = self.client_id, %error, "a producer cannot be asked about a transaction");
@@ -163,7 +163,8 @@ impl GrpcClient {
 
     /// Executes an operator's request for the consumer's state, or for it to consume a message.
     pub(crate) async fn call(&self, request: Command, max_wait: Duration) -> Result<Command, CallError> {
-        let (opaque, began) = (self.calls.next_opaque(), Instant::now());
+        let opaque = self.calls.next_opaque();
+        let began = Instant::now();
         let ask = async |command: Telemetry| {
             let pending = self.calls.register(opaque)?;
             self.send(command)?;
@@ -213,11 +214,11 @@ impl GrpcClient {
     fn running_info(&self, jstack: Option<String>) -> Result<Vec<u8>, fastjson::BodyError> {
         let state = self.state.lock();
         let kind = state.consumer.as_ref().map(|(_, kind)| *kind).unwrap_or_default();
-        let subscription = |own: &Subscription| raftmq_remoting::body::SubscriptionData {
-            topic: own.topic.clone(),
-            sub_string: own.expression.clone(),
-            expression_type: own.expression_type.clone(),
-            sub_version: own.version,
+        let subscription = |subscription: &Subscription| raftmq_remoting::body::SubscriptionData {
+            topic: subscription.topic.clone(),
+            sub_string: subscription.expression.clone(),
+            expression_type: subscription.expression_type.clone(),
+            sub_version: subscription.version,
             ..Default::default()
         };
         // `mqadmin consumerStatus` fails without either of these.

@@ -223,7 +223,9 @@ impl MuxReader {
     fn next_frame(&mut self) -> io::Result<Option<(FrameKind, u32, BytesMut)>> {
         let Some(header) = self.input.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
         let mut header = &header[..];
-        let (len, kind, stream) = (header.get_u32_le() as usize, header.get_u8(), header.get_u32_le());
+        let len = header.get_u32_le() as usize;
+        let kind = header.get_u8();
+        let stream = header.get_u32_le();
         if len > FRAME_CONTENT_BYTES_MAX {
             return Err(protocol_error(format_args!("{len} bytes at once")));
         }

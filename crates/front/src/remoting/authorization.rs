@@ -62,7 +62,8 @@ impl Authorization<'_> {
     /// `spec` is an error for a request that cannot be served, which only an authenticated caller is told.
     pub(crate) fn check(&self, spec: &Result<&RequestSpec, Refusal>) -> Result<Principal, Rejection> {
         let Self { context, access, channel, command } = *self;
-        let (mut grants, source) = (channel.grants.lock(), channel.peer.ip());
+        let mut grants = channel.grants.lock();
+        let source = channel.peer.ip();
         let directory = context.login_users();
         let is_signed_with = |secret: &str| signature::is_signed_with(command, secret.as_bytes());
         let principal = match access.authenticate(
@@ -96,8 +97,10 @@ impl Authorization<'_> {
         spec: &RequestSpec,
         require: &mut dyn FnMut(Need<'_>) -> Result<(), Denial>,
     ) -> Result<(), Rejection> {
-        let (command, (resource, actions)) = (self.command, spec.permission);
-        let (ext, actions) = (&command.ext, Actions::of(actions));
+        let command = self.command;
+        let (resource, actions) = spec.permission;
+        let ext = &command.ext;
+        let actions = Actions::of(actions);
         let state = &self.context.state;
         match resource {
             ProtectedResource::Nothing | ProtectedResource::MessageTopic => {}
@@ -106,7 +109,7 @@ impl Authorization<'_> {
             ProtectedResource::AllTopics => require(Need::topic("", actions))?,
             ProtectedResource::AllGroups => require(Need::group("", actions))?,
             ProtectedResource::Topic => {
-                require_topic(state, (&ext.get("topic").unwrap_or_default(), None), actions, require)?
+                require_topic(state, &ext.get("topic").unwrap_or_default(), None, actions, require)?
             }
             ProtectedResource::SentTopic => {
                 let topic = SendHeader::topic(command).unwrap_or_default();
@@ -114,7 +117,7 @@ impl Authorization<'_> {
                 if is_reply && topic == reply_topic(&self.context.config.cluster) {
                     require(Need::Reply(&topic))?;
                 } else {
-                    require_topic(state, (&topic, None), actions, &mut *require)?;
+                    require_topic(state, &topic, None, actions, &mut *require)?;
                 }
                 for_each_light_queue(command, |name| require(Need::topic(name, actions)))?;
             }
@@ -129,7 +132,7 @@ impl Authorization<'_> {
                     let lists = ["topic", "topicList"].map(|field| ext.get(field).unwrap_or_default());
                     let topics = [&*lists[0]].into_iter().chain(lists[1].split(';'));
                     topics.filter(|topic| !topic.is_empty()).try_for_each(|topic| {
-                        require_topic(state, (topic, Some(&reader)), actions, &mut *require)
+                        require_topic(state, topic, Some(&reader), actions, &mut *require)
                     })?;
                 }
             }
@@ -146,7 +149,7 @@ impl Authorization<'_> {
                 let group = ext.get("group").unwrap_or_default();
                 require(Need::group(&group, actions))?;
                 let settings = state.groups.get(&group);
-                if let Some(lite) = settings.as_ref().and_then(|own| own.lite()) {
+                if let Some(lite) = settings.as_ref().and_then(|group| group.lite()) {
                     require(Need::topic(lite.parent, actions))?;
                 }
             }
@@ -286,7 +289,7 @@ fn for_each_need_of_body(
         request::UPDATE_AND_CREATE_TOPIC_LIST => {
             let topics = parse::<TopicConfigList>(command)?.topic_config_list;
             topics.iter().try_for_each(|topic| {
-                require_topic(state, (&topic.topic_name, None), actions, &mut *require)
+                require_topic(state, &topic.topic_name, None, actions, &mut *require)
             })?;
         }
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => {

@@ -52,7 +52,8 @@ enum ConnectionError {
 /// never forwarded a second time.
 pub(crate) fn serve_remote_client(
     context: &Arc<GroupContext>,
-    (mux_number, mux): (u64, &MuxSession),
+    mux_number: u64,
+    mux: &MuxSession,
     stream: Stream,
     remote_id: u64,
     address: SocketAddr,

@@ -107,7 +107,8 @@ impl RequestForwarder {
         requests: Vec<(Range<usize>, Request)>,
         refusal: &Refusal,
     ) -> (BytesMut, Vec<(Range<usize>, Request)>) {
-        let (mut kept_frames, mut kept) = (BytesMut::new(), Vec::new());
+        let mut kept_frames = BytesMut::new();
+        let mut kept = Vec::new();
         for (range, request) in requests {
             if refusal.is_withheld(request.reply_to.code) {
                 let start = kept_frames.len();

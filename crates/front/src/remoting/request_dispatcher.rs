@@ -249,8 +249,9 @@ impl RequestDispatcher {
         } else {
             command.with_own_memory()
         };
-        let (context, channel, forward_alone) =
-            (self.context.clone(), self.channel.clone(), self.forward_alone);
+        let context = self.context.clone();
+        let channel = self.channel.clone();
+        let forward_alone = self.forward_alone;
         let is_local = self.is_local_client();
         raftmq_world::spawn(async move {
             let result = match request.code {
@@ -333,7 +334,8 @@ impl RequestDispatcher {
 fn check_body_size(spec: &RequestSpec, command: &Command) -> Result<(), Refusal> {
     match spec.body_max {
         Some(max) if command.body.len() > max => {
-            let (name, len) = (spec.name(), command.body.len());
+            let name = spec.name();
+            let len = command.body.len();
             Err(Refusal::invalid_parameter(format!("{name} with a body of {len} bytes, at most {max}")))
         }
         _ => Ok(()),

@@ -88,7 +88,8 @@ impl RequestJournal {
         channel: &Channel,
         reader: &mut ReadHalf,
     ) -> io::Result<(Self, BytesMut)> {
-        let (byte_counts, notes) = (inherited.byte_counts(), inherited.notes()?);
+        let byte_counts = inherited.byte_counts();
+        let notes = inherited.notes()?;
         let next_frame = read_u64(&notes[NEXT_FRAME_NOTE_AT..PARTIAL_FRAME_NOTE_AT]);
         let partial_frame = find_partial_frame(&notes, byte_counts, next_frame)
             .ok_or_else(|| io::Error::other("a frame was cut when the broker ended"))?;
@@ -160,7 +161,8 @@ impl RequestJournal {
     /// Saves a partly received frame in the notes. If it is too long for them, only its end position is saved, so the next
     /// process skips the frame and that request gets no answer.
     fn record_partial_frame(&self, partial_frame: &[u8]) {
-        let (start, len) = (self.received_bytes - partial_frame.len() as u64, partial_frame.len() as u64);
+        let start = self.received_bytes - partial_frame.len() as u64;
+        let len = partial_frame.len() as u64;
         match partial_frame.first_chunk() {
             Some(length) if partial_frame.len() > PARTIAL_FRAME_BYTES_MAX => {
                 self.record_next_frame(start + 4 + u64::from(u32::from_be_bytes(*length)));
@@ -188,7 +190,8 @@ fn find_partial_frame(notes: &[u8], byte_counts: TcpByteCounts, next_frame: u64)
     let has_complete_answers =
         notes[WRITTEN_COUNTS_AT].chunks(8).any(|count| read_u64(count) == byte_counts.written);
     let (header, content) = notes[PARTIAL_FRAME_NOTE_AT..REQUEST_NOTES_AT].split_at(16);
-    let (start, len) = (read_u64(&header[..8]), read_u64(&header[8..]));
+    let start = read_u64(&header[..8]);
+    let len = read_u64(&header[8..]);
     // The partial-frame note is not erased when its frame is complete, so it is current only if it starts at `next_frame`.
     let noted_bytes = if start == next_frame { len } else { 0 };
     let read_bytes = byte_counts.read.saturating_sub(next_frame);
@@ -223,7 +226,8 @@ fn reply_to_recorded(notes: &[u8], channel: &Channel) {
             refusal.write(out, Serialization::Json, opaque);
         }
         for pull in pulls.chunks_exact(PULL_NOTE_BYTES) {
-            let (offset, opaque) = (pull[..8].try_into().map_or(0, i64::from_le_bytes), number(&pull[8..12]));
+            let offset = pull[..8].try_into().map_or(0, i64::from_le_bytes);
+            let opaque = number(&pull[8..12]);
             if opaque != 0 {
                 write_retry_reply(out, opaque, Serialization::Json, offset, &refusal.remark);
             }

@@ -315,7 +315,8 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         Leader,
         (GroupAndTopic, &[Sub, Get]),
         Handler::Background(|context, _, command| {
-            let (context, command) = (context.clone(), command.with_own_memory());
+            let context = context.clone();
+            let command = command.with_own_memory();
             Ok(Box::pin(async move { offsets::query_consumer_offset(&context, &command).await }))
         }),
     ),

@@ -72,7 +72,7 @@ impl SendDispatcher {
                     Box::pin(create_missing_target(&self.context, command, &missing)).await?;
                 }
                 Err(SendRejection::PossibleDuplicate(records, encoded)) => {
-                    return Box::pin(self.send_deduplicated(command, (records, encoded), sends)).await;
+                    return Box::pin(self.send_deduplicated(command, records, encoded, sends)).await;
                 }
             }
         }
@@ -132,15 +132,22 @@ impl SendDispatcher {
     /// Records which producer group sends from the client's address, for duplicate detection. Does nothing if the same group was
     /// recorded within `PRODUCER_GROUP_RECORD_INTERVAL`.
     fn record_producer(&mut self, group: &str) {
-        let (group, now_ms) = (hash_of(group), self.channel.last_activity_ms());
+        let group = hash_of(group);
+        let now_ms = self.channel.last_activity_ms();
         let since_ms = now_ms.saturating_sub(self.producer.recorded_ms);
         if group == self.producer.group && since_ms < PRODUCER_GROUP_RECORD_INTERVAL.as_millis() as u64 {
             return;
         }
         self.producer = LastProducer { group, recorded_ms: now_ms };
         let replica = &self.context.replica;
-        let log = (replica.role().term, replica.store().max_physical_offset());
-        self.context.dedup.producer_groups.record(log, now_ms, self.channel.peer, group);
+        let log_end = replica.store().max_physical_offset();
+        self.context.dedup.producer_groups.record(
+            replica.role().term,
+            log_end,
+            now_ms,
+            self.channel.peer,
+            group,
+        );
     }
 
     /// Handles a send that might be a duplicate. If it is a retry of a stored message, answers with that message's position;
@@ -148,7 +155,8 @@ impl SendDispatcher {
     async fn send_deduplicated(
         &self,
         command: &Command,
-        (records, encoded): (RecordBuffer, EncodedSend),
+        records: RecordBuffer,
+        encoded: EncodedSend,
         sends: &mut SendBatch,
     ) -> Result<(), Refusal> {
         let dedup = &self.context.dedup;
@@ -156,8 +164,10 @@ impl SendDispatcher {
         let send_times = SendTimes { born_ms: first.born_timestamp_ms(), received_ms: self.last_read_ms() };
         let candidate = dedup.new_candidate(send_times, self.producer.group);
         self.finish(sends);
-        let connection = (&*self.channel, &self.context.connections);
-        let is_retry_of = |earlier: &StoredDuplicate| !dedup.is_intentional(earlier, connection, &candidate);
+        let connections = &self.context.connections;
+        let is_retry_of = |earlier: &StoredDuplicate| {
+            !dedup.is_intentional(earlier, &self.channel, connections, &candidate)
+        };
         let attempt = self.context.recognise_attempt(records, is_retry_of).await?;
         let records = attempt.records;
         if let Some(stored) = &attempt.stored {

@@ -143,8 +143,7 @@ async fn first_attempt_that_is_handled_after_its_retry_is_a_duplicate() {
     context.connections.add(channel.clone());
     let group = raftmq_world::hash::hash_of(&*send_header("T").producer_group);
     let candidate = context.dedup.new_candidate(stored.send_times, group);
-    let is_intentional =
-        || context.dedup.is_intentional(&stored, (&channel, &context.connections), &candidate);
+    let is_intentional = || context.dedup.is_intentional(&stored, &channel, &context.connections, &candidate);
     assert!(is_intentional(), "two open connections belong to two clients");
     context.close_channel(&channel);
     assert!(!is_intentional());

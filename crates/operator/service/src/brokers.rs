@@ -96,7 +96,8 @@ impl Brokers {
     async fn directory_within(&self, patience: Duration, is_for_action: bool) -> Directory {
         let node = &self.members.node;
         let ask = |address: &String, patience| {
-            let (pool, to) = (self.pool.clone(), address.clone());
+            let pool = self.pool.clone();
+            let to = address.clone();
             let request = async move {
                 let answer = call(&pool, &to, Command::request(request::GET_BROKER_CLUSTER_INFO, Ext::new()))
                     .await
@@ -118,7 +119,7 @@ impl Brokers {
         let brokers = answers.iter().flat_map(|answer| answer.broker_addr_table.values());
         for broker in brokers.filter(|broker| broker.cluster == node.cluster) {
             // A name server may still list this node's member for a while after its removal.
-            let former = self.members.running(&broker.broker_name).and_then(|own| own.former_address());
+            let former = self.members.running(&broker.broker_name).and_then(|member| member.former_address());
             let current = broker.broker_addrs.iter().filter(|(_, address)| Some(*address) != former.as_ref());
             registered.entry(&broker.broker_name).or_default().extend(current);
         }
@@ -198,7 +199,9 @@ impl Brokers {
 
     /// Executes a query on the member at an address.
     fn query_at(&self, address: &str, query: &Call) -> impl Future<Output = Result<Answer, Problem>> + use<> {
-        let (pool, address, command) = (self.pool.clone(), address.to_owned(), query.to_command());
+        let pool = self.pool.clone();
+        let address = address.to_owned();
+        let command = query.to_command();
         async move {
             let answer =
                 call(&pool, &address, command).await.map_err(|error| ProblemKind::Unavailable.with(error))?;

@@ -35,7 +35,9 @@ async fn add_pulls(fan_out: &FanOut<'_>, call: &Call, broker: &str, part: &mut G
         queries.push(Box::pin(async move {
             let result = answer.await.and_then(|answer| answer.result).ok();
             let group = result.and_then(|group| serde_json::from_value::<Group>(group).ok());
-            group.filter(|own| own.consumed_per_second.is_some() && own.summary.brokers == [broker]).ok_or(())
+            group
+                .filter(|group| group.consumed_per_second.is_some() && group.summary.brokers == [broker])
+                .ok_or(())
         }));
     }
     if queries.is_empty() {
@@ -43,7 +45,8 @@ async fn add_pulls(fan_out: &FanOut<'_>, call: &Call, broker: &str, part: &mut G
     }
     let Ok(Ok((served, _))) = timeout(PATIENCE, select_ok(queries)).await else { return };
     part.consumed_per_second = served.consumed_per_second;
-    let queues: BTreeMap<_, _> = served.queues.iter().map(|own| ((&*own.topic, own.queue), own)).collect();
+    let queues: BTreeMap<_, _> =
+        served.queues.iter().map(|queue| ((&*queue.topic, queue.queue), queue)).collect();
     for queue in &mut part.queues {
         if let Some(served) = queues.get(&(&*queue.topic, queue.queue)) {
             queue.consumer.clone_from(&served.consumer);

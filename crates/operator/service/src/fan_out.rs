@@ -48,7 +48,9 @@ impl<'a> FanOut<'a> {
         let names = self.directory.select(only)?;
         let results =
             join_all(names.iter().map(|name| self.brokers.execute(&self.directory, name, &call))).await;
-        let (mut parts, mut skipped, mut failures) = (Vec::new(), None, Vec::new());
+        let mut parts = Vec::new();
+        let mut skipped = None;
+        let mut failures = Vec::new();
         for (name, result) in names.into_iter().zip(results) {
             match result.and_then(|part| split_answer(&part)) {
                 Ok((part, _)) => parts.push((name.to_owned(), part)),

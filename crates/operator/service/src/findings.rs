@@ -102,12 +102,9 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
             remedy,
         ));
     }
-    found.extend(
-        broker
-            .members
-            .iter()
-            .flat_map(|member| of_member(broker, member, reports.iter().find(|own| own.node == member.node))),
-    );
+    found.extend(broker.members.iter().flat_map(|member| {
+        of_member(broker, member, reports.iter().find(|report| report.node == member.node))
+    }));
     let leader = reports.iter().find(|report| broker.leader == Some(report.node));
     if let Some(busy) = leader.and_then(|leader| leader.busy.as_ref()) {
         found.push(Finding::new(
@@ -168,7 +165,8 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
 }
 
 fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>>) -> Vec<Finding> {
-    let (node, mut found) = (member.node, Vec::new());
+    let node = member.node;
+    let mut found = Vec::new();
     if member.state == MemberState::Absent {
         let remedy = "Start the node, or check its network. If it is lost for good, replace it.";
         found.push(Finding::new(
@@ -277,7 +275,8 @@ fn is_consuming(group: &GroupSummary) -> bool {
 
 /// Returns the findings that need no details of a group.
 fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
-    let (mut found, behind) = (Vec::new(), format_duration(group.lag_ms));
+    let mut found = Vec::new();
+    let behind = format_duration(group.lag_ms);
     let backlog = if group.lag > 0 { format!("It is {behind} behind, because it") } else { "It".to_owned() };
     if !group.is_enabled {
         found.push(Finding::new(

@@ -132,7 +132,7 @@ impl Merge for GroupSummary {
         self.lag_ms = self.lag_ms.max(other.lag_ms);
         self.dead_letters += other.dead_letters;
         self.resent_dead_letters =
-            self.resent_dead_letters.zip(other.resent_dead_letters).map(|(own, other)| own + other);
+            self.resent_dead_letters.zip(other.resent_dead_letters).map(|(count, other)| count + other);
         self.last_dead_letter_ms = self.last_dead_letter_ms.max(other.last_dead_letter_ms);
         self.is_enabled &= other.is_enabled;
         self.is_broadcasting |= other.is_broadcasting;
@@ -145,11 +145,14 @@ impl Merge for Group {
         self.summary.absorb(other.summary);
         self.stored_per_second += other.stored_per_second;
         self.consumed_per_second =
-            self.consumed_per_second.zip(other.consumed_per_second).map(|(own, other)| own + other);
+            self.consumed_per_second.zip(other.consumed_per_second).map(|(rate, other)| rate + other);
         self.clients = combined(self.clients.drain(..).chain(other.clients), Client::key, Client::absorb);
         let subscriptions = self.subscriptions.drain(..).chain(other.subscriptions);
-        self.subscriptions =
-            combined(subscriptions, |own| (own.topic.clone(), own.expression.clone()), |_, _| {});
+        self.subscriptions = combined(
+            subscriptions,
+            |subscription| (subscription.topic.clone(), subscription.expression.clone()),
+            |_, _| {},
+        );
         if self.conflicts.is_empty() {
             self.conflicts = other.conflicts;
         }

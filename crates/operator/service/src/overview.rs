@@ -102,7 +102,8 @@ impl Reports {
 
     pub(crate) async fn overview(&self, fan_out: &FanOut<'_>) -> Overview {
         let node = &fan_out.brokers.members.node;
-        let (names, now_ms) = (fan_out.directory.select(None).unwrap_or_default(), node.world.clock.now_ms());
+        let names = fan_out.directory.select(None).unwrap_or_default();
+        let now_ms = node.world.clock.now_ms();
         let groups = timeout(PATIENCE, fan_out.execute::<Vec<GroupSummary>>(None, Call::TroubledGroups));
         let name_servers = node.name_servers();
         let routes = join_all(
@@ -148,7 +149,8 @@ impl Reports {
         fan_out: &FanOut<'_>,
         list: &ListAudit,
     ) -> Result<Page<AuditEntry>, Problem> {
-        let (size, call) = (page_size(list.limit)?, Call::of(list.clone()));
+        let size = page_size(list.limit)?;
+        let call = Call::of(list.clone());
         let node = &fan_out.brokers.members.node;
         if node.access.is_none() {
             return Err(ProblemKind::Refused
@@ -241,9 +243,9 @@ impl BrokerReports {
                 }
                 _ => member.state,
             };
-            member.archive = own.and_then(|own| own.archive.clone());
+            member.archive = own.and_then(|report| report.archive.clone());
             (member.disk, member.version) =
-                own.map_or((None, None), |own| (own.disk.clone(), Some(own.version.clone())));
+                own.map_or((None, None), |report| (report.disk.clone(), Some(report.version.clone())));
         }
         // A leader that a majority no longer answers has not noticed yet that it cannot serve.
         let voters = broker.members.iter().filter(|member| member.votes);

@@ -103,9 +103,7 @@ impl Caller {
             if servers.is_empty() {
                 return require(Need::topic(name, actions));
             }
-            servers
-                .iter()
-                .try_for_each(|server| require_topic(server.state(), (name, None), actions, require))
+            servers.iter().try_for_each(|server| require_topic(server.state(), name, None, actions, require))
         };
         // A name that is missing stands for all topics or groups.
         let topic = named("topic").unwrap_or_default();

@@ -66,7 +66,8 @@ impl<T: Send + Sync + 'static> Poller<T> {
         peer: &str,
         request: impl Future<Output = Option<T>> + Send + 'static,
     ) -> (Instant, watch::Receiver<Outcome<T>>) {
-        let (mut peers, now) = (self.peers.lock(), Instant::now());
+        let mut peers = self.peers.lock();
+        let now = Instant::now();
         peers.retain(|_, peer| now < peer.asked_at + UNUSED_TIMEOUT);
         let peer = peers
             .entry(peer.to_owned())

@@ -24,10 +24,11 @@ impl Admin {
 
 impl CallerSession {
     async fn run(self, request: Request) -> Result<Value, Problem> {
-        let (node, Caller { principal, address }) = (self.admin.node(), &self.caller);
+        let node = self.admin.node();
+        let Caller { principal, address } = &self.caller;
         let request = request.with_absolute_times(node.world.clock.now_ms(), |utc_ms| utc_ms);
-        let (effect, audit) =
-            (request.effect(), node.access.as_ref().map(|access| &access.audit).zip(principal.as_ref()));
+        let effect = request.effect();
+        let audit = node.access.as_ref().map(|access| &access.audit).zip(principal.as_ref());
         let mut description = format!("{}: {}", request.spec().name, effect.as_deref().unwrap_or("a query"));
         if let Err(denial) = self.caller.check(node, &request) {
             audit.inspect(|(audit, principal)| {

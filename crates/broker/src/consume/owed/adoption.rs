@@ -69,7 +69,7 @@ impl Retries {
         let Some(offset) = first_own.await? else { return Ok(part_end) };
         // A deleted group is owed nothing, but its rights still protect these messages.
         let is_owed = self.replica.state().offsets.has_begun(&orphan.queue.group, &orphan.popped_topic);
-        self.start(leadership, orphan.queue.key(), if is_owed { offset } else { end }).await?;
+        self.start(leadership, &orphan.queue, if is_owed { offset } else { end }).await?;
         Ok(end)
     }
 

@@ -45,7 +45,9 @@ impl Backlog {
     /// May block on the disk.
     pub(crate) fn new(
         replica: &Replica,
-        (group, topic, queue_id): (&str, &str, u32),
+        group: &str,
+        topic: &str,
+        queue_id: u32,
         committed: Option<u64>,
     ) -> Self {
         let queue = replica.store().queue(topic, queue_id);
@@ -98,8 +100,8 @@ impl Backlog {
     }
 
     /// Returns the backlog by the replicated offset, without commits that are on their way into the log.
-    pub(crate) fn replicated(replica: &Replica, queue: (&str, &str, u32)) -> Self {
-        Self::new(replica, queue, replica.state().offsets.get(queue.0, queue.1, queue.2))
+    pub(crate) fn replicated(replica: &Replica, group: &str, topic: &str, queue_id: u32) -> Self {
+        Self::new(replica, group, topic, queue_id, replica.state().offsets.get(group, topic, queue_id))
     }
 
     /// Returns the number of messages that are ready or in flight.
@@ -121,7 +123,9 @@ impl Backlog {
     /// Returns true if a message below an offset must not expire in the archive, as it is in flight.
     pub(crate) fn keeps_below(&self, offset: u64) -> bool {
         let leases = self.leases.as_ref().filter(|leases| !leases.is_orderly);
-        leases.and_then(|leases| leases.messages_from(self.first).next()).is_some_and(|(own, _)| own < offset)
+        leases
+            .and_then(|leases| leases.messages_from(self.first).next())
+            .is_some_and(|(leased, _)| leased < offset)
     }
 
     pub fn in_flight(&self) -> u64 {
@@ -199,7 +203,7 @@ pub(crate) fn for_each_topic(replica: &Replica, mut visit: impl FnMut(&str, &str
         }
         let readable = state.topics.get(topic).map_or(0, |topic| topic.read_queues);
         let ids = (0..readable).chain(offsets.range(readable..).map(|(id, _)| *id));
-        let backlog = |id| Backlog::new(replica, (group, topic, id), offsets.get(&id).copied());
+        let backlog = |id| Backlog::new(replica, group, topic, id, offsets.get(&id).copied());
         visit(group, topic, ids.map(backlog).collect());
     };
     state.offsets.for_each_topic(&mut visit_offsets);

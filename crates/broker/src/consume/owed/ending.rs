@@ -33,7 +33,7 @@ impl Retries {
     pub(crate) fn check_nothing_owed(&self, name: &str) -> Result<(), Error> {
         let state = self.replica.state();
         for group in popping_owners(state, name).iter().filter(|group| state.groups.has(group)) {
-            let lag_of = |queue_id| Backlog::replicated(&self.replica, (group, name, queue_id)).lag();
+            let lag_of = |queue_id| Backlog::replicated(&self.replica, group, name, queue_id).lag();
             let count: u64 = (0..retry_queue_count(state, group, name)).map(lag_of).sum();
             if count > 0 {
                 let topic = popped_topic(group, name);
@@ -51,7 +51,7 @@ impl Retries {
     pub(crate) async fn keep_apart(&self, leadership: &Leadership, group: &str) -> Result<(), Error> {
         let queue = PopQueue { group: group.to_owned(), topic: retry_topic(group), queue_id: 0 };
         if is_shared(self.replica.state(), group, &queue.topic) {
-            self.start(leadership, queue.key(), self.unread(&queue).start).await?;
+            self.start(leadership, &queue, self.unread(&queue).start).await?;
         }
         Ok(())
     }

@@ -182,7 +182,7 @@ fn offset_in(child: &ChildReader<'_>, message: &RecordView<'_>) -> Result<Option
 }
 
 fn fate_in_queue(replica: &Replica, group: &str, record: &RecordView<'_>) -> Fate {
-    let backlog = Backlog::replicated(replica, (group, record.topic(), record.queue_id().cast_unsigned()));
+    let backlog = Backlog::replicated(replica, group, record.topic(), record.queue_id().cast_unsigned());
     match record.queue_offset().cast_unsigned() {
         offset if offset >= backlog.next => Fate::Ready,
         offset if backlog.is_in_flight(offset) => Fate::InFlight,

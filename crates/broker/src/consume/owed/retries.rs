@@ -100,11 +100,11 @@ impl Retries {
     pub(super) async fn start(
         &self,
         leadership: &Leadership,
-        queue: (&str, &str, u32),
+        queue: &PopQueue,
         offset: u64,
     ) -> Result<(), Error> {
-        if self.replica.state().offsets.get(queue.0, queue.1, queue.2).is_none() {
-            let start = start_command(queue.0, queue.1, vec![(queue.2, offset)]);
+        if self.replica.state().offsets.get(&queue.group, &queue.topic, queue.queue_id).is_none() {
+            let start = start_command(&queue.group, &queue.topic, vec![(queue.queue_id, offset)]);
             leadership.write(Entry::command::<Pops>(Purpose::Consumption, &start)?).in_time().await?;
         }
         Ok(())

@@ -119,7 +119,7 @@ impl Retries {
         if !self.needs_reader(&queue) {
             return Ok(false);
         }
-        self.start(&copy_lock, queue.key(), unread.start).await?;
+        self.start(&copy_lock, &queue, unread.start).await?;
         let copies = self.copy(&queue, unread.clone(), to).await?;
         let lease_lock = copy_lock.lock_leases().await;
         let Some(from) = pops.cursor(&queue).filter(|_| self.unread(&queue).start == unread.start) else {

@@ -23,7 +23,8 @@ impl Strategy {
 
     /// Returns the positions of the queues of the consumer at position `consumer`, in the sorted lists of both.
     pub fn share(self, consumer: usize, consumers: usize, queues: usize) -> BTreeSet<usize> {
-        let (each, rest) = (queues / consumers, queues % consumers);
+        let each = queues / consumers;
+        let rest = queues % consumers;
         match self {
             Self::Ranges => {
                 (consumer * each + consumer.min(rest)..).take(each + usize::from(consumer < rest)).collect()

@@ -48,15 +48,18 @@ pub(super) struct Confirmations {
 }
 
 impl Confirmations {
-    pub(super) fn expect_next_call(&self, consumer: (&str, u32)) {
-        self.last_calls.lock().insert(hash_of(consumer), Instant::now());
+    pub(super) fn expect_next_call(&self, group: &str, owner: u32) {
+        self.last_calls.lock().insert(hash_of((group, owner)), Instant::now());
     }
 
-    pub(super) fn is_between_calls(&self, consumer: (&str, u32)) -> bool {
-        self.last_calls.lock().get(&hash_of(consumer)).is_some_and(|at| at.elapsed() < CALL_INTERVAL_MAX)
+    pub(super) fn is_between_calls(&self, group: &str, owner: u32) -> bool {
+        self.last_calls
+            .lock()
+            .get(&hash_of((group, owner)))
+            .is_some_and(|at| at.elapsed() < CALL_INTERVAL_MAX)
     }
 
-    pub(super) fn set_state(&self, (group, owner): (&str, u32), answer: u32, state: AnswerState) {
+    pub(super) fn set_state(&self, group: &str, owner: u32, answer: u32, state: AnswerState) {
         let key = hash_of((group, owner, answer));
         let mut answers = self.answers.lock();
         // A late report may be about an earlier receive with the same id.
@@ -80,7 +83,8 @@ impl Confirmations {
     /// they stay as they are.
     pub(super) fn doubt(
         &self,
-        (queue, is_orderly): (&PopQueue, bool),
+        queue: &PopQueue,
+        is_orderly: bool,
         terms: &LeaseTerms,
         answer: u32,
         now_ms: i64,
@@ -101,7 +105,7 @@ impl Confirmations {
 
     /// Returns true if the last delivery of an orderly queue's first message counts as no attempt. Only its
     /// first interruption is free, so that a message that breaks its consumers still becomes a dead letter.
-    pub(super) fn may_pardon(&self, queue: &PopQueue, (offset, terms): (u64, LeaseTerms)) -> bool {
+    pub(super) fn may_pardon(&self, queue: &PopQueue, offset: u64, terms: LeaseTerms) -> bool {
         terms.is_interrupted() && self.pardoned.lock().get(&hash_of((queue, offset))).is_none()
     }
 

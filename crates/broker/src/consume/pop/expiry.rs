@@ -215,13 +215,14 @@ impl<'a> Expiry<'a> {
     }
 
     async fn release_absent_owners(&mut self, owners: BTreeMap<String, BTreeMap<u32, usize>>) {
-        let (mut earlier, now) = (std::mem::take(&mut self.release_at), Instant::now());
+        let mut earlier = std::mem::take(&mut self.release_at);
+        let now = Instant::now();
         for (group, owners) in owners.into_iter().filter(|(_, owners)| !owners.is_empty()) {
             let members: BTreeSet<_> = (self.members_of)(&group).iter().map(|id| short_id(id)).collect();
             for (owner, count) in owners {
                 let key = (group.clone(), owner);
                 let is_present = members.contains(&owner)
-                    || self.rounds.sources.confirmations.is_between_calls((&group, owner));
+                    || self.rounds.sources.confirmations.is_between_calls(&group, owner);
                 let release_at = match earlier.remove(&key) {
                     _ if is_present => now + OWNER_ABSENCE_MAX,
                     Some(release_at) => release_at,

@@ -55,7 +55,8 @@ fn retries_max(replica: &Replica, group: &str) -> i64 {
 
 impl Scan {
     pub(super) fn of(replica: &Replica, confirmations: &Confirmations, time: &GroupTime) -> Self {
-        let (mut scan, pops) = (Self::default(), &replica.state().pops);
+        let mut scan = Self::default();
+        let pops = &replica.state().pops;
         for (group, topic, queue_id, leases) in pops.queues().all() {
             let queue = PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
             if pops.is_void(group, topic, queue_id) {
@@ -104,7 +105,7 @@ impl Scan {
         {
             let is_deleted = QueueReader::new(replica, &queue.topic, queue.queue_id).has_lost(offset);
             let is_exhausted = i64::from(head.deliveries) > retries_max(replica, &queue.group);
-            if is_deleted || is_exhausted && !confirmations.may_pardon(&queue, (offset, head)) {
+            if is_deleted || is_exhausted && !confirmations.may_pardon(&queue, offset, head) {
                 self.ended.push(ended(offset, head));
             } else {
                 self.unblocked.push(queue.clone());

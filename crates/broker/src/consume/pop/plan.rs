@@ -204,7 +204,7 @@ impl<'a> SubscriptionPlan<'a> {
             is_by_priority: !receive.is_orderly && follows_priorities(&topic, &group, turn),
         };
         let mut collection = self.begin(receive, group.retry_max_times);
-        let mut refusal = Ok(None);
+        let mut refusal = Ok(());
         self.unreadable = None;
         let first_command = self.round.commands.len();
         for source in order.sources(Some(turn)) {
@@ -235,12 +235,21 @@ impl<'a> SubscriptionPlan<'a> {
         if !collection.planned.0.batches.is_empty() {
             return Ok(Some(collection.planned));
         }
-        // A search that goes on in the next round may still find a message.
+        self.end_without_messages(first_command, refusal)
+    }
+
+    /// Returns the result of a receive that has found nothing, and whose commands begin at `first_command`.
+    fn end_without_messages(
+        &mut self,
+        first_command: usize,
+        refusal: Result<(), Error>,
+    ) -> Result<Option<Planned>, Error> {
+        // A search that goes on in the next round, or a load from the archive, may still find a message.
         if self.has_more {
             return Ok(None);
         }
         let refusal = self.unreadable.take().filter(|_| self.cold.is_none()).map_or(refusal, Err);
-        refusal.inspect_err(|_| self.restore_cursors(first_command))
+        refusal.map(|()| None).inspect_err(|_| self.restore_cursors(first_command))
     }
 
     /// Returns true if a queue has further messages that lower priorities must not overtake: they are being
@@ -310,7 +319,8 @@ impl<'a> SubscriptionPlan<'a> {
     /// Returns a queue's leases, and its first offset that was never popped if the group has begun the queue.
     fn look_at(&mut self, source: Source) -> (Option<Arc<QueueLeases>>, Option<u64>) {
         self.round.cost += QUEUE_COST;
-        let (state, topic) = (self.sources.replica.state(), self.topic_of(source));
+        let state = self.sources.replica.state();
+        let topic = self.topic_of(source);
         let leases = state.pops.get(self.group, topic, source.1);
         let cursor = self.cursors.get(&source).copied().or(leases.as_ref().map(|leases| leases.next));
         (leases, cursor.or_else(|| state.offsets.get(self.group, topic, source.1)))
@@ -335,7 +345,8 @@ impl<'a> SubscriptionPlan<'a> {
         topic: &Topic,
         source: Source,
     ) -> Result<(), Error> {
-        let (receive, (leases, cursor)) = (collection.receive, self.look_at(source));
+        let receive = collection.receive;
+        let (leases, cursor) = self.look_at(source);
         let from = match cursor {
             Some(cursor) => cursor,
             None => self.start(topic, source, receive.start)?,
@@ -407,12 +418,14 @@ impl<'a> SubscriptionPlan<'a> {
             self.looks_again = true;
             return Ok(());
         }
-        let (queue, to) = (self.queue_of(source), found.next_offset.cast_unsigned());
+        let queue = self.queue_of(source);
+        let to = found.next_offset.cast_unsigned();
         let messages: Vec<_> = offsets.iter().map(|offset| (*offset, 0)).collect();
         if receive.is_orderly {
             self.round.changed.insert(queue.clone());
         }
-        let (terms, is_orderly) = (collection.terms, receive.is_orderly);
+        let terms = collection.terms;
+        let is_orderly = receive.is_orderly;
         let command = self.round.push(PopCommand::Deliver { queue, from, to, offsets, terms, is_orderly });
         self.cursors.insert(source, to);
         self.has_more |= messages.is_empty() && to < max;
@@ -469,16 +482,18 @@ impl<'a> SubscriptionPlan<'a> {
     }
 
     fn may_redeliver(&self, collection: &Collection<'_>, source: Source, leases: &QueueLeases) -> bool {
-        let Some(head) = leases.messages_from(0).next().filter(|_| leases.is_orderly) else { return false };
+        let Some((first, head)) = leases.messages_from(0).next().filter(|_| leases.is_orderly) else {
+            return false;
+        };
         let have_ended = || {
             let time = self.sources.replica.group().time_for_delayed_messages();
             time.is_some_and(|time| leases.have_ended(&time))
         };
         let has_attempts = || {
-            i64::from(head.1.deliveries) <= i64::from(collection.retries_max.max(0))
-                || self.sources.confirmations.may_pardon(&self.queue_of(source), head)
+            i64::from(head.deliveries) <= i64::from(collection.retries_max.max(0))
+                || self.sources.confirmations.may_pardon(&self.queue_of(source), first, head)
         };
-        collection.repeats(&head.1) || have_ended() && has_attempts()
+        collection.repeats(&head) || have_ended() && has_attempts()
     }
 
     /// Collects the messages in flight of an orderly queue, if their time is over or the receive repeats the
@@ -487,7 +502,7 @@ impl<'a> SubscriptionPlan<'a> {
         let head = leases.messages_from(0).next().filter(|_| self.may_redeliver(collection, source, leases));
         let Some((first, head)) = head else { return };
         let queue = self.queue_of(source);
-        let is_pardoned = self.sources.confirmations.may_pardon(&queue, (first, head));
+        let is_pardoned = self.sources.confirmations.may_pardon(&queue, first, head);
         let is_free = is_pardoned || collection.repeats(&head);
         // After a second interruption the first message comes alone, in case another one was the cause.
         let count = if head.is_interrupted() && !is_free { 1 } else { collection.messages_left };

@@ -101,9 +101,11 @@ impl PopService {
         check_invisible_time(receive.invisible)?;
         self.parts.sources.replica.require_feature_level(POP_FEATURE_LEVEL, "pop consumption").await?;
         let _open = self.parts.inbox.begin_receive(self.receives_max, receive.is_lite)?;
-        let (group, topic, wait) =
-            (receive.group.clone(), receive.topic.clone(), receive.wait.min(POP_WAIT_MAX));
-        let ((reply, answer), now) = (oneshot::channel(), Instant::now());
+        let group = receive.group.clone();
+        let topic = receive.topic.clone();
+        let wait = receive.wait.min(POP_WAIT_MAX);
+        let (reply, answer) = oneshot::channel();
+        let now = Instant::now();
         self.parts.inbox.send(Input::Receive(Waiter {
             receive,
             deadline: now + wait,
@@ -146,7 +148,7 @@ impl PopService {
         let queue = stored.unwrap_or(named);
         let terms = state.pops.terms_of(&queue, receipt);
         if let Some((owner, answer)) = terms.and_then(|terms| terms.unconfirmed_answer()) {
-            confirmations.set_state((&queue.group, owner), answer, AnswerState::Arrived);
+            confirmations.set_state(&queue.group, owner, answer, AnswerState::Arrived);
         }
         queue
     }
@@ -192,22 +194,17 @@ impl PopService {
 
     /// Records that an answer has reached a push consumer.
     pub fn confirm_answer(&self, group: &str, client_id: &str, answer: u32) {
-        self.parts.sources.confirmations.set_state(
-            (group, short_id(client_id)),
-            answer,
-            AnswerState::Arrived,
-        );
+        self.parts.sources.confirmations.set_state(group, short_id(client_id), answer, AnswerState::Arrived);
     }
 
     /// Records that a push consumer has not got an answer. Its next receive ends the leases of that answer.
     pub fn drop_answer(&self, group: &str, client_id: &str, answer: u32) {
-        let consumer = (group, short_id(client_id));
-        self.parts.sources.confirmations.set_state(consumer, answer, AnswerState::Dropped);
+        self.parts.sources.confirmations.set_state(group, short_id(client_id), answer, AnswerState::Dropped);
     }
 
     /// Keeps the leases of a consumer that is alive, although it has no connection between its calls.
     pub fn expect_next_call(&self, group: &str, client_id: &str) {
-        self.parts.sources.confirmations.expect_next_call((group, short_id(client_id)));
+        self.parts.sources.confirmations.expect_next_call(group, short_id(client_id));
     }
 
     /// Limits the leases that may never have reached their client. Otherwise they would last as long as the
@@ -222,7 +219,7 @@ impl PopService {
         let confirmations = self.parts.sources.confirmations.clone();
         let owner = short_id(client);
         let answer = report.id;
-        confirmations.set_state((group, owner), answer, AnswerState::Unknown);
+        confirmations.set_state(group, owner, answer, AnswerState::Unknown);
         // An earlier receive may still wait. It must lease nothing after the revision.
         let inbox = &self.parts.inbox;
         let subscription = Subscription::of_receive(self.parts.sources.replica.state(), receive);
@@ -233,9 +230,9 @@ impl PopService {
             popped_topic(&queue.group, &queue.topic) == topic
                 && (queue.topic != topic || queue_id.is_none_or(|wanted| wanted == queue.queue_id))
         };
-        let doubt: TermsChange = Box::new(move |queue, terms, now_ms| {
-            let is_own = terms.owner == Some(owner) && is_assigned(queue.0);
-            is_own.then(|| confirmations.doubt(queue, terms, answer, now_ms))?
+        let doubt: TermsChange = Box::new(move |(queue, is_orderly), terms, now_ms| {
+            let is_own = terms.owner == Some(owner) && is_assigned(queue);
+            is_own.then(|| confirmations.doubt(queue, is_orderly, terms, answer, now_ms))?
         });
         committed_in_time(inbox.revise(group, doubt)).await
     }
@@ -312,7 +309,8 @@ impl PopService {
         denied: &DeniedTopics,
     ) -> Result<(Vec<LogSlice>, u64), Error> {
         let sources = &self.parts.sources;
-        let (state, store) = (sources.replica.state(), sources.replica.store());
+        let state = sources.replica.state();
+        let store = sources.replica.store();
         check_request(topic, max_messages)?;
         let settings = sources.replica.popping_group(group, topic)?;
         let config = readable_topic(&sources.replica, &sources.dynamic_config, &settings, topic)?;
@@ -328,8 +326,10 @@ impl PopService {
         let retry_queues = retry_queue_count(state, group, &retries);
         let is_by_priority = follows_priorities(&config, &settings, 0);
         let order = QueueOrder { queues, retry_queues, queue_id, is_by_priority };
-        let (mut records, mut rest, mut max_messages, mut max_bytes) =
-            (Vec::new(), 0, max_messages, PULL_BYTES_MAX);
+        let mut records = Vec::new();
+        let mut rest = 0;
+        let mut max_messages = max_messages;
+        let mut max_bytes = PULL_BYTES_MAX;
         for (is_retry, queue_id) in order.sources(None) {
             let topic = if is_retry { retries.as_str() } else { topic };
             let filter = if is_retry { Filter::All.for_reader(group, topic) } else { Filter::All };

@@ -168,7 +168,8 @@ impl Waiting {
     /// Changes and marks the subscriptions of all groups to one part of a topic.
     fn mark_groups_due(&mut self, scope: Scope, topic: &str, change: impl Fn(&mut Receivers)) {
         let later = self.subscriptions.range_mut(Subscription::new(scope.clone(), topic, "")..);
-        for (subscription, receivers) in later.take_while(|(own, _)| own.scope == scope && own.topic == topic)
+        for (subscription, receivers) in
+            later.take_while(|(known, _)| known.scope == scope && known.topic == topic)
         {
             change(receivers);
             if !std::mem::replace(&mut receivers.is_due, true) {

@@ -46,7 +46,8 @@ impl DiskReadQueue {
 
     /// Returns the bytes a second by which the log grows, if that is fast enough for pauses.
     pub(super) fn fast_growth(&mut self, now: Instant, log_end: u64) -> Option<f64> {
-        let (window, growth) = (now - self.window_start.0, log_end.saturating_sub(self.window_start.1));
+        let window = now - self.window_start.0;
+        let growth = log_end.saturating_sub(self.window_start.1);
         if window >= GROWTH_WINDOW {
             (self.growth_bytes_per_s, self.window_start) =
                 (growth as f64 / window.as_secs_f64(), (now, log_end));
@@ -85,7 +86,8 @@ impl DiskReadQueue {
 pub(super) fn tolerable_wait(store: &Store, search: &QueueSearch<'_>, bytes_per_s: f64) -> Duration {
     let Some(queue) = store.queue(search.topic, search.queue_id) else { return Duration::ZERO };
     let unit = |offset| queue.read_if_in_memory(offset, 1).and_then(|units| units.first().copied());
-    let (offsets, log_end) = (queue.min_offset()..queue.max_offset(), store.log().end());
+    let offsets = queue.min_offset()..queue.max_offset();
+    let log_end = store.log().end();
     // A unit that is not in memory was not written lately.
     let place = |offset| unit(offset).map(|unit| (log_end.saturating_sub(unit.physical_offset), unit.size));
     wait_in_queue(search, offsets, bytes_per_s, place)

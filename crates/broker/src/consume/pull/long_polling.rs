@@ -243,8 +243,9 @@ impl PullService {
     /// the leader would ask this follower again and again.
     fn redirect_to_leader(&self, waiter: Box<dyn PullResponder>, valid_pull: ValidPull, hold: Duration) {
         let until_ms = self.now_ms() + hold.min(PULL_REDIRECT_DELAY_MAX).as_millis() as u64;
-        let (topic, queue_id, connection) =
-            (valid_pull.topic.clone(), valid_pull.queue_id, waiter.connection());
+        let topic = valid_pull.topic.clone();
+        let queue_id = valid_pull.queue_id;
+        let connection = waiter.connection();
         // No queue reaches this offset, so only the deadline releases the pull.
         let offset = u64::MAX;
         let key = HoldKey {
@@ -416,7 +417,7 @@ impl PullService {
         let replica = &self.validator.replica;
         let offset = match reader {
             ReadRole::Leader => {
-                self.offsets.apply_reset(connection, (&group.name, &topic.name, *queue_id), *offset)
+                self.offsets.apply_reset(connection, &group.name, &topic.name, *queue_id, *offset)
             }
             ReadRole::Follower => {
                 let pending = replica.state().offsets.pending_reset(&group.name, &topic.name, *queue_id);
@@ -619,7 +620,8 @@ impl PullService {
     /// Answers a batch of due pulls. Returns true if the batch was full, so that more may be due.
     async fn answer_due_batch(self: &Arc<Self>) -> bool {
         let _step = self.validator.replica.tasks().begin(Task::HeldPulls);
-        let (mut arrived, mut expired) = (Vec::new(), Vec::new());
+        let mut arrived = Vec::new();
+        let mut expired = Vec::new();
         {
             let mut hold_table = self.hold_table.lock();
             hold_table.take_with_new_messages(HELD_PULLS_PER_BATCH_MAX, &mut arrived);

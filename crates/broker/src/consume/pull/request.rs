@@ -188,7 +188,7 @@ impl PullValidator {
                 }
             })?;
         let (reader, read) = self.replica.counted_names(&group.name, pull.topic);
-        self.traffic.record_pull((reader, read, queue_id), pull.connection);
+        self.traffic.record_pull(reader, read, queue_id, pull.connection);
         let max_bytes =
             pull.max_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
         let messages_max = self.dynamic_config.current().pull_messages_max();
@@ -214,7 +214,8 @@ impl PullValidator {
         let group = self.held_group(&valid_pull.group.name)?;
         let reader = self.replica.read_role(&group)?;
         // The cast cannot overflow, because queue ids have at most 31 bits.
-        let (name, queue_id) = (&valid_pull.topic.name, valid_pull.queue_id as i32);
+        let name = &valid_pull.topic.name;
+        let queue_id = valid_pull.queue_id as i32;
         let (topic, _, filter) =
             self.check_permissions(&group, name, queue_id, || match valid_pull.version {
                 Some(version) => self.subscription_filter(&group, name, version),

@@ -129,7 +129,8 @@ impl DelayDelivery {
         let timers = &timers.index;
         timers.drop_before(replica.state().delay.timer_progress().due_ms);
         if timers.is_corrupt() {
-            let (replica, timers) = (replica.clone(), timers.clone());
+            let replica = replica.clone();
+            let timers = timers.clone();
             if let Some(Err(error)) =
                 threads.run(move || timers.repair(replica.store(), TIMER_TOPIC, 0)).await
             {
@@ -142,7 +143,8 @@ impl DelayDelivery {
     /// Returns statistics for the broker's runtime info. `scheduleMessageOffset_<level>` is a level's next offset to deliver and
     /// its queue's max offset, separated by a comma. `timerCongestNum` counts the pending timer messages.
     pub fn runtime_info(&self) -> BTreeMap<String, String> {
-        let (store, delay) = (self.driver.replica.store(), &self.driver.replica.state().delay);
+        let store = self.driver.replica.store();
+        let delay = &self.driver.replica.state().delay;
         let progress = |level: u32| {
             let end = store.queue(SCHEDULE_TOPIC, level - 1).map_or(0, |queue| queue.max_offset());
             (format!("scheduleMessageOffset_{level}"), format!("{},{end}", delay.next_offset_of_level(level)))

@@ -211,7 +211,8 @@ impl DeliverySchedule for TimerSchedule {
         self.refill_timer_cache(source, now_ms)?;
         let mut to = TimerProgress { scanned: self.scanned, ..self.progress };
         let mut batch = DeliveryBatch::new(redelivery, limit);
-        let (mut full, mut not_due) = (false, false);
+        let mut full = false;
+        let mut not_due = false;
         // `to.scanned` stops at the first late message that is not due or does not fit into this delivery. Cached messages then
         // have to wait too: their queue offsets may be beyond `to.scanned`, so the progress could not record them as delivered.
         for (offset, LateMessage { due_ms, physical_offset }) in &self.late {

@@ -56,7 +56,8 @@ impl SendTimes {
 /// # Errors
 /// The index or a candidate message cannot be read at the moment, so a duplicate cannot be ruled out.
 pub(super) fn find_duplicates(
-    (store, index): (&Store, &IndexFiles),
+    store: &Store,
+    index: &IndexFiles,
     records: &[u8],
     since_ms: i64,
 ) -> Result<Vec<StoredDuplicate>, StoreError> {
@@ -105,7 +106,8 @@ fn duplicate_at(
 /// Compares `records` with the consecutive stored messages that start at the physical offset `at`. Returns the positions of those
 /// messages if all of them match and were stored at or after `since_ms`.
 fn positions_of(store: &Store, records: &[u8], mut at: u64, since_ms: i64) -> Option<Vec<MessagePosition>> {
-    let (mut rest, mut positions) = (records, Vec::new());
+    let mut rest = records;
+    let mut positions = Vec::new();
     while !rest.is_empty() {
         let own = RecordView::parse(rest).ok()?;
         let bytes = store.indexed_record(at).ok()??;
@@ -238,12 +240,12 @@ mod tests {
         let (index, queue) = (file("index"), file("consumequeue/T/0"));
         let check = |at: u64, store: &Store, index: &IndexFiles| {
             for number in 0..MESSAGE_COUNT {
-                let duplicates = find_duplicates((store, index), &message(number), 0).unwrap();
+                let duplicates = find_duplicates(store, index, &message(number), 0).unwrap();
                 let offsets: Vec<_> =
                     duplicates.iter().map(|earlier| earlier.positions[0].queue_offset).collect();
                 assert_eq!(offsets, [u64::from(number)], "a wrong byte at {at}");
             }
-            assert_eq!(find_duplicates((store, index), &message(MESSAGE_COUNT), 0).unwrap(), []);
+            assert_eq!(find_duplicates(store, index, &message(MESSAGE_COUNT), 0).unwrap(), []);
         };
         let entries = 40 + (4 << 20) + 20;
         let (store, views) = open_store(dir.path());

@@ -67,7 +67,8 @@ impl<'a> FailedDelivery<'a> {
     pub(super) fn copy(
         &self,
         settings: &SendSettings,
-        (topic, queue_id): (String, u32),
+        topic: String,
+        queue_id: u32,
         record: &RecordView<'_>,
     ) -> Result<MessageCopy, Error> {
         let dead_letters = dlq_topic(self.group);

@@ -43,7 +43,8 @@ pub use topic_cache::TopicCache;
 /// `holds_locks` returns true if a member of the given group has locked a queue.
 pub(super) fn encode_send(
     settings: &SendSettings,
-    (state, keys): (&State, &ProducerKeys),
+    state: &State,
+    keys: &ProducerKeys,
     holds_locks: impl FnOnce(&str) -> bool,
     cache: &mut TopicCache,
     send: &SendRequest<'_>,

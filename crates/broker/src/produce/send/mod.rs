@@ -77,8 +77,9 @@ impl SendEncoder {
         out: &mut RecordBuffer,
     ) -> Result<EncodedSend, SendError> {
         let holds_locks = |group: &str| self.locks.has_locks(group);
-        let (state, keys) = (self.replica.state(), &self.keys);
-        message::encode_send(&self.settings, (state, keys), holds_locks, cache, send, out)
+        let state = self.replica.state();
+        let keys = &self.keys;
+        message::encode_send(&self.settings, state, keys, holds_locks, cache, send, out)
     }
 
     /// Finds the messages that earlier attempts of this send have stored, newest first. Only messages that are already in
@@ -92,7 +93,7 @@ impl SendEncoder {
         let since_ms = self.replica.group().time().map_or(0, |time| time.cutoff_ms(span));
         let store = self.replica.store();
         self.keys.load_missing_keys(store, since_ms);
-        let found = dedup::find_duplicates((store, &self.index), records, since_ms);
+        let found = dedup::find_duplicates(store, &self.index, records, since_ms);
         // If the unreadable data is being repaired from other members, return an error that lets the producer retry.
         found.map_err(|error| match store.is_being_repaired(&error) {
             true => NotServing::Corrupt(error.to_string()).into(),
@@ -137,7 +138,7 @@ impl SendEncoder {
             );
         };
         let queue_id = delivery.priority_queue(&self.replica, &topic, record).unwrap_or(0);
-        delivery.copy(&self.settings, (topic, queue_id), record).inspect_err(log).ok()
+        delivery.copy(&self.settings, topic, queue_id, record).inspect_err(log).ok()
     }
 
     /// Returns true if a message is in this member's log but not yet dispatched to its ConsumeQueue. A consumer may have

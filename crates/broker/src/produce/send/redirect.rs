@@ -75,22 +75,25 @@ const INVALID_VALUE_CHARS_MAX: usize = 64;
 pub(super) fn redirect_for_delay(
     list: &str,
     timing: DeliveryTiming,
-    (topic, queue_id): (&str, i32),
-    (levels, delay_max): (u32, Duration),
+    topic: &str,
+    queue_id: i32,
+    levels: u32,
+    delay_max: Duration,
     now_ms: i64,
 ) -> Result<Option<Redirect>, Error> {
     if timing.level > 0 {
-        return Ok(Some(redirect_to_delay_level(list, timing.level, (topic, queue_id), levels)));
+        return Ok(Some(redirect_to_delay_level(list, timing.level, topic, queue_id, levels)));
     }
     let due_ms = if timing.is_timed { due_ms(list, now_ms, delay_max)? } else { None };
-    Ok(due_ms.map(|due_ms| redirect_to_timer_topic(list, due_ms, (topic, queue_id), now_ms)))
+    Ok(due_ms.map(|due_ms| redirect_to_timer_topic(list, due_ms, topic, queue_id, now_ms)))
 }
 
 /// Redirects to the queue of a delay level. Levels start at 1; those above the last one count as the last.
 pub(super) fn redirect_to_delay_level(
     list: &str,
     level: i32,
-    (topic, queue_id): (&str, i32),
+    topic: &str,
+    queue_id: i32,
     levels: u32,
 ) -> Redirect {
     const REPLACED_PROPERTIES: [&str; 6] = [
@@ -109,7 +112,7 @@ pub(super) fn redirect_to_delay_level(
     Redirect { topic: SCHEDULE_TOPIC.into(), queue_id: level - 1, properties }
 }
 
-fn redirect_to_timer_topic(list: &str, due_ms: i64, (topic, queue_id): (&str, i32), now_ms: i64) -> Redirect {
+fn redirect_to_timer_topic(list: &str, due_ms: i64, topic: &str, queue_id: i32, now_ms: i64) -> Redirect {
     const REPLACED_PROPERTIES: [&str; 3] = [names::TIMER_ENQUEUE_MS, names::REAL_TOPIC, names::REAL_QID];
     let mut properties = properties::remove_all(list, &REPLACED_PROPERTIES);
     properties::append(&mut properties, names::TIMER_OUT_MS, &due_ms.to_string());
@@ -161,7 +164,7 @@ fn due_ms(list: &str, now_ms: i64, delay_max: Duration) -> Result<Option<i64>, E
 
 /// Redirects to the half message topic. Delay properties are removed, because transactional messages cannot be delayed.
 /// So is `RETRY_TOPIC`, with which the producers of another topic would be asked about the transaction.
-pub(super) fn redirect_to_half_topic(list: &str, (topic, queue_id): (&str, i32)) -> Redirect {
+pub(super) fn redirect_to_half_topic(list: &str, topic: &str, queue_id: i32) -> Redirect {
     const REPLACED_PROPERTIES: [&str; 7] = [
         names::RETRY_TOPIC,
         names::REAL_TOPIC,
@@ -199,7 +202,7 @@ mod tests {
         for (name, value) in properties::iter(list) {
             timing.add_property(name, value)?;
         }
-        redirect_for_delay(list, timing, ("T", 7), (18, Duration::from_millis(THREE_DAYS_MS as u64)), NOW_MS)
+        redirect_for_delay(list, timing, "T", 7, 18, Duration::from_millis(THREE_DAYS_MS as u64), NOW_MS)
     }
 
     fn property_list(pairs: &[(&str, &str)]) -> String {

@@ -122,11 +122,12 @@ fn retry_redirect(
         level => level,
     };
     let list = properties_with_origin(record, &[]);
-    redirect::redirect_to_delay_level(&list, level, (&retry_topic(group), queue_id), settings.delay_levels)
+    redirect::redirect_to_delay_level(&list, level, &retry_topic(group), queue_id, settings.delay_levels)
 }
 
 pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redirect {
-    let (topic, id) = (origin_topic(record), origin_message_id(record));
+    let topic = origin_topic(record);
+    let id = origin_message_id(record);
     let id = record.property(names::UNIQ_KEY).unwrap_or(&id);
     let own = [(names::DELAY, "0"), (names::DLQ_ORIGIN_TOPIC, topic), (names::DLQ_ORIGIN_MESSAGE_ID, id)];
     Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties: properties_with_origin(record, &own) }

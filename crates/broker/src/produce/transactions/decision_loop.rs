@@ -159,8 +159,9 @@ impl Transactions {
         now: ClockReading,
     ) -> Result<ReplayProgress, StoreError> {
         let mut ends = std::mem::take(&mut *self.pending_ends.lock());
-        let (replica, transaction_state, planner) =
-            (self.replica.clone(), self.transaction_state.clone(), self.planner.clone());
+        let replica = self.replica.clone();
+        let transaction_state = self.transaction_state.clone();
+        let planner = self.planner.clone();
         let replaying = self.threads.run(move || {
             if replica.role().role != Role::Leader {
                 transaction_state.lock().add_late_parcels(&replica);
@@ -170,10 +171,12 @@ impl Transactions {
                 _ if is_more => ReplayProgress::More,
                 None => ReplayProgress::Plan(TransactionPlan::default()),
                 Some(limit) => ReplayProgress::Plan(planner.plan_entry(
-                    (&replica, &transaction_state),
+                    &replica,
+                    &transaction_state,
                     &mut ends,
                     limit,
-                    (&now, MESSAGE_VISIBILITY_WAIT_MAX),
+                    &now,
+                    MESSAGE_VISIBILITY_WAIT_MAX,
                 )),
             });
             let pending = transaction_state.lock().pending.memory_units();
@@ -212,7 +215,8 @@ impl Transactions {
     async fn append_plan(&self, leadership: &Leadership, mut plan: TransactionPlan) -> PlanOutcome {
         let mut entry = std::mem::take(&mut plan.entry);
         if Mutation::CommitWithoutNote.is_on() {
-            let messages = split_off_messages(&mut entry, plan.ops_at);
+            let (ops_at, count) = plan.ops_at;
+            let messages = split_off_messages(&mut entry, ops_at, count);
             if messages.count > 0 {
                 let _ = leadership.write(Entry::Messages(messages)).await;
             }
@@ -324,7 +328,7 @@ fn replay_queues(
 
 /// Removes the messages before the op messages from an entry and returns them as an entry of their own. This is a deliberate
 /// bug for mutation testing, which the simulator has to detect.
-fn split_off_messages(entry: &mut MessageEntry, (ops_at, count): (usize, u32)) -> MessageEntry {
+fn split_off_messages(entry: &mut MessageEntry, ops_at: usize, count: u32) -> MessageEntry {
     let ops =
         MessageEntry { records: entry.records.split_off(ops_at), count: entry.count - count, change: None };
     MessageEntry { count, ..std::mem::replace(entry, ops) }

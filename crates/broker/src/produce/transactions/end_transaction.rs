@@ -28,7 +28,8 @@ impl EndTransaction {
     /// Returns the request for the last half message with this topic and unique key. Blocks on the disk.
     pub(crate) fn find(
         search: &MessageSearch,
-        (topic, key): (&str, String),
+        topic: &str,
+        key: String,
         is_commit: bool,
         find_carried: impl FnOnce(&str) -> Option<LogSlice>,
     ) -> Result<Option<Self>, Error> {

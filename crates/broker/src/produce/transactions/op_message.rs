@@ -48,7 +48,8 @@ pub(super) fn write_op_message(
     kind: OpKind,
     offsets: impl IntoIterator<Item = u64>,
     start: ReplayStart,
-    (now_ms, store_host): (i64, SocketAddr),
+    now_ms: i64,
+    store_host: SocketAddr,
     out: &mut BytesMut,
 ) -> Result<(), BuildError> {
     let mut list = String::new();
@@ -60,7 +61,8 @@ pub(super) fn write_op_message(
         OpKind::Decided => DECIDED_TAG,
         OpKind::Checked => CHECKED_TAG,
     };
-    let (half_offset, op_offset) = (start.half_offset.to_string(), start.op_offset.to_string());
+    let half_offset = start.half_offset.to_string();
+    let op_offset = start.op_offset.to_string();
     let properties = properties::from_pairs([
         (names::TAGS, tag),
         (HALF_REPLAY_START_PROPERTY, &half_offset),
@@ -115,7 +117,7 @@ mod tests {
         let offsets = [0, 7, u64::MAX >> 1];
         for kind in [OpKind::Decided, OpKind::Checked] {
             let mut out = BytesMut::new();
-            write_op_message(kind, offsets, start_at, (5, host), &mut out).unwrap();
+            write_op_message(kind, offsets, start_at, 5, host, &mut out).unwrap();
             let record = RecordView::parse(&out).unwrap();
             let (read_kind, of) = read_op_message(&record).unwrap();
             assert_eq!(

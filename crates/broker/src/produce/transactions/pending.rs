@@ -170,8 +170,9 @@ impl PendingHalfMessages {
     /// Adds the half message at the queue offset `offset` and schedules its first transaction check.
     pub(super) fn add(&mut self, offset: u64, new: NewHalfMessage<'_>, now: &ClockReading) {
         let NewHalfMessage { physical_offset, check_delay, group, key } = new;
-        let (due, group, key_hash) =
-            (check_delay.end_time(now), self.groups.add_half_message(group), hash_of(key));
+        let due = check_delay.end_time(now);
+        let group = self.groups.add_half_message(group);
+        let key_hash = hash_of(key);
         let half = PendingHalfMessage {
             physical_offset,
             due,

@@ -145,10 +145,12 @@ impl TransactionPlanner {
     /// part of another entry in flight.
     pub(super) fn plan_entry(
         &self,
-        (replica, transaction_state): (&Replica, &Mutex<TransactionState>),
+        replica: &Replica,
+        transaction_state: &Mutex<TransactionState>,
         ends: &mut VecDeque<PendingEndTransaction>,
         limit: EntryLimit,
-        (now, patience): (&ClockReading, Duration),
+        now: &ClockReading,
+        patience: Duration,
     ) -> TransactionPlan {
         let store_host = self.store_host;
         let config = self.dynamic_config.current();
@@ -336,7 +338,7 @@ impl PlanBuilder<'_> {
             if offsets.is_empty() {
                 continue;
             }
-            match op_message::write_op_message(kind, offsets, start, (now_ms, store_host), &mut records) {
+            match op_message::write_op_message(kind, offsets, start, now_ms, store_host, &mut records) {
                 Ok(()) => count += 1,
                 Err(error) => {
                     tracing::error!(event = "internal-error", %error, "an op message cannot be encoded")

@@ -125,7 +125,8 @@ impl<'a> HalfMessage<'a> {
     /// Appends to `out` the record that a producer receives in a check. It has the real topic and queue id, but the offsets of
     /// the half message.
     pub(super) fn encode_check(&self, checks: u32, out: &mut BytesMut) -> Result<(), BuildError> {
-        let (start, list) = (out.len(), self.properties_with_check_count(checks));
+        let start = out.len();
+        let list = self.properties_with_check_count(checks);
         let parts = RecordParts { properties: &[&list], ..self.parts(self.record.store_host()) };
         parts.encode_into(out)?;
         let physical_offset = self.record.physical_offset() as u64;

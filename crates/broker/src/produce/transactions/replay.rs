@@ -213,8 +213,10 @@ impl TransactionState {
         // beyond that point one queue can be ahead of the other.
         let horizon = store.dispatched_physical_offset();
         let queue = |topic| ReplayedQueue::new(store, topic, horizon);
-        let (mut half_queue, mut op_queue) = (queue(TRANS_HALF_TOPIC), queue(TRANS_OP_HALF_TOPIC));
-        let (op_range, stored) = (op_queue.range(), half_queue.range());
+        let mut half_queue = queue(TRANS_HALF_TOPIC);
+        let mut op_queue = queue(TRANS_OP_HALF_TOPIC);
+        let op_range = op_queue.range();
+        let stored = half_queue.range();
         let unexpired = ReplayStart { half_offset: stored.start, op_offset: op_range.start };
         let next = match self.next_offsets {
             Some(next) if next.half_offset >= stored.start && next.op_offset >= op_range.start => Some(next),
@@ -224,7 +226,8 @@ impl TransactionState {
         (half_queue.next, half_queue.end) = (next.half_offset, stored.end);
         (op_queue.next, op_queue.end) = (next.op_offset, op_range.end);
         for _ in 0..max {
-            let (half, op) = (half_queue.peek()?, op_queue.peek()?);
+            let half = half_queue.peek()?;
+            let op = op_queue.peek()?;
             match (half, op) {
                 (Some(half), op) if op.is_none_or(|op| half.physical_offset < op.physical_offset) => {
                     let (offset, record) = half_queue.read_next(half)?;

@@ -137,7 +137,8 @@ impl Transactions {
             self.threads.run(move || transaction_state.lock().pending.get(queue_offset).copied()).await;
         let half = half.flatten().ok_or(Error::EndTransactionRejected("no such transaction is pending"))?;
         // The casts cannot overflow, because both offsets stay below 2^63.
-        let (queue_offset, physical_offset) = (queue_offset as i64, half.physical_offset as i64);
+        let queue_offset = queue_offset as i64;
+        let physical_offset = half.physical_offset as i64;
         self.end_transaction(EndTransaction { group: None, queue_offset, physical_offset, is_commit })?.await
     }
 

@@ -84,7 +84,8 @@ impl LeaderStream {
     pub(super) async fn send(&mut self, queue: &ForwardQueue) {
         let requests = queue.take_all();
         let count = requests.len();
-        let (mut out, now) = (buffers::take_buffer(), Instant::now());
+        let mut out = buffers::take_buffer();
+        let now = Instant::now();
         {
             let mut in_flight = self.in_flight.lock();
             let waited =
@@ -261,7 +262,8 @@ fn forward_replies(
     input: &mut BytesMut,
     in_flight: &Mutex<InFlightRequests>,
 ) -> io::Result<Option<(i32, RawFrame)>> {
-    let (mut ended, mut finished) = (Ok(None), None);
+    let mut ended = Ok(None);
+    let mut finished = None;
     if queue.channel.is_closed() {
         // Nobody gets the answers, but a refused request still has to reach the next leader.
         return copy_replies(queue, input, in_flight, &mut BytesMut::new(), &mut finished);
@@ -280,7 +282,8 @@ fn copy_replies(
     out: &mut BytesMut,
     finished: &mut Option<OpenRequestGuard>,
 ) -> io::Result<Option<(i32, RawFrame)>> {
-    let (mut in_flight, now) = (in_flight.lock(), Instant::now());
+    let mut in_flight = in_flight.lock();
+    let now = Instant::now();
     while let Some(frame) = frame::decode(input, usize::MAX).map_err(io::Error::other)? {
         let (code, opaque) = Command::code_and_opaque(&frame).map_err(io::Error::other)?;
         if code == ANSWER_IN_PIECES {

@@ -63,8 +63,8 @@ impl ForwardQueue {
         let mut waiting = self.waiting.lock();
         for (range, request) in requests {
             waiting.last_number += 1;
-            let (number, unanswered) =
-                (waiting.last_number, (!request.is_pull).then(|| self.unanswered.clone()));
+            let number = waiting.last_number;
+            let unanswered = (!request.is_pull).then(|| self.unanswered.clone());
             let request = Request { number, frame: frames.slice(range), _unanswered: unanswered, ..request };
             waiting.requests.push_back(request);
         }
@@ -143,7 +143,8 @@ impl ForwardQueue {
         if due.is_empty() {
             return;
         }
-        let (context, mut extended) = (&self.context, HashSet::default());
+        let context = &self.context;
+        let mut extended = HashSet::default();
         let queries = async {
             for (number, topic) in &due {
                 let network = &*context.process.world.network;

@@ -42,8 +42,9 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn new(command: &Command, guard: OpenRequestGuard) -> Self {
-        let (spec, now, reply_to) =
-            (requests::find_spec(command.code).ok(), Instant::now(), ReplyTarget::from_command(command));
+        let spec = requests::find_spec(command.code).ok();
+        let now = Instant::now();
+        let reply_to = ReplyTarget::from_command(command);
         Self {
             number: 0,
             frame: Bytes::new(),

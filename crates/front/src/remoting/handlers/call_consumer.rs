@@ -57,7 +57,8 @@ async fn call_consumer(
 ) -> HandlerResult {
     // A signature is valid for any request code, so the consumer could use the operator's rights with it.
     request.ext.remove("AccessKey").remove("Signature").remove("SecurityToken");
-    let (group, id) = (&header.consumer_group, &header.client_id);
+    let group = &header.consumer_group;
+    let id = &header.client_id;
     let client = context
         .broker
         .clients()
@@ -103,7 +104,8 @@ pub(crate) async fn consumer_status(context: Arc<GroupContext>, command: Command
     }
     let queries = clients.into_iter().map(|client| query_status(client, header.clone()));
     let mut answers = stream::iter(queries).buffer_unordered(CONSUMER_STATUS_CALLS_MAX);
-    let (mut status, mut bytes) = (ConsumerStatus::default(), 0);
+    let mut status = ConsumerStatus::default();
+    let mut bytes = 0;
     while let Some(answer) = answers.next().await {
         let Some((id, answer)) = answer else { continue };
         bytes += answer.len();

@@ -51,7 +51,8 @@ impl ReadFrom<'_> {
             // rocketmq-mqtt derives the MQTT topic from the other names.
             Self::LightQueue(name) => {
                 let all = record.property(names::MULTI_DISPATCH).unwrap_or(name);
-                let offsets = all.split(',').map(|own| if own == name { offset } else { UNKNOWN_OFFSET });
+                let offsets =
+                    all.split(',').map(|listed| if listed == name { offset } else { UNKNOWN_OFFSET });
                 (all.to_owned(), offsets.collect::<Vec<_>>().join(","))
             }
             Self::LiteTopics => {

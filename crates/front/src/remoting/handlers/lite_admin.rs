@@ -82,7 +82,11 @@ pub(crate) fn topic_info(context: &GroupContext, command: &Command) -> HandlerRe
         .filter_map(|group| group.lite())
         .filter(|lite| lite.is_wildcard && lite.parent == parent_topic)
         .map(|lite| json!({"clientId": "*", "group": lite.name}))
-        .chain(clients.iter().map(|own| json!({"clientId": own.client_id, "group": own.group})))
+        .chain(
+            clients
+                .iter()
+                .map(|subscriber| json!({"clientId": subscriber.client_id, "group": subscriber.group})),
+        )
         .collect();
     reply::json(&json!({
         "parentTopic": parent_topic,

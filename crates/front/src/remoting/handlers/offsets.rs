@@ -30,14 +30,15 @@ fn offset_reply(offset: u64) -> HandlerResult {
 /// an offset to start from or `QUERY_NOT_FOUND`, which leaves the choice to the client.
 pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: &Command) -> HandlerResult {
     let header = QueryConsumerOffsetHeader::decode(command)?;
-    let (group, topic) = (&header.consumer_group, &header.topic);
+    let group = &header.consumer_group;
+    let topic = &header.topic;
     let committed = u32::try_from(header.queue_id)
         .ok()
         .and_then(|queue_id| context.broker.offsets().get(group, topic, queue_id));
     if let Some(committed) = committed {
         // rocketmq-mqtt pulls as another group than it commits, so no pull would apply a reset.
         if header.queue_id == 0 && context.replica.is_light_queue(topic) && context.leader_term().is_ok() {
-            context.broker.offsets().apply_reset(NO_CONNECTION, (group, topic, 0), committed.cast_signed());
+            context.broker.offsets().apply_reset(NO_CONNECTION, group, topic, 0, committed.cast_signed());
         }
         return offset_reply(committed);
     }
@@ -52,7 +53,9 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
         let consume_settings = context.broker.clients().consume_settings(group).unwrap_or_default();
         let starts_at_end = consume_settings.from_where.is_queue_end() && !topic.starts_with(RETRY_PREFIX);
         let lookup = context.run_patient_lookup(move |context| {
-            let (queues, topic, queue_id) = (context.broker.queues(), &header.topic, header.queue_id);
+            let queues = context.broker.queues();
+            let topic = &header.topic;
+            let queue_id = header.queue_id;
             let first = initial_offset(queues.new_group_queue(topic, queue_id), memory_bytes);
             if first.is_some() || !starts_at_end {
                 return first;
@@ -77,7 +80,8 @@ pub(crate) fn update_consumer_offset(
     command: &Command,
 ) -> Result<impl Future<Output = HandlerResult> + Send + use<>, Refusal> {
     let header = UpdateConsumerOffsetHeader::decode(command)?;
-    let (group, topic) = (&header.consumer_group, &header.topic);
+    let group = &header.consumer_group;
+    let topic = &header.topic;
     let needs_no_creation =
         is_system_group(group) && check_group_name(group).is_ok() || context.replica.is_device_group(group);
     if context.state.groups.get(group).is_none() && !needs_no_creation {

@@ -52,7 +52,8 @@ pub(crate) async fn delete_account(context: &GroupContext, command: &Command) ->
 
 /// Handles request 52: returns the number of changes of the users, and the time of the last one.
 pub(crate) fn version(context: &GroupContext) -> HandlerResult {
-    let (directory, config) = (context.state.users.directory(), &context.config);
+    let directory = context.state.users.directory();
+    let config = &context.config;
     let version = DataVersion {
         counter: directory.version() as i64,
         timestamp: directory.changed_ms(),

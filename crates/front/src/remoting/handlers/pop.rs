@@ -43,7 +43,8 @@ async fn probe_of(
     command: &Command,
 ) -> Result<Receive, Refusal> {
     let header = PeekHeader::decode(command)?;
-    let (state, group) = (&context.state, header.consumer_group);
+    let state = &context.state;
+    let group = header.consumer_group;
     if context.replica.popping_group(&group, &header.topic).is_err() || state.unused_groups.has(&group) {
         Box::pin(context.create_group(&group)).await?;
     }
@@ -232,7 +233,8 @@ pub(crate) async fn acknowledge(context: Arc<GroupContext>, command: Command) ->
 pub(crate) async fn acknowledge_batch(context: Arc<GroupContext>, command: Command) -> HandlerResult {
     let BatchAckRequest { acks } = fastjson::parse(&command.body)
         .map_err(|error| Refusal::error(format!("acknowledgements: {error}")))?;
-    let (mut batches, mut count) = (Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut count = 0;
     for ack in acks {
         let offsets = ack.offsets().ok_or_else(|| {
             Refusal::invalid_parameter("a batch needs an offset from 0 on, and bits in base64")
@@ -268,7 +270,8 @@ pub(crate) async fn change_invisible_time(context: Arc<GroupContext>, command: C
     let header = AckHeader::decode(&command)?;
     let invisible =
         header.invisible_time.ok_or_else(|| Refusal::invalid_parameter("invisibleTime is missing"))?;
-    let (invisible, is_attempt) = (duration_of("invisibleTime", invisible)?, !header.suspend);
+    let invisible = duration_of("invisibleTime", invisible)?;
+    let is_attempt = !header.suspend;
     let revive_queue_id = header.revive_queue_id().unwrap_or(0);
     let (queue, receipt) = receipt_of(&context, &command, header)?;
     let visible_ms =

@@ -32,7 +32,7 @@ pub(crate) fn log_subscription_refusal(
     refusal: &Refusal,
 ) {
     if let Ok(PullHeader { consumer_group, topic, sub_version, .. }) = PullHeader::decode(command) {
-        log_refusal(context, channel, (&consumer_group, &topic), sub_version, refusal);
+        log_refusal(context, channel, &consumer_group, &topic, sub_version, refusal);
     }
 }
 
@@ -40,7 +40,8 @@ pub(crate) fn log_subscription_refusal(
 fn log_refusal(
     context: &GroupContext,
     channel: &Channel,
-    (group, topic): (&str, &str),
+    group: &str,
+    topic: &str,
     version: i64,
     refusal: &Refusal,
 ) {
@@ -167,7 +168,7 @@ impl PullResponder for PullWaiter {
     fn refuse(&self, group: &str, topic: &str, error: Error) {
         let Some(context) = self.context.upgrade() else { return };
         let refusal = Refusal::from(error);
-        log_refusal(&context, &self.channel, (group, topic), self.version, &refusal);
+        log_refusal(&context, &self.channel, group, topic, self.version, &refusal);
         let ReplyTarget { opaque, serialization } = self.reply_to;
         self.channel.append(|out| {
             if refusal.needs_leader {

@@ -51,7 +51,8 @@ pub(crate) async fn query_message(
     // Without a leader, the latest messages may stay uncommitted for a long time, and the query then runs without them. It is
     // refused only if the index lags behind the committed log.
     if !context.replica.wait_until_visible().await && !store.has_dispatched_all() {
-        let (done, end) = (store.dispatched_physical_offset(), store.max_physical_offset());
+        let done = store.dispatched_physical_offset();
+        let end = store.max_physical_offset();
         let remark = format!("the index is being built: it contains {done} of {end} bytes of the log");
         return Err(Refusal::unavailable(remark));
     }
@@ -134,7 +135,8 @@ pub(crate) async fn query_consume_queue(context: &Arc<GroupContext>, command: &C
 }
 
 fn read_consume_queue(context: &GroupContext, header: &QueryConsumeQueueHeader) -> HandlerResult {
-    let (topic, queue_id) = (&header.topic, header.queue_id);
+    let topic = &header.topic;
+    let queue_id = header.queue_id;
     let exists = |id: &u32| {
         context.replica.store().queue(topic, *id).is_some()
             || *id == 0 && context.replica.has_light_queue(topic)

@@ -31,7 +31,9 @@ pub(crate) fn reply(
     let bytes = command.body.len() + REPLY_OVERHEAD_BYTES;
     context.process.admit_bytes(bytes)?;
     context.process.bytes_in_flight.add(bytes);
-    let (context, channel, command) = (context.clone(), channel.clone(), command.with_own_memory());
+    let context = context.clone();
+    let channel = channel.clone();
+    let command = command.with_own_memory();
     let delivery = raftmq_world::spawn(async move {
         let outcome = deliver_and_store(&context, &channel, &command).await;
         context.process.bytes_in_flight.sub(bytes);
@@ -84,7 +86,8 @@ async fn encode_reply(
         return Err(Refusal::invalid_parameter("a reply is one message, not a batch"));
     }
     let send = convert_send(header, &command.body, channel.peer);
-    let (mut cache, mut records) = (TopicCache::default(), RecordBuffer::default());
+    let mut cache = TopicCache::default();
+    let mut records = RecordBuffer::default();
     let encoded = match context.broker.send_encoder().encode_send(&mut cache, &send, &mut records) {
         Err(SendError::Missing(missing)) => {
             create_missing_target(context, command, &missing).await?;

@@ -55,7 +55,7 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
     let disk_full = context.replica.group().check_disk_space().err();
     table.extend(disk_full.map(|reason| (DISK_FULL_KEY.to_owned(), reason.to_string())));
     let parents = context.replica.store().children().parents();
-    let light_queues = parents.iter().find(|(parent, _)| **parent == *NO_PARENT).map_or(0, |own| own.1);
+    let light_queues = parents.iter().find(|(parent, _)| **parent == *NO_PARENT).map_or(0, |parent| parent.1);
     table.insert(LIGHT_QUEUES_KEY.to_owned(), light_queues.to_string());
     let archive = context.replica.archive();
     if archive.is_expected() {
@@ -88,7 +88,8 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
 /// Returns counters and rates of the broker's traffic.
 fn traffic_table(context: &GroupContext) -> Vec<(String, String)> {
     let stats = context.stats();
-    let (put_times, recent_put_times) = (context.stats.put_times(), context.stats.recent_put_times());
+    let put_times = context.stats.put_times();
+    let recent_put_times = context.stats.recent_put_times();
     let totals = stats.totals;
     let tps = |rates: [f64; 3]| format!("{:.2} {:.2} {:.2}", rates[0], rates[1], rates[2]);
     let average = totals.put_bytes.checked_div(totals.put_messages).unwrap_or(0);
@@ -140,7 +141,8 @@ fn disk_usage(context: &GroupContext) -> (String, String) {
 
 /// Formats an uptime as RocketMQ does.
 fn format_uptime(seconds: u64) -> String {
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     format!(
         "[ {} days, {} hours, {} minutes, {} seconds ]",
         hours / 24,

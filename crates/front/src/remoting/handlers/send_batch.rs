@@ -148,10 +148,10 @@ impl PendingSends {
     /// Counts the sends as open on their connection, and returns the batch whose completion answers them.
     fn into_batch(self, context: &Arc<GroupContext>, records: BytesMut, count: u32) -> MessageBatch {
         self.channel.begin_requests(self.replies.len(), self.bytes);
-        let counts = (count, self.replies.len() as u64);
+        let requests = self.replies.len() as u64;
         let one_way = self.replies.iter().filter(|reply| reply.is_oneway).count() as u64;
-        context.batch_of_sends(records, counts, one_way, |own, outcome, waited| {
-            self.complete(own, outcome, waited)
+        context.batch_of_sends(records, count, requests, one_way, |context, outcome, waited| {
+            self.complete(context, outcome, waited)
         })
     }
 
@@ -186,14 +186,15 @@ impl PendingSends {
         self.in_flight_guard = None;
         let trace_on = context.broker.settings().trace_on;
         self.channel.append(|out| {
-            let (mut at, mut key_start) = (0, 0);
+            let mut at = 0;
+            let mut key_start = 0;
             for reply in &self.replies {
                 let own = &positions[at..at + reply.records as usize];
                 let key = &self.keys[key_start..reply.key_end];
                 at += reply.records as usize;
                 key_start = reply.key_end;
                 if !reply.is_oneway {
-                    Self::write_stored(context, out, reply, (own, key), trace_on);
+                    Self::write_stored(context, out, reply, own, key, trace_on);
                 }
             }
         });
@@ -215,7 +216,8 @@ impl PendingSends {
         context: &GroupContext,
         out: &mut BytesMut,
         reply: &PendingReply,
-        (positions, key): (&[MessagePosition], &str),
+        positions: &[MessagePosition],
+        key: &str,
         trace_on: bool,
     ) {
         // A message is in no queue if its topic was deleted in the meantime. All messages of a request have the same topic, so

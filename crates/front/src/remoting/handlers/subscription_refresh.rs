@@ -68,7 +68,8 @@ fn wait_for_refresh(context: &Arc<GroupContext>, channel: &Arc<Channel>, command
         EnqueueOutcome::Full => return false,
         EnqueueOutcome::Queued => {}
         EnqueueOutcome::First(delay_ms) => {
-            let (context, channel) = (context.clone(), channel.clone());
+            let context = context.clone();
+            let channel = channel.clone();
             raftmq_world::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 refresh_and_serve(&context, &channel, &client, &group).await;
@@ -108,7 +109,8 @@ async fn refresh_subscriptions(
     client: &Client<ClientConnection>,
     group: &str,
 ) -> Result<(), String> {
-    let (consumer_group, client_id) = (group.to_owned(), client.id.to_string());
+    let consumer_group = group.to_owned();
+    let client_id = client.id.to_string();
     let mut ext = ConsumerClientHeader { consumer_group, client_id, msg_id: None }.to_ext();
     ext.set("jstackEnable", "false");
     let request = request_to_client(request::GET_CONSUMER_RUNNING_INFO, ext);
@@ -117,7 +119,8 @@ async fn refresh_subscriptions(
         .call(request, SUBSCRIPTION_REFRESH_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
-    let (code, len) = (answer.code, answer.body.len());
+    let code = answer.code;
+    let len = answer.body.len();
     if code != response::SUCCESS || len > HEARTBEAT_BYTES_MAX {
         return Err(format!("code {code} with {len} bytes: {}", answer.remark.unwrap_or_default()));
     }

@@ -59,7 +59,8 @@ pub(crate) async fn put_user(context: &GroupContext, command: &Command) -> Handl
         is_super: parse_word(USER_TYPES, &info.user_type)?,
         is_enabled: parse_word(USER_STATUSES, &info.user_status)?,
     };
-    let (name, is_new) = (field(command, "username"), command.code == request::AUTH_CREATE_USER);
+    let name = field(command, "username");
+    let is_new = command.code == request::AUTH_CREATE_USER;
     context
         .change_users(|editor| {
             Ok(vec![if is_new {
@@ -94,7 +95,8 @@ pub(crate) fn get_user(context: &GroupContext, command: &Command) -> HandlerResu
 
 /// Handles request 3005: returns the users whose names contain a text.
 pub(crate) fn list_users(context: &GroupContext, command: &Command) -> HandlerResult {
-    let (directory, filter) = (context.state.users.directory(), field(command, "filter"));
+    let directory = context.state.users.directory();
+    let filter = field(command, "filter");
     let users: Vec<_> = directory.users().filter(|user| user.name.contains(&filter)).map(user_info).collect();
     json_if_any(Some(users).filter(|users| !users.is_empty()))
 }
@@ -138,7 +140,8 @@ fn parse_entry(entry: &PolicyEntryInfo) -> Result<Rule, String> {
 
 /// Handles request 3008: deletes a user's entries for one resource, or all of them.
 pub(crate) async fn delete_acl(context: &GroupContext, command: &Command) -> HandlerResult {
-    let (name, resource) = (subject(command)?, field(command, "resource"));
+    let name = subject(command)?;
+    let resource = field(command, "resource");
     let resource = (!resource.is_empty())
         .then(|| ResourcePattern::parse(&resource))
         .transpose()
@@ -174,8 +177,9 @@ pub(crate) fn get_acl(context: &GroupContext, command: &Command) -> HandlerResul
 
 /// Handles request 3010: returns the entries whose subjects and resources contain the given texts.
 pub(crate) fn list_acls(context: &GroupContext, command: &Command) -> HandlerResult {
-    let (directory, subject, resource) =
-        (context.state.users.directory(), field(command, "subjectFilter"), field(command, "resourceFilter"));
+    let directory = context.state.users.directory();
+    let subject = field(command, "subjectFilter");
+    let resource = field(command, "resourceFilter");
     let acls: Vec<_> = directory
         .users()
         .filter_map(|user| acl_info(user, &resource))

@@ -37,7 +37,8 @@ impl LocalMember {
     }
 
     pub(super) fn list_clients(&self, list: &ListClients) -> Result<Page<Client>, Problem> {
-        let (registry, matches) = (self.broker().clients(), matcher(list.search.as_deref()));
+        let registry = self.broker().clients();
+        let matches = matcher(list.search.as_deref());
         let producers = registry
             .producers()
             .into_iter()

@@ -27,7 +27,8 @@ fn rank((terms, child): &(LeaseTerms, Option<String>)) -> (bool, i64, Option<&st
 impl LocalMember {
     pub(super) fn list_in_flight(&self, list: &ListInFlight) -> Result<Page<InFlightMessage>, Problem> {
         self.existing_group(&list.group)?;
-        let (size, queues) = (page_size(list.limit)?, self.state().pops.of_group(&list.group));
+        let size = page_size(list.limit)?;
+        let queues = self.state().pops.of_group(&list.group);
         let cursor =
             list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
         // Store times never decrease along the log (invariant 6), so only the messages of the page have to be read.
@@ -100,7 +101,7 @@ impl LocalMember {
         let replica = self.broker().replica();
         let slice =
             QueueReader::new(replica, &queue.topic, queue.queue_id).message_at(offset).map_err(unreadable)?;
-        let Some(record) = slice.as_ref().and_then(|own| RecordView::parse(own).ok()) else {
+        let Some(record) = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok()) else {
             return Ok(None);
         };
         lease_of(replica, &queue.group, &record).map_err(unreadable)

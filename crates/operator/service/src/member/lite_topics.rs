@@ -22,7 +22,7 @@ impl LocalMember {
         let topic = list.topic.as_deref().map(|name| self.existing_topic(name)).transpose()?;
         // The group of a device has no entry.
         let group =
-            list.group.as_deref().filter(|own| topic.is_some() || !own.starts_with(LIGHT_QUEUE_PREFIX));
+            list.group.as_deref().filter(|name| topic.is_some() || !name.starts_with(LIGHT_QUEUE_PREFIX));
         let group = group.map(|name| self.existing_group(name)).transpose()?;
         let lite = group.as_ref().zip(topic.as_ref()).map(|(group, topic)| group.lite_for(topic));
         let lite = lite.transpose().map_err(|error| problem_of(error.into()))?;
@@ -32,7 +32,7 @@ impl LocalMember {
         let children = self.broker().replica().store().children();
         let found: Vec<_> = match &list.name {
             Some(name) => {
-                children.find(parent, name).into_iter().filter(|own| own.queue_id >= first).collect()
+                children.find(parent, name).into_iter().filter(|child| child.queue_id >= first).collect()
             }
             None => children.of_parent(parent, first).take(size + 1).collect(),
         };
@@ -58,7 +58,7 @@ impl LocalMember {
         };
         let parent = list.topic.as_deref().unwrap_or(NO_PARENT);
         let mut subscribers = self.state().lite_subscriptions.subscribers_of(parent, &child.name);
-        subscribers.retain(|own| list.group.as_ref().is_none_or(|group| *group == own.group));
+        subscribers.retain(|subscriber| list.group.as_ref().is_none_or(|group| *group == subscriber.group));
         let listed = subscribers.iter().take(LISTED_SUBSCRIBERS_MAX);
         let reader = ChildReader::new(replica, child.clone());
         Ok(LiteTopic {
@@ -69,7 +69,9 @@ impl LocalMember {
             max_offset: child.offsets().end,
             last_stored_ms: reader.last_store_ms().ok().flatten(),
             subscriber_count: subscribers.len() as u64,
-            subscribers: listed.map(|own| format!("{}/{}", own.group, own.client_id)).collect(),
+            subscribers: listed
+                .map(|subscriber| format!("{}/{}", subscriber.group, subscriber.client_id))
+                .collect(),
             committed: backlog.as_ref().and_then(|backlog| backlog.committed),
             lag: backlog.as_ref().map(ChildBacklog::lag),
         })
@@ -92,7 +94,8 @@ impl LocalMember {
             worst.insert(place, backlog);
             worst.truncate(rows_max);
         }
-        let rows: Result<Vec<_>, _> = worst.iter().map(|own| self.progress_in_child(group, own)).collect();
+        let rows: Result<Vec<_>, _> =
+            worst.iter().map(|backlog| self.progress_in_child(group, backlog)).collect();
         Ok((lag, rows?))
     }
 

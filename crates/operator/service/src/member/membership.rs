@@ -70,7 +70,8 @@ impl LocalMember {
 
     async fn wait_for_other_leader(&self) -> Option<u64> {
         const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-        let (mut role, own) = (self.broker().replica().watch_role(), self.node.node_id);
+        let mut role = self.broker().replica().watch_role();
+        let own = self.node.node_id;
         let moved = role.wait_for(|role| role.leader.is_some_and(|leader| leader != own));
         tokio::time::timeout(ELECTION_TIMEOUT, moved).await.ok()?.ok()?.leader
     }

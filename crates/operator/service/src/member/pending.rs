@@ -89,11 +89,12 @@ impl LocalMember {
         let found = self.on_thread(move |member| {
             let cursor = cancel.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst));
             let page = member.next_timers(cursor.transpose()?, CANCELLED_MESSAGES_MAX)?;
-            let recalls = page.items.iter().filter(|own| own.topic == cancel.topic).filter_map(|own| {
-                let slice = record_at(member.broker().replica(), own.physical_offset)?;
-                let offset = RecordView::parse(&slice).ok()?.queue_offset().cast_unsigned();
-                Some(Recall { due_ms: own.due_ms, offset })
-            });
+            let recalls =
+                page.items.iter().filter(|message| message.topic == cancel.topic).filter_map(|message| {
+                    let slice = record_at(member.broker().replica(), message.physical_offset)?;
+                    let offset = RecordView::parse(&slice).ok()?.queue_offset().cast_unsigned();
+                    Some(Recall { due_ms: message.due_ms, offset })
+                });
             Ok((Vec::from_iter(recalls), page.after))
         });
         let (recalls, after) = found.await?;
@@ -102,7 +103,7 @@ impl LocalMember {
         )
         .await;
         let cancelled =
-            outcomes.iter().filter(|own| matches!(own, Ok(RecallOutcome::Recalled))).count() as u64;
+            outcomes.iter().filter(|outcome| matches!(outcome, Ok(RecallOutcome::Recalled))).count() as u64;
         match outcomes.into_iter().find_map(Result::err).map(problem_of) {
             None => Ok(Cancelled { cancelled, after }),
             Some(problem) if cancelled == 0 => Err(problem),
@@ -149,7 +150,9 @@ impl LocalMember {
             let next_offset = match cursor.order_of(self.name()) {
                 Ordering::Less => u64::MAX,
                 Ordering::Equal => queue
-                    .partition_point(|own| own.physical_offset().cast_unsigned() <= cursor.physical_offset)
+                    .partition_point(|record| {
+                        record.physical_offset().cast_unsigned() <= cursor.physical_offset
+                    })
                     .map_err(unreadable)?,
                 Ordering::Greater => 0,
             };
@@ -200,7 +203,8 @@ impl LocalMember {
     }
 
     pub(super) fn list_transactions(&self, list: &ListTransactions) -> Result<Page<Transaction>, Problem> {
-        let (size, first) = (page_size(list.limit)?, first_offset_after(list.after.as_deref(), self.name())?);
+        let size = page_size(list.limit)?;
+        let first = first_offset_after(list.after.as_deref(), self.name())?;
         let pending =
             self.broker().transactions().pending_transactions(list.group.as_deref(), first, size + 1);
         let transactions = pending.into_iter().map(|half| Transaction {

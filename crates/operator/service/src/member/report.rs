@@ -13,8 +13,9 @@ const REPORTED_LOSSES_MAX: usize = 10;
 
 impl LocalMember {
     pub(crate) fn report(&self) -> MemberReport {
-        let (status, stats, (rejected, rejections)) =
-            (self.status(), self.server.stats(), self.server.refused_sends());
+        let status = self.status();
+        let stats = self.server.stats();
+        let (rejected, rejections) = self.server.refused_sends();
         let retention = self.server.retention();
         let view = Broker {
             name: self.name().to_owned(),
@@ -71,7 +72,8 @@ impl LocalMember {
         let interval_ms = SAMPLE_INTERVAL.as_millis() as i64;
         let time_ms = sample_time(self.node.world.clock.now_ms() + interval_ms / 2);
         let stored = self.broker().traffic().totals().0[0].messages_per_second();
-        let (delivered, rejected) = (self.server.stats().get_tps[1], self.server.refused_sends().0[1]);
+        let delivered = self.server.stats().get_tps[1];
+        let rejected = self.server.refused_sends().0[1];
         self.history.lock().add_throughput(Throughput { time_ms, stored, delivered, rejected });
         let offsets = &self.state().offsets;
         let children = offsets.children.count().max(self.broker().replica().store().children().totals().0);

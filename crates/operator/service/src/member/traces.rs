@@ -54,8 +54,9 @@ impl LocalMember {
                 match (consumptions.iter_mut().find(|(known, _)| known == request_id), group_and_time) {
                     (Some((_, begun)), _) => begun.succeeded = succeeded.or(begun.succeeded),
                     (None, Some((group, time_ms))) => {
-                        let (group, state, consumer) =
-                            (group.to_owned(), ConsumptionState::Consumed, host.clone());
+                        let group = group.to_owned();
+                        let state = ConsumptionState::Consumed;
+                        let consumer = host.clone();
                         consumptions.push((
                             request_id.to_owned(),
                             Consumption { group, state, consumer, consumed_ms: Some(time_ms), succeeded },

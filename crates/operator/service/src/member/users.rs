@@ -35,10 +35,8 @@ impl LocalMember {
             addresses.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         let rule = |rule: &Rule| {
-            let (decision, tier) = (
-                if rule.allows { "allow" } else { "deny" },
-                if rule.is_default { " by default" } else { "" },
-            );
+            let decision = if rule.allows { "allow" } else { "deny" };
+            let tier = if rule.is_default { " by default" } else { "" };
             let sources = if rule.sources.is_empty() {
                 String::new()
             } else {
@@ -107,10 +105,8 @@ impl LocalMember {
 
     /// Returns the newest entries first. An action that another node has passed on is left out, as that node lists it with its user.
     pub(super) fn audit_entries(&self, list: &ListAudit) -> Result<Vec<AuditEntry>, Problem> {
-        let (recent, matches) = (
-            self.node.access.iter().flat_map(|access| access.audit.recent()),
-            matcher(list.search.as_deref()),
-        );
+        let recent = self.node.access.iter().flat_map(|access| access.audit.recent());
+        let matches = matcher(list.search.as_deref());
         let own = recent.rev().filter(|entry| {
             !(entry.user == Principal::Node.name() && entry.request.starts_with("ADMIN_ACTION"))
         });
@@ -158,7 +154,8 @@ fn parse_rule(text: &str, allows: bool) -> Result<Rule, String> {
 /// # Errors
 /// A value is invalid, a new user exists with other values, or another one does not exist.
 pub(super) fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> {
-    let (name, is_super) = (&put.name, put.role.map(|role| role == UserRole::Own));
+    let name = &put.name;
+    let is_super = put.role.map(|role| role == UserRole::Own);
     let update = UserUpdate { secret: put.secret.as_deref(), is_super, is_enabled: put.enabled };
     let old = if put.create {
         editor.directory.user(name).cloned()

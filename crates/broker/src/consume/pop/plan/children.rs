@@ -40,12 +40,7 @@ impl SubscriptionPlan<'_> {
             return Ok(Some(collection.planned));
         }
         outcome?;
-        // A search that goes on, or a load from the archive, may still find a message.
-        let Some(error) = self.unreadable.take().filter(|_| !self.has_more && self.cold.is_none()) else {
-            return Ok(None);
-        };
-        self.restore_cursors(first_command);
-        Err(error)
+        self.end_without_messages(first_command, Ok(()))
     }
 
     /// A child leaves the list when it is looked at. It returns with its next message, or when its leases

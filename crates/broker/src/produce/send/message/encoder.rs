@@ -79,6 +79,14 @@ pub(super) struct MessageEncoder<'a> {
     pub(super) dead_letter_group: Option<&'a str>,
 }
 
+#[derive(Clone, Copy)]
+struct MessageFlags {
+    /// The flag that the application has set.
+    of_producer: i32,
+    /// The bits of the system flag that make the message enter children.
+    of_children: i32,
+}
+
 impl MessageEncoder<'_> {
     /// Encodes the request's messages. On an error, the caller has to truncate the output.
     pub(super) fn encode(&self, out: &mut RecordBuffer) -> Result<EncodedRecords, Error> {
@@ -88,25 +96,33 @@ impl MessageEncoder<'_> {
     fn encode_single(&self, out: &mut RecordBuffer) -> Result<EncodedRecords, Error> {
         let SendRequest { flag, body, born_timestamp_ms, .. } = *self.send;
         let scanned = PropertyScan::new(self.send.properties, self.send.topic)?;
-        let flags = (flag, self.children.child_flags(&scanned)?);
+        let flags = MessageFlags { of_producer: flag, of_children: self.children.child_flags(&scanned)? };
         let list = scanned.own_properties();
         let redirect = self.redirect(&scanned, &list)?;
-        let (target, list) = match &redirect {
-            Some(redirect) => ((&*redirect.topic, redirect.queue_id), redirect.properties.as_str()),
-            None => (self.target_queue(), &*list),
+        let (topic, queue_id) = match &redirect {
+            Some(redirect) => (&*redirect.topic, redirect.queue_id),
+            None => self.target_queue(),
         };
+        let list = redirect.as_ref().map_or(&*list, |redirect| redirect.properties.as_str());
         let growth = redirect.as_ref().map_or(0, Redirect::delivery_growth_bytes);
-        let (broker_properties, is_timer) =
-            (self.broker_properties(), redirect.is_some() && target.0 == TIMER_TOPIC);
+        let broker_properties = self.broker_properties();
+        let is_timer = redirect.is_some() && topic == TIMER_TOPIC;
         if let Some(key) = scanned.unique_key {
             out.keys.push_str(key);
-            self.append_message(target, flags, body, &[list, broker_properties], &mut out.bytes)?;
+            self.append_message(topic, queue_id, flags, body, &[list, broker_properties], &mut out.bytes)?;
             return Ok(EncodedRecords { count: 1, growth, may_be_duplicate: self.keys.add(key), is_timer });
         }
         let key = self.settings.unique_keys.next(born_timestamp_ms);
         out.keys.push_str(&key);
         let key_property = properties::from_pairs([(names::UNIQ_KEY, key.as_str())]);
-        self.append_message(target, flags, body, &[list, &key_property, broker_properties], &mut out.bytes)?;
+        self.append_message(
+            topic,
+            queue_id,
+            flags,
+            body,
+            &[list, &key_property, broker_properties],
+            &mut out.bytes,
+        )?;
         Ok(EncodedRecords { count: 1, growth, may_be_duplicate: false, is_timer })
     }
 
@@ -128,13 +144,14 @@ impl MessageEncoder<'_> {
         if let Some(group) = self.dead_letter_group {
             return Ok(Some(redirect::redirect_to_dead_letters(list, group)));
         }
+        let (topic, queue_id) = self.target_queue();
         if self.is_half(scanned)? {
             if self.config.rejects_transactions {
                 return Err(Error::TransactionsForbidden);
             }
             self.settings.half_message_limit.check()?;
             room.admit(&room.halves, bytes)?;
-            return Ok(Some(redirect::redirect_to_half_topic(list, self.target_queue())));
+            return Ok(Some(redirect::redirect_to_half_topic(list, topic, queue_id)));
         }
         if !timing.is_delayed() {
             return Ok(None);
@@ -145,8 +162,9 @@ impl MessageEncoder<'_> {
             Some(group_clock) if is_relative => group_clock.delay_start_ms(self.send.born_timestamp_ms),
             _ => clock.now_ms(),
         };
-        let limits = (*delay_levels, room.delay_max(self.config.allowed_timer_delay()));
-        let delayed = redirect::redirect_for_delay(list, timing, self.target_queue(), limits, now_ms)?;
+        let delay_max = room.delay_max(self.config.allowed_timer_delay());
+        let delayed =
+            redirect::redirect_for_delay(list, timing, topic, queue_id, *delay_levels, delay_max, now_ms)?;
         // A consumer that cannot send a message back would stop at it.
         if delayed
             .as_ref()
@@ -192,8 +210,10 @@ impl MessageEncoder<'_> {
             let scanned = self.scan_batched_properties(&message.properties)?;
             let own = scanned.own_properties();
             let properties = [&*own, self.broker_properties()];
-            let flags = (message.flag, self.children.child_flags(&scanned)?);
-            self.append_message(self.target_queue(), flags, message.body, &properties, out)?;
+            let flags =
+                MessageFlags { of_producer: message.flag, of_children: self.children.child_flags(&scanned)? };
+            let (topic, queue_id) = self.target_queue();
+            self.append_message(topic, queue_id, flags, message.body, &properties, out)?;
             encoded.count += 1;
             encoded.may_be_duplicate |= scanned.unique_key.is_some_and(|key| self.keys.add(key));
             if encoded.count as usize > BATCH_MESSAGES_MAX || out.len() - start > self.settings.entry_bytes {
@@ -218,8 +238,9 @@ impl MessageEncoder<'_> {
     /// Appends the record of one message.
     fn append_message(
         &self,
-        (topic, queue_id): (&str, i32),
-        (flag, child_flags): (i32, i32),
+        topic: &str,
+        queue_id: i32,
+        flags: MessageFlags,
         body: &[u8],
         properties: &[&str],
         out: &mut BytesMut,
@@ -227,8 +248,8 @@ impl MessageEncoder<'_> {
         let parts = RecordParts {
             topic,
             queue_id,
-            flag,
-            sys_flag: self.send.sys_flag & STORED_SYS_FLAGS | child_flags,
+            flag: flags.of_producer,
+            sys_flag: self.send.sys_flag & STORED_SYS_FLAGS | flags.of_children,
             born_timestamp_ms: self.send.born_timestamp_ms,
             born_host: self.send.born_host,
             store_host: self.settings.store_host,

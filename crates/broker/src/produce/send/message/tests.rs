@@ -93,7 +93,7 @@ impl SendFixture {
     /// Validates and encodes a send into `self.out`, without storing it.
     fn send(&mut self, header: &SendRequest<'_>, body: &[u8]) -> Result<EncodedSend, SendError> {
         let Self { settings, state, keys, cache, out, is_locked } = self;
-        encode_send(settings, (state, keys), |_| *is_locked, cache, &SendRequest { body, ..*header }, out)
+        encode_send(settings, state, keys, |_| *is_locked, cache, &SendRequest { body, ..*header }, out)
     }
 
     /// Sends a message and returns the kind of the resulting error.
