@@ -19,9 +19,26 @@ use super::messages::unreadable;
 use crate::cursor::{Cursor, Direction};
 use crate::merge::Listed;
 
-/// A message with several leases is listed with the highest in this order, which [`lease_of`] finds too.
-fn rank((terms, child): &(LeaseTerms, Option<String>)) -> (bool, i64, Option<&str>) {
-    (child.is_none(), terms.visible_ms(), child.as_deref())
+/// The lease with which a message is listed.
+struct ListedLease {
+    terms: LeaseTerms,
+    /// `None` for a lease in the message's own queue.
+    child: Option<LeaseInChild>,
+}
+
+struct LeaseInChild {
+    name: String,
+    /// The topic and the queue id under which the consumer group has the lease.
+    topic: String,
+    queue_id: u32,
+    unit: ChildUnit,
+}
+
+impl ListedLease {
+    /// A message with several leases is listed with the highest in this order, which [`lease_of`] finds too.
+    fn rank(&self) -> (bool, i64, Option<&str>) {
+        (self.child.is_none(), self.terms.visible_ms(), self.child.as_ref().map(|child| child.name.as_str()))
+    }
 }
 
 impl LocalMember {
@@ -32,7 +49,7 @@ impl LocalMember {
         let cursor =
             list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
         // Store times never decrease along the log (invariant 6), so only the messages of the page have to be read.
-        let mut oldest = BTreeMap::<u64, (LeaseTerms, Option<String>)>::new();
+        let mut oldest = BTreeMap::<u64, ListedLease>::new();
         for (topic, queue_id, leases) in &queues {
             if let Some(child) = QueueReader::new(self.broker().replica(), topic, *queue_id).child() {
                 for (offset, terms) in leases.messages_from(0) {
@@ -40,8 +57,10 @@ impl LocalMember {
                     let Some(unit) = unit.filter(|unit| self.is_after(unit, cursor)) else {
                         continue;
                     };
-                    let lease = (terms, Some(child.name().to_owned()));
-                    if oldest.get(&unit.physical_offset).is_none_or(|other| rank(other) < rank(&lease)) {
+                    let name = child.name().to_owned();
+                    let in_child = LeaseInChild { name, topic: topic.clone(), queue_id: *queue_id, unit };
+                    let lease = ListedLease { terms, child: Some(in_child) };
+                    if oldest.get(&unit.physical_offset).is_none_or(|other| other.rank() < lease.rank()) {
                         oldest.insert(unit.physical_offset, lease);
                     }
                     if oldest.len() > size + 1
@@ -67,7 +86,7 @@ impl LocalMember {
                     Some(place) => Some(place.physical_offset),
                     None => queue.unit_at(offset).map_err(unreadable)?.map(|unit| unit.physical_offset),
                 };
-                oldest.extend(position.map(|position| (position, (terms, None))));
+                oldest.extend(position.map(|position| (position, ListedLease { terms, child: None })));
                 if oldest.len() > size + 1 {
                     oldest.pop_last();
                 }
@@ -110,25 +129,41 @@ impl LocalMember {
     fn in_flight_message(
         &self,
         physical_offset: u64,
-        (terms, lite_topic): (LeaseTerms, Option<String>),
+        ListedLease { terms, child }: ListedLease,
         owners: &BTreeMap<u32, String>,
     ) -> Option<InFlightMessage> {
-        let slice = record_at(self.broker().replica(), physical_offset)?;
-        let record = RecordView::parse(&slice).ok()?;
+        let of_lease = InFlightMessage {
+            broker: self.name().to_owned(),
+            physical_offset,
+            attempts: terms.deliveries,
+            owner: terms.owner.and_then(|owner| owners.get(&owner).cloned()),
+            popped_ms: terms.popped_ms,
+            visible_ms: terms.visible_ms(),
+            lite_topic: child.as_ref().map(|child| child.name.clone()),
+            ..InFlightMessage::default()
+        };
+        let slice = record_at(self.broker().replica(), physical_offset);
+        let Some(record) = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok()) else {
+            // The lease blocks its child although the message is gone, so an operator has to be able to end it.
+            let LeaseInChild { topic, queue_id, unit, .. } = child?;
+            let stored_ms = unit.store_timestamp_ms;
+            return Some(InFlightMessage {
+                topic,
+                queue: queue_id,
+                offset: unit.offset,
+                stored_ms,
+                ..of_lease
+            });
+        };
         Some(InFlightMessage {
             topic: record.topic().to_owned(),
-            broker: self.name().to_owned(),
             queue: record.queue_id().unsigned_abs(),
             offset: record.queue_offset().unsigned_abs(),
-            physical_offset,
             id: text::shortened(record.property(names::UNIQ_KEY).unwrap_or_default(), 256),
             stored_ms: record.store_timestamp_ms(),
             attempts: attempts_of(&record, record.topic().starts_with(RETRY_PREFIX), terms.deliveries)
                 .unsigned_abs(),
-            owner: terms.owner.and_then(|owner| owners.get(&owner).cloned()),
-            popped_ms: terms.popped_ms,
-            visible_ms: terms.visible_ms(),
-            lite_topic,
+            ..of_lease
         })
     }
 

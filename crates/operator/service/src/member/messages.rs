@@ -9,6 +9,7 @@ use raftmq_api::time::{Position, parse_time};
 use raftmq_api::*;
 use raftmq_broker::archive::BLOCK_BYTES;
 use raftmq_broker::consume::filter::Filter;
+use raftmq_broker::consume::retry_queues::is_resent_into_child;
 use raftmq_broker::limits::QUERY_BYTES_MAX;
 use raftmq_broker::queue::light_queues::is_in_light_queue;
 use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery};
@@ -389,8 +390,12 @@ impl LocalMember {
                 RecordView::parse(slice).is_ok_and(|record| is_in_light_queue(&record, name))
             })
         };
-        let has_hit =
-            !records.is_empty() || in_log.iter().any(|(found, _)| found.iter().any(is_in_named_queue));
+        // A resent copy has the id and the topic of its original, which may be in the archive.
+        let is_hit = |slice: &LogSlice| {
+            is_in_named_queue(slice)
+                && RecordView::parse(slice).is_ok_and(|record| !is_resent_into_child(&record))
+        };
+        let has_hit = !records.is_empty() || in_log.iter().any(|(found, _)| found.iter().any(is_hit));
         let child = light_queue.and_then(|name| QueueReader::new(self.broker().replica(), name, 0).child());
         let archived_topics = child.map(|child| child.archived_topics(SEARCHED_CHILD_UNITS_MAX));
         let (archived_topics, has_all_topics) = archived_topics.transpose().map_err(unreadable)?.unzip();
