@@ -5,16 +5,17 @@ mod confirmation;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use raftmq_broker::archive::{ArchiveOptions, Bucket, BucketError, BucketFuture, DEFAULT_CACHE_BYTES, Parts};
 use raftmq_broker::consume::owed::Fate;
 use raftmq_broker::observe::lag::consumer_lags;
-use raftmq_broker::state::{Topic, TopicCommand, Topics};
+use raftmq_broker::state::{PopQueue, Receipt, Topic, TopicCommand, Topics};
 use raftmq_message::RecordView;
 use raftmq_remoting::body::QueryConsumeQueueResponse;
-use raftmq_remoting::header::QueryMessageHeader;
+use raftmq_remoting::header::{PopHeader, QueryMessageHeader};
 
 use super::operators::{reset_header, reset_request};
 use super::pop::pop_of;
@@ -37,6 +38,8 @@ enum Fault {
 struct MemoryBucket {
     files: Mutex<BTreeMap<String, Vec<u8>>>,
     read_fault: Mutex<Option<Fault>>,
+    /// Counts the reads that have met [`Fault::Hang`].
+    hanging_reads: AtomicUsize,
 }
 
 impl MemoryBucket {
@@ -57,6 +60,7 @@ impl Bucket for MemoryBucket {
 
     fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> BucketFuture<'a, Bytes> {
         Box::pin(async move {
+            self.hanging_reads.fetch_add(self.has(Fault::Hang).into(), Ordering::Relaxed);
             wait_until(|| !self.has(Fault::Hang)).await;
             if self.has(Fault::Fail) {
                 return Err(BucketError::Unreachable("the store is away".to_owned()));
@@ -203,6 +207,43 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
         assert_eq!(client.call(view(gone)).await.code, response::SYSTEM_ERROR);
     }
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offsets_are_committed_while_the_archive_hangs_and_a_topic_is_deleted() {
+    let bucket = Arc::new(MemoryBucket::default());
+    let f = Fixture::start_configured(|config| bucket.configure(config)).await;
+    let client = &mut f.client().await;
+    client.call_ok(put_group_with_reader("G", 0)).await;
+    client.call_ok(put_group_with_reader("Other", 0)).await;
+    store(client, "T", "old").await;
+    store(client, "Doomed", "unread").await;
+    let state = &f.broker.context.state;
+    let leased = PopHeader { order: true, invisible_time: 3_600_000, ..pop_of(1) };
+    client.call_ok(Command::request(request::POP_MESSAGE, leased.to_ext())).await;
+    archive_all(&f.broker, client).await;
+
+    // The leader needs the archive to make a dead letter of the message in flight.
+    *bucket.read_fault.lock() = Some(Fault::Hang);
+    let (topic, queue_id, leases) = state.pops.of_group("G").remove(0);
+    let (offset, terms) = leases.messages_from(0).next().unwrap();
+    let queue = PopQueue { group: "G".to_owned(), topic, queue_id };
+    let pops = f.broker.context.broker.pop_service();
+    let giving_up = pops.make_dead_letter(queue, Receipt { offset, popped_ms: terms.popped_ms });
+    let others = async {
+        wait_until(|| bucket.hanging_reads.load(Ordering::Relaxed) > 0).await;
+        let delete = [("topic", "Doomed")].into_iter().collect();
+        client.call_ok(Command::request(request::DELETE_TOPIC_IN_BROKER, delete)).await;
+        let mut commit = ask(request::UPDATE_CONSUMER_OFFSET, &[("commitOffset", 1)]);
+        commit.ext.set("consumerGroup", "Other");
+        client.call_ok(commit).await;
+        assert_eq!(state.offsets.get("Other", "T", 0), Some(1));
+        assert!(!state.topics.has("Doomed"));
+        *bucket.read_fault.lock() = None;
+    };
+    // The consumer may be told to try again, as the leader does not wait for the archive forever.
+    let _ = tokio::join!(giving_up, others);
+    f.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
