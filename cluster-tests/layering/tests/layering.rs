@@ -78,7 +78,7 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     CrateRule {
         name: "cluster-tests",
         may_use: &["checks", "client", "grpc", "remoting", "message"],
-        tests_may_use: &["testkit"],
+        tests_may_use: &["api", "broker", "testkit"],
     },
     CrateRule {
         name: "fuzz-targets",

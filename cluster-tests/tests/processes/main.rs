@@ -15,6 +15,7 @@
 //! | `hosts` | a new host's name server, proxies, and `raftmq dev` behind a mapped port |
 //! | `kv_config` | the KV configuration of the name servers |
 //! | `logins` | replaced secrets on removed nodes, and in broker groups that are added or restored |
+//! | `matrix` | every operation, on every kind of queue and message, wherever the message is stored |
 //! | `membership` | nodes that join and leave |
 //! | `migration` | topics that move from one group to another, and back |
 //! | `operations` | `raftmq dev`, `cluster`, `config` and `doctor`; metrics and the log |
@@ -57,6 +58,7 @@ mod grpc;
 mod hosts;
 mod kv_config;
 mod logins;
+mod matrix;
 mod membership;
 mod migration;
 mod operations;

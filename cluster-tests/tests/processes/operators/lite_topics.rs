@@ -153,9 +153,9 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     run(&shop, "offset reset idle Chats --to last --yes", "No offset has moved");
     assert_refused(&shop, "topic change Chats --read-queues 9 --attribute message.type=", "no more messages");
     let page = http(shop.address, "GET /ui/groups/agents", "", "").body;
-    assert!(page.contains("Chats") && !page.contains("Copy offsets"), "{page}");
-    assert_refused(&shop, "offset copy agents other --yes", "reset to a time");
-    assert_refused(&shop, "dlq resend agents --all --yes", "read no retries");
+    assert!(page.contains("Chats") && page.contains("Copy offsets"), "{page}");
+    assert_refused(&shop, "offset copy agents other --yes", "lite.bind.topic=Chats");
+    assert_refused(&shop, "offset copy urgent agents --yes", "reset to a time");
 
     let stored = shop.send("Orders", 0, "INNER_MULTI_DISPATCH=%LMQ%door;", "open");
     wait_until("the light queue", || shop.get("/lite-topics")["items"][0]["name"] == "%LMQ%door");
@@ -177,7 +177,12 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     shop.call(0, request::SET_MESSAGE_REQUEST_MODE, json!({}), &mode.to_string());
     let dead = json!({ "group": "urgent", "offset": stored.to_string(), "delayLevel": "-1" });
     shop.call(0, request::CONSUMER_SEND_MSG_BACK, dead, "");
-    assert_refused(&shop, "dlq resend urgent --all --yes", "read no retries");
+    run(&shop, "dlq resend urgent --all --yes", "1 dead letter");
+    wait_until("the resent message", || shop.get("/groups/urgent")["lag"] == 1);
+    run(&shop, "topic show %LMQ%door", "urgent");
+    run(&shop, "message list %LMQ%door", "open");
+    assert_refused(&shop, "topic change %LMQ%door --read-queues 2 --yes", "has no settings");
+    run(&shop, "offset reset urgent %LMQ%door --to last --yes", "skips 1 message");
     let metrics = http(shop.address, "GET /metrics", "", "").body;
     for (name, value) in [("raftmq_lite_topics{", " 2"), ("raftmq_light_queues{", " 1")] {
         assert!(metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value)), "{name}");

@@ -16,4 +16,4 @@ mod lite_topics;
 mod on_call;
 mod pages;
 mod schema;
-mod shop;
+pub(crate) mod shop;

@@ -16,10 +16,10 @@ use crate::folder::{Folder, wait_until};
 /// Text that a page, a terminal or a spreadsheet would execute.
 pub(super) const HOSTILE: &str = "=1+1<script>alert(1)</script>\u{1b}[2J\u{9b}\u{202e}";
 
-pub(super) struct Answer {
-    pub(super) status: u16,
+pub(crate) struct Answer {
+    pub(crate) status: u16,
     pub(super) head: String,
-    pub(super) body: String,
+    pub(crate) body: String,
 }
 
 impl Answer {
@@ -29,7 +29,7 @@ impl Answer {
 }
 
 /// Sends `request`, such as `GET /ui`. Each of `headers` ends with a line break.
-pub(super) fn http(address: SocketAddr, request: &str, headers: &str, body: &str) -> Answer {
+pub(crate) fn http(address: SocketAddr, request: &str, headers: &str, body: &str) -> Answer {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let host = if headers.contains("Host:") { String::new() } else { format!("Host: {address}\r\n") };
