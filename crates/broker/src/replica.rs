@@ -172,7 +172,7 @@ impl Replica {
 
     /// Returns the role in which this member serves a consumer group's pulls: leader, or follower if the group prefers to
     /// read from followers.
-    pub fn read_role(&self, group: &SubscriptionGroup) -> Result<ReadRole, NotServing> {
+    pub(crate) fn read_role(&self, group: &SubscriptionGroup) -> Result<ReadRole, NotServing> {
         let not_serving = match self.leader_term() {
             Ok(_) => return Ok(ReadRole::Leader),
             Err(not_serving) => not_serving,

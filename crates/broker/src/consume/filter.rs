@@ -16,7 +16,7 @@ use crate::queue::retry_names::{addressee, is_retry_queue_of};
 /// The estimated CPU cost of parsing a record, not including its properties, in units of about 4 ns.
 const RECORD_PARSE_COST: usize = 64;
 /// The tag expression that matches all messages.
-pub const SUB_ALL: &str = "*";
+pub(crate) const SUB_ALL: &str = "*";
 
 /// The parsed filter expression of a subscription. Cloning a filter is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -179,7 +179,7 @@ impl Filter {
     }
 
     /// Compares the filter with the tags code in a message's ConsumeQueue unit.
-    pub fn match_tags_code(&self, tags_code: i64) -> TagsCodeMatch {
+    pub(crate) fn match_tags_code(&self, tags_code: i64) -> TagsCodeMatch {
         match self {
             Self::All => TagsCodeMatch::Yes,
             Self::Tags(filter) if filter.codes.binary_search(&tags_code).is_err() => TagsCodeMatch::No,
@@ -212,7 +212,7 @@ impl Filter {
     }
 
     /// Returns the number of operations in the compiled SQL92 expression; 0 for other filters.
-    pub fn sql_operations(&self) -> usize {
+    pub(crate) fn sql_operations(&self) -> usize {
         match self {
             Self::All | Self::Tags(_) => 0,
             Self::Sql(sql) => sql.compiled.operations(),

@@ -254,7 +254,7 @@ impl PendingOffsets {
     }
 
     /// Fails if storing all of `commits` would exceed `maxConsumerOffsetCount`.
-    pub fn check_offset_limit(&self, commits: &[OffsetCommit]) -> Result<(), Error> {
+    pub(crate) fn check_offset_limit(&self, commits: &[OffsetCommit]) -> Result<(), Error> {
         let mut table = self.table();
         let is_new = |commit: &&OffsetCommit| {
             self.committed.get(&commit.group, &commit.topic, commit.queue_id).is_none()
@@ -292,7 +292,7 @@ impl PendingOffsets {
     }
 
     /// Discards the pending offsets of a group.
-    pub fn discard_group(&self, group: &str) {
+    pub(crate) fn discard_group(&self, group: &str) {
         let mut table = self.table();
         if let Some(topics) = table.offsets.remove(group) {
             table.len -= topics.values().map(HashMap::len).sum::<usize>();
@@ -300,7 +300,7 @@ impl PendingOffsets {
     }
 
     /// Discards the pending offsets for a topic.
-    pub fn discard_topic(&self, topic: &str) {
+    pub(crate) fn discard_topic(&self, topic: &str) {
         let mut table = self.table();
         let PendingOffsetTable { offsets, len, .. } = &mut *table;
         offsets.retain(|_, topics| {
@@ -452,7 +452,7 @@ fn commit_change(replica: &Replica, commits: Vec<OffsetCommit>) -> Result<Change
 }
 
 /// Splits consumer offsets into batches, each of which fits a command.
-pub fn split_into_batches(commits: impl Iterator<Item = OffsetCommit>) -> Vec<Vec<OffsetCommit>> {
+pub(crate) fn split_into_batches(commits: impl Iterator<Item = OffsetCommit>) -> Vec<Vec<OffsetCommit>> {
     split_by_size(commits, |commit| commit.group.len() + commit.topic.len())
 }
 

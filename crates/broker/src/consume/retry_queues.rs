@@ -50,7 +50,7 @@ pub(crate) fn queues_for_priorities(state: &State, name: &str) -> Option<u32> {
 }
 
 /// Returns the groups whose pairs own a queue.
-pub fn popping_owners(state: &State, name: &str) -> Vec<String> {
+pub(crate) fn popping_owners(state: &State, name: &str) -> Vec<String> {
     let mut groups = Vec::new();
     for Pair { group: stem, .. } in possible_pairs(name) {
         if may_be_spare_stem(stem) {

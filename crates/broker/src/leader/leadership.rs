@@ -173,7 +173,7 @@ impl PendingWrite {
     ///
     /// # Errors
     /// See [`Self::in_time`].
-    pub async fn result_in_time<T: Table>(self) -> Result<T::Outcome, Error> {
+    pub(crate) async fn result_in_time<T: Table>(self) -> Result<T::Outcome, Error> {
         let result = self.in_time().await?.first::<T>();
         result.ok_or_else(|| Error::OutcomeUnknown("it is of another change".to_owned()))
     }

@@ -37,7 +37,7 @@ impl DynamicConfig {
     }
 
     /// Returns the longest delay that both `timer_max_delay_seconds` and `rocketmq_limits` allow.
-    pub fn allowed_timer_delay(&self) -> Duration {
+    pub(crate) fn allowed_timer_delay(&self) -> Duration {
         if self.has_rocketmq_limits {
             self.timer_delay_max.min(TIMER_DELAY_MAX)
         } else {

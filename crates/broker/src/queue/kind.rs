@@ -45,14 +45,14 @@ impl<'a> QueueKind<'a> {
     }
 
     /// Returns the consumer group whose pulls read these retries.
-    pub fn retrying_group(self) -> Option<&'a str> {
+    pub(crate) fn retrying_group(self) -> Option<&'a str> {
         match self {
             Self::Retries { group } => Some(group),
             Self::Ordinary | Self::DeadLetters { .. } | Self::LiteTopic | Self::LightQueue => None,
         }
     }
 
-    pub fn is_retries(self) -> bool {
+    pub(crate) fn is_retries(self) -> bool {
         self.retrying_group().is_some()
     }
 }

@@ -89,7 +89,7 @@ pub(crate) fn light_queue<'a>(store: &'a Store, name: &str) -> Option<ChildQueue
 }
 
 /// Returns the light queues that a stored message has entered, or that its original has.
-pub fn light_queues_of<'a>(message: &RecordView<'a>) -> BTreeSet<&'a str> {
+pub(crate) fn light_queues_of<'a>(message: &RecordView<'a>) -> BTreeSet<&'a str> {
     let list = message.property(names::MULTI_DISPATCH);
     light_queues_in(list.filter(|_| message.sys_flag() & sys_flag::IN_LIGHT_QUEUES != 0).unwrap_or_default())
 }

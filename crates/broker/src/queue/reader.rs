@@ -231,7 +231,7 @@ impl<'a> QueueReader<'a> {
     ///
     /// # Errors
     /// Here and below: the queue or the log cannot be read now.
-    pub fn places_from(&self, mut from: u64, max: usize) -> Result<Vec<Place>, StoreError> {
+    pub(crate) fn places_from(&self, mut from: u64, max: usize) -> Result<Vec<Place>, StoreError> {
         loop {
             if let Some(places) = self.local_places(from, max)? {
                 return Ok(places);

@@ -8,12 +8,12 @@ use raftmq_store::StoreError;
 
 use super::rescues::CLAIMS_FEATURE_LEVEL;
 
-pub const ARCHIVE_FEATURE_LEVEL: FeatureLevel = 8;
+pub(crate) const ARCHIVE_FEATURE_LEVEL: FeatureLevel = 8;
 /// From this level on, members confirm each other's uploads, and a lost object can be replaced.
-pub const CONFIRMATION_FEATURE_LEVEL: FeatureLevel = 9;
+pub(crate) const CONFIRMATION_FEATURE_LEVEL: FeatureLevel = 9;
 
 /// From this level on, a segment is archived with an index of its lite topics and light queues.
-pub const CHILD_INDEX_FEATURE_LEVEL: FeatureLevel = 9;
+pub(crate) const CHILD_INDEX_FEATURE_LEVEL: FeatureLevel = 9;
 
 #[derive(Debug, Default)]
 pub struct Archived {

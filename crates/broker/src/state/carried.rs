@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::recalls::{Recall, Recalls};
 
 /// The feature level of parcels, and of timers that the timer index does not hold.
-pub const CARRY_FEATURE_LEVEL: FeatureLevel = 7;
+pub(crate) const CARRY_FEATURE_LEVEL: FeatureLevel = 7;
 
 /// A topic and the id of one of its queues.
 pub type QueueName = (String, u32);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::by_queue::QueueMap;
 
 /// The feature level of lite topics, light queues and priorities.
-pub const CHILDREN_FEATURE_LEVEL: FeatureLevel = 8;
+pub(crate) const CHILDREN_FEATURE_LEVEL: FeatureLevel = 8;
 /// Checkpoints share blocks of this many queue ids with the table. They differ in their lowest byte.
 const BLOCK_IDS: u32 = 256;
 
@@ -78,7 +78,7 @@ impl ChildOffsets {
     }
 
     /// Returns the ids of the children in which a group has an offset, in order.
-    pub fn ids_of(&self, group: &str, parent: &str) -> Vec<u32> {
+    pub(crate) fn ids_of(&self, group: &str, parent: &str) -> Vec<u32> {
         let blocks = self.0.read().blocks.of_topic(group, parent).cloned().unwrap_or_default();
         blocks.iter().flat_map(|(number, block)| offsets_in(*number, block)).map(|entry| entry.0).collect()
     }

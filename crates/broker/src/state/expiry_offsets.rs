@@ -39,7 +39,7 @@ pub struct ExpiryOffsets {
 
 impl ExpiryOffsets {
     /// Creates a table without expired messages, which passes its changes on to `queues`.
-    pub fn with_queues(queues: Arc<ConsumeQueues>) -> Self {
+    pub(crate) fn with_queues(queues: Arc<ConsumeQueues>) -> Self {
         Self { image: RwLock::default(), queues: Some(queues) }
     }
 

@@ -105,7 +105,7 @@ impl Named for SubscriptionGroup {
 }
 
 /// Attribute with the group's [`SubscriptionGroup::priority_factor`].
-pub const PRIORITY_FACTOR: &str = "priority.factor";
+pub(crate) const PRIORITY_FACTOR: &str = "priority.factor";
 
 /// A command that changes the table of subscription groups.
 pub type GroupCommand = NamedCommand<SubscriptionGroup>;

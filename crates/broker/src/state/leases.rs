@@ -11,7 +11,7 @@ use raftmq_raft::{FeatureLevel, GroupTime};
 use serde::{Deserialize, Serialize};
 
 /// The feature level of pop consumption, request modes and recalls.
-pub const POP_FEATURE_LEVEL: FeatureLevel = 6;
+pub(crate) const POP_FEATURE_LEVEL: FeatureLevel = 6;
 const BLOCK_OFFSETS: u64 = u64::BITS as u64;
 /// A lease that began this far in the future has ended, because the group's clock was wrong then.
 const CLOCK_ERROR_MAX_MS: i64 = 60_000;

@@ -72,7 +72,7 @@ impl SubscriptionGroup {
 
 impl Topic {
     /// Returns the time after its last message at which a child expires.
-    pub fn child_expiration(&self) -> Option<Duration> {
+    pub(crate) fn child_expiration(&self) -> Option<Duration> {
         let minutes: u64 = self.attributes.get(EXPIRATION)?.parse().ok()?;
         (minutes > 0).then(|| Duration::from_secs(minutes.max(EXPIRATION_MINUTES_MIN).saturating_mul(60)))
     }

@@ -71,34 +71,39 @@ use raftmq_store::{
     ViewSet,
 };
 
-pub use archived::{ARCHIVE_FEATURE_LEVEL, Archived, CHILD_INDEX_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
-pub use carried::{CARRY_FEATURE_LEVEL, Carried, CarryCommand, Parcel, QueueName};
-pub use child_offsets::{CHILDREN_FEATURE_LEVEL, ChildOffsets, is_child};
+pub use archived::Archived;
+pub(crate) use archived::{ARCHIVE_FEATURE_LEVEL, CHILD_INDEX_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
+pub(crate) use carried::CARRY_FEATURE_LEVEL;
+pub use carried::{Carried, CarryCommand, Parcel, QueueName};
+pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;
+pub use child_offsets::{ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub(crate) use extractors::may_enter_children;
-pub use groups::{GroupCommand, GroupSubscription, Groups, PRIORITY_FACTOR, RetryPolicy, SubscriptionGroup};
+pub(crate) use groups::PRIORITY_FACTOR;
+pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use kv::{KvCommand, KvConfigTable};
-pub use leases::{
-    Lease, LeaseTerms, POP_FEATURE_LEVEL, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id,
-};
+pub(crate) use leases::POP_FEATURE_LEVEL;
+pub use leases::{Lease, LeaseTerms, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id};
 pub use lite_attributes::LiteGroup;
 pub use lite_subscriptions::{LiteNames, LiteSubscriptionCommand, LiteSubscriptions, Subscriber};
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
 pub use offsets::{AppliedReset, OffsetCommand, OffsetCommit, Offsets, OffsetsImage, PendingReset};
-pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, RETRIES_FEATURE_LEVEL, Receipt};
+pub(crate) use pops::RETRIES_FEATURE_LEVEL;
+pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, Receipt};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
 pub use recent_deletions::RecentDeletions;
 pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
-pub use rescues::{CLAIMS_FEATURE_LEVEL, Rescues};
+pub(crate) use rescues::CLAIMS_FEATURE_LEVEL;
+pub use rescues::Rescues;
 pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
+pub(crate) use topics::DEDUP_WINDOW_MS;
 pub use topics::{
-    DEDUP_WINDOW_MS, FilterType, MESSAGE_TYPE, MessageType, RESERVE_TIME, RETENTION_MS, Topic, TopicCommand,
-    Topics, UNLIMITED_RETENTION,
+    FilterType, MESSAGE_TYPE, MessageType, RESERVE_TIME, RETENTION_MS, Topic, TopicCommand, Topics,
 };
 pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
 pub use users::{UserCommand, Users};

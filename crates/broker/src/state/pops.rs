@@ -21,7 +21,7 @@ use super::leases::{Lease, LeaseTerms, POP_FEATURE_LEVEL, QueueLeases};
 use super::offsets::{OffsetCommit, Offsets};
 
 /// The feature level of spare names for retry queues, of retry cutoffs, and of commits that end leases.
-pub const RETRIES_FEATURE_LEVEL: FeatureLevel = 7;
+pub(crate) const RETRIES_FEATURE_LEVEL: FeatureLevel = 7;
 
 /// A queue as one consumer group sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -322,7 +322,7 @@ impl ProducerKeys {
 
     /// If the keys could not be loaded from their file, rebuilds them from the messages stored at or after `since_ms`, in ms
     /// since the epoch. Until that succeeds, every key counts as possibly used. May wait for the disk.
-    pub fn load_missing_keys(&self, store: &Store, since_ms: i64) {
+    pub(crate) fn load_missing_keys(&self, store: &Store, since_ms: i64) {
         // If another thread is already loading the keys, do not wait for it. The caller searches the stored messages for its
         // duplicate anyway.
         let Some(mut tried_ms) = self.loading.try_lock() else { return };

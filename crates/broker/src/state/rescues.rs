@@ -8,7 +8,7 @@ use raftmq_raft::{FeatureLevel, Table};
 use raftmq_store::StoreError;
 
 /// From this level on, the archive keeps exactly the objects that have claimed messages.
-pub const CLAIMS_FEATURE_LEVEL: FeatureLevel = 9;
+pub(crate) const CLAIMS_FEATURE_LEVEL: FeatureLevel = 9;
 
 #[derive(Debug)]
 pub struct Rescues(pub(super) Arc<Catalog>);

@@ -107,7 +107,7 @@ impl Topic {
     }
 
     /// Returns the time within which retried sends are detected as duplicates, if the topic has an attribute for it.
-    pub fn dedup_window(&self) -> Option<Duration> {
+    pub(crate) fn dedup_window(&self) -> Option<Duration> {
         self.duration_attribute(DEDUP_WINDOW_MS)
     }
 
@@ -173,12 +173,12 @@ impl Named for Topic {
 
 /// Attribute with the topic's deduplication window in ms. 0 disables the detection of retried sends. A topic can only shorten the
 /// broker's [`DedupWindow`](super::DedupWindow), not extend it.
-pub const DEDUP_WINDOW_MS: &str = "dedup.window.ms";
+pub(crate) const DEDUP_WINDOW_MS: &str = "dedup.window.ms";
 
 /// Attribute with the topic's retention time in ms. One longer than the broker's needs an archive.
 pub const RETENTION_MS: &str = "retention.ms";
 /// This value of [`RETENTION_MS`] keeps messages for good.
-pub const UNLIMITED_RETENTION: &str = "-1";
+const UNLIMITED_RETENTION: &str = "-1";
 /// RocketMQ's attribute for the same in hours, where -1 means the broker's time. The other one overrides it.
 pub const RESERVE_TIME: &str = "reserve.time";
 
@@ -212,7 +212,7 @@ impl Topics {
 
     /// Estimates how many bytes the topics take in the broker's registration request to a name server. The request contains each
     /// topic name twice.
-    pub fn registration_bytes(&self) -> usize {
+    pub(crate) fn registration_bytes(&self) -> usize {
         self.count() * REGISTRATION_BYTES_PER_TOPIC + 2 * self.name_bytes()
     }
 }

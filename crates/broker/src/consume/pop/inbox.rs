@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use raftmq_store::Arrival;
 use tokio::sync::{mpsc, oneshot};
 
+use super::queue_order::Source;
 use super::waiting::{Subscription, Waiter};
 use crate::error::{Error, LimitReached, NotServing};
 use crate::state::{LeaseTerms, PopCommand, PopQueue, Receipt, is_child};
@@ -43,7 +44,7 @@ pub(super) enum Input {
     /// These queues may have messages for one group, as its leases or offsets there have changed.
     Unblocked(Vec<PopQueue>),
     /// A thread has loaded the next messages of a queue of the subscription: of its retry topic if the flag is set.
-    Loaded(Subscription, Option<(bool, u32)>),
+    Loaded(Subscription, Option<Source>),
     /// Ends the receives of a push consumer for a queue, or for all queues.
     Supersede(Subscription, Option<u32>, Option<String>),
     /// Asks for the number of waiting receives.

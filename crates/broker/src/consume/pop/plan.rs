@@ -208,7 +208,7 @@ impl<'a> SubscriptionPlan<'a> {
         self.unreadable = None;
         let first_command = self.round.commands.len();
         for source in order.sources(Some(turn)) {
-            let topic = if source.0 { retries.as_ref() } else { Some(&topic) };
+            let topic = if source.is_retry { retries.as_ref() } else { Some(&topic) };
             let Some(topic) = topic else { continue };
             if receive.is_probe() && self.has_message(&collection, source) {
                 return Ok(Some(collection.planned));
@@ -258,7 +258,7 @@ impl<'a> SubscriptionPlan<'a> {
         if !self.has_more && self.cold.is_none() && collection.planned.0.batches.is_empty() {
             return false;
         }
-        let (min, max) = self.sources.queues.offset_bounds(self.topic_of(source), source.1);
+        let (min, max) = self.sources.queues.offset_bounds(self.topic_of(source), source.queue_id);
         self.look_at(source).1.is_some_and(|cursor| cursor.max(min) < max)
     }
 
@@ -275,7 +275,8 @@ impl<'a> SubscriptionPlan<'a> {
         for command in self.round.commands.split_off(first) {
             match command {
                 PopCommand::Deliver { queue, from, to, .. } if from < to => {
-                    self.cursors.insert((queue.topic != self.topic, queue.queue_id), from);
+                    let source = Source { is_retry: queue.topic != self.topic, queue_id: queue.queue_id };
+                    self.cursors.insert(source, from);
                 }
                 other => self.round.commands.push(other),
             }
@@ -304,15 +305,19 @@ impl<'a> SubscriptionPlan<'a> {
         }
     }
 
-    fn topic_of(&self, (is_retry, _): Source) -> &str {
+    fn topic_of(&self, Source { is_retry, .. }: Source) -> &str {
         if is_retry { &self.retry_topic } else { self.topic }
     }
 
     fn queue_of(&self, source: Source) -> PopQueue {
-        PopQueue { group: self.group.to_owned(), topic: self.topic_of(source).to_owned(), queue_id: source.1 }
+        PopQueue {
+            group: self.group.to_owned(),
+            topic: self.topic_of(source).to_owned(),
+            queue_id: source.queue_id,
+        }
     }
 
-    fn filter_of(&self, receive: &Receive, (is_retry, _): Source) -> Filter {
+    fn filter_of(&self, receive: &Receive, Source { is_retry, .. }: Source) -> Filter {
         if is_retry { Filter::All.for_reader(self.group, &self.retry_topic) } else { receive.filter.clone() }
     }
 
@@ -321,9 +326,9 @@ impl<'a> SubscriptionPlan<'a> {
         self.round.cost += QUEUE_COST;
         let state = self.sources.replica.state();
         let topic = self.topic_of(source);
-        let leases = state.pops.get(self.group, topic, source.1);
+        let leases = state.pops.get(self.group, topic, source.queue_id);
         let cursor = self.cursors.get(&source).copied().or(leases.as_ref().map(|leases| leases.next));
-        (leases, cursor.or_else(|| state.offsets.get(self.group, topic, source.1)))
+        (leases, cursor.or_else(|| state.offsets.get(self.group, topic, source.queue_id)))
     }
 
     /// Returns true if a receive would probably get a message from this queue.
@@ -332,8 +337,9 @@ impl<'a> SubscriptionPlan<'a> {
         if let Some(leases) = leases.filter(|_| collection.receive.is_orderly) {
             return self.may_redeliver(collection, source, &leases);
         }
-        let from =
-            cursor.unwrap_or(0).max(self.sources.queues.offset_bounds(self.topic_of(source), source.1).0);
+        let from = cursor
+            .unwrap_or(0)
+            .max(self.sources.queues.offset_bounds(self.topic_of(source), source.queue_id).0);
         let found =
             self.search(collection.receive, source, from, 1, 1, &self.filter_of(collection.receive, source));
         found.is_some_and(|(found, _)| found.messages > 0 || found.next_offset < found.max_offset)
@@ -354,7 +360,7 @@ impl<'a> SubscriptionPlan<'a> {
         if receive.is_orderly && !Mutation::PopPastUnacknowledged.is_on() {
             if self.round.changed.contains(&self.queue_of(source)) {
                 return Ok(());
-            } else if self.sources.locks.is_locked(self.group, &topic.name, source.1) {
+            } else if self.sources.locks.is_locked(self.group, &topic.name, source.queue_id) {
                 // A consumer that pulls in order has the queue, or a migration holds the group back.
                 self.looks_again = true;
                 return Ok(());
@@ -368,7 +374,7 @@ impl<'a> SubscriptionPlan<'a> {
             self.round.push(PopCommand::pass(self.queue_of(source), from..from, false));
         }
         let is_complete = self.sources.replica.store().has_dispatched_all();
-        let (min, max) = self.sources.queues.offset_bounds(&topic.name, source.1);
+        let (min, max) = self.sources.queues.offset_bounds(&topic.name, source.queue_id);
         if from > max && is_complete && leases.is_none() {
             // Such an offset is from a deleted or lost queue, so it says nothing about this one.
             self.round.push(PopCommand::pass(self.queue_of(source), from..min, receive.is_orderly));
@@ -397,7 +403,7 @@ impl<'a> SubscriptionPlan<'a> {
             bytes_left,
             &filter,
         );
-        let found = searched.as_ref().filter(|_| source.0 && collection.terms.ends_with_owner);
+        let found = searched.as_ref().filter(|_| source.is_retry && collection.terms.ends_with_owner);
         if let Some(count) =
             found.and_then(|(_, runs)| collection.isolate(runs, |owner| self.has_retry(owner)))
         {
@@ -430,7 +436,10 @@ impl<'a> SubscriptionPlan<'a> {
         self.cursors.insert(source, to);
         self.has_more |= messages.is_empty() && to < max;
         collection.planned.0.rest += max.saturating_sub(to);
-        collection.add(command, PoppedBatch { is_retry: source.0, queue_id: source.1, messages, records });
+        collection.add(
+            command,
+            PoppedBatch { is_retry: source.is_retry, queue_id: source.queue_id, messages, records },
+        );
         Ok(())
     }
 
@@ -451,13 +460,13 @@ impl<'a> SubscriptionPlan<'a> {
 
     /// Begins all queues of a topic in which the group has no offset, and returns the offset in `source`. Beginning only that
     /// queue would let the group skip what the others get until their first receive.
-    fn start(&mut self, topic: &Topic, (is_retry, own_id): Source, start: StartAt) -> Result<u64, Error> {
+    fn start(&mut self, topic: &Topic, source: Source, start: StartAt) -> Result<u64, Error> {
         let PlanSources { replica, queues, offsets, .. } = self.sources;
         let is_new =
             |queue_id: &u32| replica.state().offsets.get(self.group, &topic.name, *queue_id).is_none();
-        let new: Vec<_> = (0..topic.read_queues.max(own_id + 1)).filter(is_new).collect();
+        let new: Vec<_> = (0..topic.read_queues.max(source.queue_id + 1)).filter(is_new).collect();
         // A queue that was added to a topic has only messages that the group has not seen.
-        let is_topic_new = !is_retry && new.len() == topic.read_queues as usize;
+        let is_topic_new = !source.is_retry && new.len() == topic.read_queues as usize;
         let first_offset = |queue_id: u32| {
             let (min, max) = queues.offset_bounds(&topic.name, queue_id);
             let offset = match start {
@@ -472,13 +481,15 @@ impl<'a> SubscriptionPlan<'a> {
         let commits: Vec<_> = new.into_iter().map(first_offset).collect();
         offsets.check_offset_limit(&commits)?;
         let offsets: Vec<_> = commits.iter().map(|commit| (commit.queue_id, commit.offset)).collect();
-        self.cursors.extend(offsets.iter().map(|(queue_id, offset)| ((is_retry, *queue_id), *offset)));
+        self.cursors.extend(
+            offsets.iter().map(|(queue_id, offset)| (Source { queue_id: *queue_id, ..source }, *offset)),
+        );
         self.round.push(PopCommand::Start {
             group: self.group.to_owned(),
             topic: topic.name.clone(),
             offsets,
         });
-        Ok(self.cursors.get(&(is_retry, own_id)).copied().unwrap_or_default())
+        Ok(self.cursors.get(&source).copied().unwrap_or_default())
     }
 
     fn may_redeliver(&self, collection: &Collection<'_>, source: Source, leases: &QueueLeases) -> bool {
@@ -506,8 +517,12 @@ impl<'a> SubscriptionPlan<'a> {
         let is_free = is_pardoned || collection.repeats(&head);
         // After a second interruption the first message comes alone, in case another one was the cause.
         let count = if head.is_interrupted() && !is_free { 1 } else { collection.messages_left };
-        let mut batch =
-            PoppedBatch { is_retry: source.0, queue_id: source.1, messages: Vec::new(), records: Vec::new() };
+        let mut batch = PoppedBatch {
+            is_retry: source.is_retry,
+            queue_id: source.queue_id,
+            messages: Vec::new(),
+            records: Vec::new(),
+        };
         // The offsets whose count of deliveries stays, and those whose count rises.
         let mut by_increase = [Vec::new(), Vec::new()];
         for (offset, terms) in leases.messages_from(0).take(count) {
@@ -559,7 +574,7 @@ impl<'a> SubscriptionPlan<'a> {
         let search = QueueSearch {
             group: self.group,
             topic,
-            queue_id: source.1,
+            queue_id: source.queue_id,
             offset: offset.cast_signed(),
             max_messages,
             max_bytes,

@@ -6,8 +6,22 @@ use crate::state::{SubscriptionGroup, Topic};
 /// last.
 const RETRY_FIRST_ONE_IN: u64 = 5;
 
-/// A queue of a subscription: true for the retry topic, and the queue's id.
-pub(super) type Source = (bool, u32);
+/// A queue that a subscription reads: one of its topic, or one of its retries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Source {
+    pub(super) is_retry: bool,
+    pub(super) queue_id: u32,
+}
+
+impl Source {
+    pub(super) fn of_topic(queue_id: u32) -> Self {
+        Self { is_retry: false, queue_id }
+    }
+
+    fn of_retries(queue_id: u32) -> Self {
+        Self { is_retry: true, queue_id }
+    }
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct QueueOrder {
@@ -35,7 +49,8 @@ impl QueueOrder {
     /// Retries are older than the other messages of their priority, so they come first.
     fn highest_first(self) -> impl Iterator<Item = Source> {
         let priorities = (0..self.queues.max(self.retry_queues)).rev();
-        priorities.flat_map(|id| [(true, id), (false, id)]).filter(move |&(is_retry, id)| match is_retry {
+        let sources = priorities.flat_map(|id| [Source::of_retries(id), Source::of_topic(id)]);
+        sources.filter(move |&Source { is_retry, queue_id: id }| match is_retry {
             true => id < self.retry_queues,
             false => id < self.queues && self.queue_id.is_none_or(|wanted| wanted == id),
         })
@@ -45,11 +60,14 @@ impl QueueOrder {
         let is_retry_first = turn.is_some_and(|turn| (turn >> 16).is_multiple_of(RETRY_FIRST_ONE_IN));
         let turn = turn.unwrap_or(0);
         let rotated = move |is_retry: bool, count: u32| {
-            (0..count).map(move |at| (is_retry, ((turn + u64::from(at)) % u64::from(count)) as u32))
+            (0..count).map(move |at| Source {
+                is_retry,
+                queue_id: ((turn + u64::from(at)) % u64::from(count)) as u32,
+            })
         };
         let retries = |is_now: bool| rotated(true, if is_now { self.retry_queues } else { 0 });
         let all = rotated(false, if self.queue_id.is_none() { self.queues } else { 0 });
-        let named = self.queue_id.map(|id| (false, id));
+        let named = self.queue_id.map(Source::of_topic);
         retries(is_retry_first).chain(all).chain(named).chain(retries(!is_retry_first))
     }
 }
@@ -69,7 +87,8 @@ mod tests {
             (false, Some(1), None, "q1 r0 r1 r2"),
         ] {
             let order = QueueOrder { queues: 2, retry_queues: 3, queue_id, is_by_priority };
-            let name = |(is_retry, id): Source| format!("{}{id}", if is_retry { 'r' } else { 'q' });
+            let name =
+                |Source { is_retry, queue_id }| format!("{}{queue_id}", if is_retry { 'r' } else { 'q' });
             assert_eq!(order.sources(turn).map(name).collect::<Vec<_>>().join(" "), expected);
         }
     }

@@ -122,10 +122,12 @@ impl<'a> Rounds<'a> {
             }
             Input::Loaded(subscription, loaded) => {
                 if let Some(receivers) = self.waiting.get_mut(&subscription) {
-                    (receivers.is_loading, receivers.loaded, receivers.looks_again) = (false, loaded, true);
+                    receivers.is_loading = false;
+                    receivers.loaded = loaded;
+                    receivers.looks_again = true;
                 }
-                if let Some((_, queue_id)) = loaded {
-                    self.waiting.mark_child_due(&subscription, |ready| ready.add_first(queue_id));
+                if let Some(source) = loaded {
+                    self.waiting.mark_child_due(&subscription, |ready| ready.add_first(source.queue_id));
                 }
             }
             Input::Supersede(subscription, queue_id, client_id) => {

@@ -13,7 +13,7 @@ use super::expiry::{Expiry, ExpirySchedule, MembersOf};
 use super::inbox::{Input, TermsChange};
 use super::parts::RoundParts;
 use super::plan::PlanSources;
-use super::queue_order::{QueueOrder, follows_priorities};
+use super::queue_order::{QueueOrder, Source, follows_priorities};
 use super::request::{Popped, Receive};
 use super::rounds::Rounds;
 use super::waiting::{Scope, Subscription, Waiter};
@@ -330,7 +330,7 @@ impl PopService {
         let mut rest = 0;
         let mut max_messages = max_messages;
         let mut max_bytes = PULL_BYTES_MAX;
-        for (is_retry, queue_id) in order.sources(None) {
+        for Source { is_retry, queue_id } in order.sources(None) {
             let topic = if is_retry { retries.as_str() } else { topic };
             let filter = if is_retry { Filter::All.for_reader(group, topic) } else { Filter::All };
             let (min, max) = sources.queues.offset_bounds(topic, queue_id);

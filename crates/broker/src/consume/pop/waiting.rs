@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::queue_order::Source;
 use super::ready_children::ReadyChildren;
 use super::request::{Popped, Receive};
 use crate::consume::retry_queues::{popped_topic, popping_owners};
@@ -90,7 +91,7 @@ pub(super) struct Receivers {
     /// True while a thread loads messages.
     pub(super) is_loading: bool,
     /// The queue whose next messages were just loaded: of the retry topic if the flag is set.
-    pub(super) loaded: Option<(bool, u32)>,
+    pub(super) loaded: Option<Source>,
     /// True if the last plan took a good part of a round, as it does with a costly filter.
     pub(super) is_costly: bool,
     /// Set for lite topics.

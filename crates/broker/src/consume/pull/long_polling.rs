@@ -546,7 +546,7 @@ impl PullService {
     }
 
     /// Answers held pulls after offset resets, which are given as pairs of group and topic.
-    pub fn offsets_reset(self: &Arc<Self>, resets: &HashSet<(&str, &str)>) {
+    pub(crate) fn offsets_reset(self: &Arc<Self>, resets: &HashSet<(&str, &str)>) {
         let is_selected = |held: &HeldPull| {
             let ValidPull { group, topic, .. } = &held.valid_pull;
             resets.contains(&(group.name.as_str(), topic.name.as_str()))

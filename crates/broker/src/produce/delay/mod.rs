@@ -54,7 +54,7 @@ use redelivery::Redelivery;
 use timers::TimerSchedule;
 
 /// At this interval, each member removes the entries of delivered messages from its timer index.
-pub const TIMER_DROP_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const TIMER_DROP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Delivers the delayed messages of one Raft group.
 pub struct DelayDelivery {
@@ -123,7 +123,7 @@ impl DelayDelivery {
 
     /// Removes the entries of delivered messages from the timer index, and repairs it if it is corrupt.
     /// Every member does this, because any of them may become leader.
-    pub async fn drop_delivered_timers(&self) {
+    pub(crate) async fn drop_delivered_timers(&self) {
         let step = self.driver.replica.tasks().begin(Task::TimerIndex);
         let DeliveryDriver { replica, timers, threads, .. } = &self.driver;
         let timers = &timers.index;

@@ -3,6 +3,7 @@
 use raftmq_store::ChildQueue;
 
 use super::{Collection, Planned, QUEUE_COST, SubscriptionPlan};
+use crate::consume::pop::queue_order::Source;
 use crate::consume::pop::ready_children::ReadyChildren;
 use crate::consume::pop::request::Receive;
 use crate::error::{Error, LimitReached};
@@ -89,7 +90,7 @@ impl SubscriptionPlan<'_> {
         child: &ChildReader<'_>,
     ) -> Result<bool, Error> {
         let state = self.sources.replica.state();
-        let source = (false, child.queue_id());
+        let source = Source::of_topic(child.queue_id());
         let offsets = child.offsets();
         let (leases, cursor) = self.look_at(source);
         if leases.is_none() && (offsets.is_empty() || cursor >= Some(offsets.end)) {
