@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use raftmq_api::text::{counted, one_line, safe_json, shortened};
 use raftmq_api::time::format_time;
+use raftmq_broker::consume::retry_queues::is_resent_into_child;
 use raftmq_broker::state::State;
 use raftmq_client::MessageExt;
 use raftmq_message::record::{RecordIter, store_timestamp_ms};
@@ -71,7 +72,9 @@ pub(super) async fn messages(
         // One message is decoded at a time, as a compressed body may be far larger than its record.
         for record in RecordIter::new(&records) {
             let record = record.with_context(|| format!("read a message of entry {}", frame.header.index))?;
-            if args.topic.as_deref().is_none_or(|topic| topic == record.topic()) {
+            // The output for one topic is used for rescues, which would give such a copy to every consumer group.
+            let is_of_topic = |topic| topic == record.topic() && !is_resent_into_child(&record);
+            if args.topic.as_deref().is_none_or(is_of_topic) {
                 let decoded =
                     MessageExt::decode_records(&records.slice_ref(record.bytes()), &facts.broker_name)?;
                 decoded.iter().try_for_each(|message| printer.print(message))?;

@@ -270,8 +270,15 @@ impl Operator {
             Request::DeleteTopic(DeleteTopic { topic, .. }) if is_light_queue(&topic) => return Ok(None),
             Request::DeleteTopic(DeleteTopic { topic, .. })
             | Request::ChangeTopic(ChangeTopic { topic, .. }) => {
-                let own = split_answer::<Topic>(&self.fetch(GetTopic { topic }).await?)?.0.summary;
-                format!("The topic has {} on {}.", counted(own.messages, "message"), own.brokers.join(", "))
+                let Topic { summary, configs, .. } = split_answer(&self.fetch(GetTopic { topic }).await?)?.0;
+                if configs.iter().all(|config| config.is_light_queue) {
+                    return Err(ProblemKind::Invalid.with(LIGHT_QUEUE_HAS_NO_SETTINGS));
+                }
+                format!(
+                    "The topic has {} on {}.",
+                    counted(summary.messages, "message"),
+                    summary.brokers.join(", ")
+                )
             }
             Request::DeleteGroup(DeleteGroup { group, .. }) => {
                 let own = split_answer::<Group>(&self.fetch(GetGroup { group }).await?)?.0.summary;

@@ -181,7 +181,7 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     wait_until("the resent message", || shop.get("/groups/urgent")["lag"] == 1);
     run(&shop, "topic show %LMQ%door", "urgent");
     run(&shop, "message list %LMQ%door", "open");
-    assert_refused(&shop, "topic change %LMQ%door --read-queues 2 --yes", "has no settings");
+    assert_refused(&shop, "topic change %LMQ%door --read-queues 2", "has no settings");
     run(&shop, "offset reset urgent %LMQ%door --to last --yes", "skips 1 message");
     let metrics = http(shop.address, "GET /metrics", "", "").body;
     for (name, value) in [("raftmq_lite_topics{", " 2"), ("raftmq_light_queues{", " 1")] {

@@ -15,5 +15,6 @@ mod http_api;
 mod lite_topics;
 mod on_call;
 mod pages;
+mod resends;
 mod schema;
 pub(crate) mod shop;

@@ -111,6 +111,17 @@ impl Shop {
 
     /// Sends a request to broker-a, and returns the fields of the answer.
     pub(super) fn call(&mut self, client: usize, code: i32, fields: Value, body: &str) -> Ext {
+        self.exchange(client, code, fields, body).ext
+    }
+
+    /// Like [`Self::call`], but returns the whole answer.
+    pub(super) fn exchange(
+        &mut self,
+        client: usize,
+        code: i32,
+        fields: Value,
+        body: &str,
+    ) -> raftmq_remoting::Command {
         let stream = &mut self.clients[client];
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&encode_request(code, &fields, body.as_bytes())).unwrap();
@@ -121,7 +132,7 @@ impl Shop {
             answer = receive_reply(stream, &mut input).unwrap();
         }
         assert_eq!(answer.code, 0, "{code}: {:?}", answer.remark);
-        answer.ext
+        answer
     }
 
     /// Stores a message, and returns its physical offset. `properties` has the form `NAME=VALUE;NAME=VALUE;`.

@@ -9,11 +9,15 @@ use raftmq_message::RecordView;
 use raftmq_store::{ChildQueue, ChildUnit, LogSlice, NO_PARENT, StoreError, Unit, UnreadableReason};
 
 use super::archived::{ArchiveView, archived_slice, unreadable};
+use super::retry_names::{RESEND_QUEUE_ID, addressee};
 use super::sources::{unit_of, unit_of_child};
 use crate::replica::Replica;
 
 /// A count of archived messages reads this many units at a time.
 const COUNTED_UNITS_PER_READ: usize = 2048;
+
+/// A lag leaves out at most this many messages at its start that a consumer would pass over.
+const PASSED_MESSAGES_MAX: usize = 256;
 
 /// A child as it was at one moment.
 #[derive(Clone)]
@@ -110,6 +114,29 @@ impl<'a> ChildReader<'a> {
         let local = self.local.unexpired_from(from, may_block)?;
         let exact = optional(|| self.or_earlier(from, local, |_| Ok(Some(0))));
         Ok(exact.unwrap_or_else(|_| from.max(self.local.removed_end())))
+    }
+
+    /// Returns the first offset from `from` on whose message a consumer would get, as far as a few reads from the log
+    /// can tell. It passes the copies that are resent to other consumer groups than `group`. In a light queue it also
+    /// passes the messages that are gone from their topics. A lite topic loses those by a removal, which counts the loss.
+    pub fn first_deliverable(&self, mut from: u64, group: Option<&str>) -> Result<u64, StoreError> {
+        let store = self.view.store;
+        let is_light_queue = &*self.local.parent == NO_PARENT;
+        if !is_light_queue && store.queue(&self.local.parent, RESEND_QUEUE_ID).is_none() {
+            return Ok(from);
+        }
+        for _ in 0..PASSED_MESSAGES_MAX {
+            let Some(unit) = self.local_unit(from)? else { break };
+            let slice = store.indexed_record(unit.physical_offset)?;
+            let Some(record) = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok()) else { break };
+            let is_foreign =
+                addressee(&record).zip(group).is_some_and(|(addressee, group)| addressee != group);
+            if !is_foreign && (!is_light_queue || store.is_in_queue(&record)?) {
+                break;
+            }
+            from += 1;
+        }
+        Ok(from)
     }
 
     /// Returns the first offset from `from` on whose message is not before a physical offset, or the end.

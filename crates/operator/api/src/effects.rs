@@ -42,8 +42,8 @@ impl Request {
             ),
             Self::ChangeTopic(change) => topic_effect(change),
             Self::DeleteTopic(old) if raftmq_message::child::is_light_queue(&old.topic) => format!(
-                "Delete {}{} with the offsets of its consumer groups. The messages of a light queue stay in \
-                 their topics, but a topic of this name loses its own. This cannot be undone.",
+                "Delete {}{} with the offsets of its consumer groups. If it is a light queue, its messages stay in \
+                 their topics. If it is a topic, its messages are deleted. This cannot be undone.",
                 old.topic,
                 on(&old.broker)
             ),

@@ -54,6 +54,10 @@ pub struct InFlightMessage {
     pub popped_ms: i64,
     /// The time at which the message is delivered again.
     pub visible_ms: i64,
+    /// True if the message has expired or was deleted. The position is then the one in its lite topic or light queue,
+    /// and `id`, `physical_offset` and `stored_ms` have no meaning.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_gone: bool,
     /// The lite topic or light queue from which the message was popped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lite_topic: Option<String>,

@@ -1,5 +1,6 @@
 //! Fetches a list page by page, and turns it into a table.
 
+use raftmq_message::child::is_light_queue;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -40,6 +41,8 @@ impl Request {
             Self::ListArchives(_) => table::<Archive>(answer)?,
             Self::ListBrokers(_) => table::<Broker>(answer)?,
             Self::ListTopics(_) => table::<TopicSummary>(answer)?,
+            // The positions in a light queue's list are those in the topics of its messages.
+            Self::ListMessages(list) if is_light_queue(&list.topic) => table::<Message>(answer)?,
             Self::ListMessages(_) => table::<Message>(answer)?.without(&["Topic"]),
             Self::SearchMessages(_) => table::<Message>(answer)?,
             Self::ListDeadLetters(_) => {

@@ -114,8 +114,11 @@ rows! {
         "Permission": Cell::Phrase(name_of(&config.permission)),
         "Ordered": yes_no(config.ordered),
         "Attributes": joined(config.attributes.iter().map(|(name, value)| format!("{name}={value}"))),
-        "Retention": config.retention_ms
-            .map_or(unknown(), |ms| u64::try_from(ms).map_or(Cell::phrase("unlimited"), Duration)),
+        "Retention": match config.retention_ms {
+            Some(ms) => u64::try_from(ms).map_or(Cell::phrase("unlimited"), Duration),
+            None if config.is_light_queue => Cell::phrase("that of each message's topic"),
+            None => unknown(),
+        },
         "Only in archive": config.archived_messages.map_or(unknown(), Count),
     }
     Queue, queue {
@@ -258,11 +261,11 @@ rows! {
     }
     InFlightMessage, message {
         "Topic": link(&message.topic, Link::Topic),
-        "Position": Cell::Link(message.position(), Link::Message(GetMessage {
+        "Position": if message.is_gone { Cell::Text(message.position()) } else { Cell::Link(message.position(), Link::Message(GetMessage {
             topic: message.topic.clone(), broker: message.broker.clone(), queue: message.queue, offset: message.offset,
-        })),
-        "Id": Cell::text(&message.id),
-        "Stored": Time(message.stored_ms),
+        })) },
+        "Id": if message.is_gone { Cell::phrase("expired or deleted") } else { Cell::text(&message.id) },
+        "Stored": if message.is_gone { unknown() } else { Time(message.stored_ms) },
         "Attempts": Count(message.attempts.into()),
         "Owner": Cell::of(message.owner.as_ref(), Cell::text),
         "Popped": Time(message.popped_ms),

@@ -11,6 +11,7 @@ impl Message {
     /// Returns true for a retry or a dead letter.
     pub fn is_copy(&self) -> bool {
         [RETRY_PREFIX, DLQ_PREFIX].iter().any(|prefix| self.target_topic().starts_with(prefix))
+            || self.properties.contains_key(raftmq_message::properties::names::RESENT_FROM)
     }
 
     /// Returns the topic in which consumers get the message, once it no longer waits.

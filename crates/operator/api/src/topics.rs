@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub const DEFAULT_QUEUES: u32 = 8;
+/// The reason why a change of a light queue is refused.
+pub const LIGHT_QUEUE_HAS_NO_SETTINGS: &str =
+    "a light queue has no settings: change the topics of its messages";
 
 /// List the topics by name
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]

@@ -3,6 +3,7 @@
 //! *Invariant 15* of ARCHITECTURE.md: a new child may get the id of a removed one. So an operation holds
 //! the lock of the copies from its lookup of an id until its proposal, and every removal takes that lock too.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -17,6 +18,7 @@ use crate::error::{ChildError, Error, LimitReached, NotServing};
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::limits::{CHILD_OFFSETS_MAX, CHILDREN_PER_COMMAND_MAX};
 use crate::metadata::dynamic_config::DynamicConfigStore;
+use crate::queue::child_reader::ChildReader;
 use crate::replica::Replica;
 use crate::state::{LiteGroup, PopCommand, Pops, Subscriber, SubscriptionGroup};
 
@@ -129,9 +131,22 @@ impl LiteService {
             let mut leadership = Leadership::current(&service.replica)?;
             let lock = leadership.lock_copies().await;
             let offsets = &service.replica.state().offsets;
-            let offset_in = |queue_id| Some((queue_id, offsets.get(&source, lite.parent, queue_id)?));
-            let moves: Vec<_> =
-                offsets.children.ids_of(&source, lite.parent).into_iter().filter_map(offset_in).collect();
+            let children = service.replica.store().children();
+            // In a lite topic that only the destination has begun, the source would get the first message.
+            let offset_in = |queue_id| {
+                let first = || {
+                    Some(
+                        ChildReader::new(&service.replica, children.get(lite.parent, queue_id)?)
+                            .offsets()
+                            .start,
+                    )
+                };
+                Some((queue_id, offsets.get(&source, lite.parent, queue_id).or_else(first)?))
+            };
+            let begun = [&*source, lite.name]
+                .into_iter()
+                .flat_map(|group| offsets.children.ids_of(group, lite.parent));
+            let moves: Vec<_> = begun.collect::<BTreeSet<_>>().into_iter().filter_map(offset_in).collect();
             service.store_moves(&lock, lite, &moves, Purpose::FreeingSpace).await
         });
         copying.await.unwrap_or(Err(NotServing::Stopping.into()))
@@ -197,7 +212,9 @@ fn find_moves(
     for backlog in all.chain(named.map(|child| ChildBacklog::new(replica, lite, child))) {
         let backlog = backlog?;
         let offset = position.offset_in(&backlog)?;
-        let is_there = offset == backlog.next && backlog.in_flight.is_empty();
+        // A lease blocks its lite topic even if its message has expired, and so is no longer in the backlog.
+        let has_leases = replica.state().pops.get(lite.name, lite.parent, backlog.child.queue_id()).is_some();
+        let is_there = offset == backlog.next && !has_leases;
         if offset < backlog.oldest_offset() || is_force && !is_there {
             moves.push((backlog.child.queue_id(), offset));
         }

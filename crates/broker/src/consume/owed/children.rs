@@ -24,7 +24,12 @@ impl<'a> ChildBacklog<'a> {
         group: LiteGroup<'_>,
         child: ChildQueue<'a>,
     ) -> Result<Self, StoreError> {
-        Self::of_queue(replica, group.name, group.parent, child.queue_id, child)
+        Self::of_queue(replica, group.name, group.parent, child.queue_id, child)?.without_passed(group.name)
+    }
+
+    /// Leaves out the first messages if the consumer group would pass over them.
+    pub(super) fn without_passed(self, group: &str) -> Result<Self, StoreError> {
+        Ok(Self { next: self.child.first_deliverable(self.next, Some(group))?, ..self })
     }
 
     pub(super) fn of_queue(

@@ -18,7 +18,10 @@ pub fn light_backlog<'a>(
     name: &str,
 ) -> Option<Result<ChildBacklog<'a>, StoreError>> {
     let child = light_queue(replica.store(), name)?;
-    Some(ChildBacklog::of_queue(replica, group, name, 0, child))
+    Some(
+        ChildBacklog::of_queue(replica, group, name, 0, child)
+            .and_then(|backlog| backlog.without_passed(group)),
+    )
 }
 
 /// Returns a group's backlog in each light queue in which it has an offset.
@@ -52,7 +55,7 @@ pub(crate) fn light_lags(replica: &Replica) -> Result<BTreeMap<String, LiteLag>,
 }
 
 /// Calls `visit` with each group and backlog, until it fails. All groups of devices get the name `%LMQ%`, as
-/// there may be a million.
+/// there may be a million. For the same reason no message is read, so a backlog includes those that would be passed over.
 pub(crate) fn for_each_light_backlog(
     replica: &Replica,
     mut visit: impl FnMut(&str, &ChildBacklog<'_>) -> Result<(), StoreError>,
@@ -61,11 +64,12 @@ pub(crate) fn for_each_light_backlog(
     replica.state().offsets.for_each_topic(|group, topic, _| {
         let is_device = has_device_name(group);
         if outcome.is_ok()
-            && let Some(backlog) = light_backlog(replica, group, topic)
+            && let Some(child) = light_queue(replica.store(), topic)
             && (is_device || replica.state().groups.has(group))
         {
             let name = if is_device { LIGHT_QUEUE_PREFIX } else { group };
-            outcome = backlog.and_then(|backlog| visit(name, &backlog));
+            outcome = ChildBacklog::of_queue(replica, group, topic, 0, child)
+                .and_then(|backlog| visit(name, &backlog));
         }
     });
     outcome

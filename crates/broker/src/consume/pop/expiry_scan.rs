@@ -146,7 +146,13 @@ impl Ended {
         };
         let pair = Pair { group, topic: popped_topic(group, topic) };
         let mut delivery = if pair.topic == topic {
-            FailedDelivery { group, attempts: 0, interruptions: 0, first_pop_ms: Some(terms.popped_ms) }
+            FailedDelivery {
+                group,
+                attempts: 0,
+                interruptions: 0,
+                first_pop_ms: Some(terms.popped_ms),
+                popped_from: Some(topic),
+            }
         } else {
             FailedDelivery::of_retry(group, &record)
         };

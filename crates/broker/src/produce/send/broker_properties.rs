@@ -22,6 +22,8 @@ pub(super) fn is_broker_property(name: &str, topic: &str) -> bool {
         names::MULTI_QUEUE_OFFSET => true,
         // This marks a dead letter as resent, so that an operator's next resend skips it.
         names::RESENT_FROM => true,
+        // This decides in which light queue a dead letter is resent.
+        super::failed_delivery::POPPED_FROM => true,
         // These report what the broker has done with a half message or a reply.
         names::TRANSACTION_CHECK_TIMES | names::TRAN_PREPARED_QUEUE_OFFSET | names::PUSH_REPLY_TIME => true,
         // A consumer takes a retry or dead letter for a message of the topic that these name. It sets them

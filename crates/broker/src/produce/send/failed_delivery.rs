@@ -1,7 +1,7 @@
 //! Encodes the copy that replaces a message whose lease has ended, or a retry that moves to another queue.
 
 use bytes::BytesMut;
-use raftmq_message::properties::names;
+use raftmq_message::properties::{self, names};
 use raftmq_message::topic::dlq_topic;
 use raftmq_message::{RecordParts, RecordView};
 
@@ -11,8 +11,13 @@ use super::send_back::{append_copy, dead_letter_redirect, properties_with_origin
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::copies::copied_parts;
+use crate::queue::light_queues::light_queues_of;
 use crate::replica::Replica;
 use crate::state::CHILDREN_FEATURE_LEVEL;
+
+/// The property of a retry or a dead letter that names the topic or the light queue from which its original was
+/// popped. Only the copies of a message in light queues have it.
+pub(super) const POPPED_FROM: &str = "POPPED_FROM";
 
 /// The history of a message that a group has not consumed.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +29,8 @@ pub(crate) struct FailedDelivery<'a> {
     pub(crate) interruptions: u32,
     /// `None` keeps the time that the message has.
     pub(crate) first_pop_ms: Option<i64>,
+    /// The topic or the light queue that the consumer has popped. `None` keeps what the message states.
+    pub(crate) popped_from: Option<&'a str>,
 }
 
 pub(crate) struct MessageCopy {
@@ -42,6 +49,7 @@ impl<'a> FailedDelivery<'a> {
             attempts: record.reconsume_times(),
             interruptions: interruptions.unwrap_or(0),
             first_pop_ms: None,
+            popped_from: None,
         }
     }
 
@@ -72,7 +80,7 @@ impl<'a> FailedDelivery<'a> {
         record: &RecordView<'_>,
     ) -> Result<MessageCopy, Error> {
         let dead_letters = dlq_topic(self.group);
-        let redirect = if topic == dead_letters {
+        let mut redirect = if topic == dead_letters {
             dead_letter_redirect(self.group, record)
         } else {
             Redirect {
@@ -81,6 +89,9 @@ impl<'a> FailedDelivery<'a> {
                 properties: self.retry_properties(record),
             }
         };
+        if let Some(name) = self.popped_from.filter(|_| !light_queues_of(record).is_empty()) {
+            redirect.properties = properties::set(&redirect.properties, POPPED_FROM, name);
+        }
         self.encode(settings, redirect, record).or_else(|_| {
             let properties = record.properties().to_owned();
             self.encode(settings, Redirect { topic: dead_letters.into(), queue_id: 0, properties }, record)

@@ -10,6 +10,7 @@ use raftmq_message::topic::retry_topic;
 use raftmq_raft::FeatureLevel;
 
 use super::dead_letter::existing_group;
+use super::failed_delivery::POPPED_FROM;
 use super::records::{EncodedSend, RecordBuffer, SendError, SendSettings};
 use super::redirect::Redirect;
 use super::send_back::{append_copy, origin_message_id, origin_topic, properties_with_origin, retry_queue};
@@ -49,7 +50,7 @@ impl<'a> Destination<'a> {
                     lite.parent
                 )));
             }
-            None => match light_queue_read_by(state, &group.name, dead_letter) {
+            None => match light_queue_read_by(state, &group.name, dead_letter)? {
                 Some(name) => Self::LightQueue(name),
                 None => return Ok(Self::Retries),
             },
@@ -69,13 +70,29 @@ impl<'a> Destination<'a> {
     }
 }
 
-/// Returns a light queue of a message in which a consumer group has an offset, unless it also reads the message's topic.
-fn light_queue_read_by<'a>(state: &State, group: &str, dead_letter: &RecordView<'a>) -> Option<&'a str> {
+/// Returns the light queue in which a consumer group has to get a dead letter again, or `None` if it gets a retry.
+fn light_queue_read_by<'a>(
+    state: &State,
+    group: &str,
+    dead_letter: &RecordView<'a>,
+) -> Result<Option<&'a str>, Error> {
+    let queues = light_queues_of(dead_letter);
+    if let Some(popped) = dead_letter.property(POPPED_FROM) {
+        return Ok(queues.get(popped).copied());
+    }
+    // A consumer has sent this message back, which names no queue. So only the offsets tell what it reads.
     let reads = |name: &str| state.offsets.has_begun(group, name);
-    light_queues_of(dead_letter)
-        .into_iter()
-        .find(|name| reads(name))
-        .filter(|_| !reads(origin_topic(dead_letter)))
+    if queues.is_empty() || reads(&retry_topic(group)) {
+        return Ok(None);
+    }
+    match queues.into_iter().find(|name| reads(name)) {
+        None if !reads(origin_topic(dead_letter)) => Err(Error::ChangeRejected(
+            "the consumer group has no offset in the topic or the light queues of this dead letter, so it is unknown \
+             where it reads: start one of its consumers, and try again"
+                .to_owned(),
+        )),
+        found => Ok(found),
+    }
 }
 
 /// Appends a copy of a dead letter, which the consumers of `group` get at once and with a new count of retries. The copy

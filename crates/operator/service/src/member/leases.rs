@@ -50,13 +50,18 @@ impl LocalMember {
             list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
         // Store times never decrease along the log (invariant 6), so only the messages of the page have to be read.
         let mut oldest = BTreeMap::<u64, ListedLease>::new();
+        let mut without_unit = 0;
         for (topic, queue_id, leases) in &queues {
             if let Some(child) = QueueReader::new(self.broker().replica(), topic, *queue_id).child() {
                 for (offset, terms) in leases.messages_from(0) {
-                    let unit = child.unit_at(offset).map_err(unreadable)?;
-                    let Some(unit) = unit.filter(|unit| self.is_after(unit, cursor)) else {
+                    let unit = child.unit_at(offset).map_err(unreadable)?.unwrap_or_else(|| {
+                        // Such leases come first, and their numbers keep them apart in the keys of pages.
+                        without_unit += 1;
+                        ChildUnit { offset, physical_offset: without_unit, size: 0, store_timestamp_ms: 0 }
+                    });
+                    if !self.is_after(&unit, cursor) {
                         continue;
-                    };
+                    }
                     let name = child.name().to_owned();
                     let in_child = LeaseInChild { name, topic: topic.clone(), queue_id: *queue_id, unit };
                     let lease = ListedLease { terms, child: Some(in_child) };
@@ -142,7 +147,8 @@ impl LocalMember {
             lite_topic: child.as_ref().map(|child| child.name.clone()),
             ..InFlightMessage::default()
         };
-        let slice = record_at(self.broker().replica(), physical_offset);
+        let has_unit = child.as_ref().is_none_or(|child| child.unit.size > 0);
+        let slice = record_at(self.broker().replica(), physical_offset).filter(|_| has_unit);
         let Some(record) = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok()) else {
             // The lease blocks its child although the message is gone, so an operator has to be able to end it.
             let LeaseInChild { topic, queue_id, unit, .. } = child?;
@@ -152,6 +158,7 @@ impl LocalMember {
                 queue: queue_id,
                 offset: unit.offset,
                 stored_ms,
+                is_gone: true,
                 ..of_lease
             });
         };
@@ -188,7 +195,7 @@ impl LocalMember {
     }
 
     pub(super) async fn set_request_mode(&self, set: &SetRequestMode) -> Result<(), Problem> {
-        self.existing_topic(&set.topic)?;
+        self.existing_topic_or_light_queue(&set.topic)?;
         let is_pop = set.mode == RequestMode::Pop;
         let change = RequestModeChange { group: &set.group, topic: &set.topic, is_pop, shared_with: -1 };
         self.server.set_request_mode(change).await.map_err(problem_by_reason)

@@ -10,8 +10,11 @@ use super::topics::LISTED_GROUPS_MAX;
 
 impl LocalMember {
     pub(super) fn message(&self, get: &GetMessage) -> Result<MessageDetails, Problem> {
-        let topic = &self.existing_topic(&get.topic)?.name;
-        let record = self.record(topic, get.queue, get.offset)?;
+        let named = self.existing_topic_or_light_queue(&get.topic)?;
+        let record = self.record(&named.name, get.queue, get.offset)?;
+        // The message of a light queue is shown as one of its own topic.
+        let topic =
+            raftmq_message::RecordView::parse(&record).map_or(&*named.name, |message| message.topic());
         let consumption = |group: String| {
             let filter =
                 self.broker().clients().topic_filter(&group, topic).and_then(|known| known.subscription);

@@ -4,6 +4,7 @@ use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::metadata::{PermissionChange, TopicChange, TopicDeletion, perm};
 use raftmq_broker::observe::traffic::TrafficKind;
+use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX};
 
@@ -60,7 +61,10 @@ impl LocalMember {
         let is_light_queue = self.broker().replica().is_light_queue(name);
         let lookup = self.broker().queues();
         let queue = |queue| {
-            let min_offset = lookup.first_offset(name, queue, true);
+            let first = lookup.first_offset(name, queue, true);
+            let child = QueueReader::new(self.broker().replica(), name, queue).child();
+            let min_offset =
+                child.and_then(|child| child.first_deliverable(first, None).ok()).unwrap_or(first);
             let max_offset = lookup.offset_bounds(name, queue).1;
             let last_stored_ms =
                 max_offset.checked_sub(1).and_then(|last| lookup.store_time_at(name, queue, last));
@@ -122,9 +126,7 @@ impl LocalMember {
 
     pub(super) async fn change_topic(&self, change: ChangeTopic) -> Result<Vec<String>, Problem> {
         if self.broker().replica().has_light_queue(&change.topic) {
-            return Err(
-                ProblemKind::Invalid.with("a light queue has no settings: change the topics of its messages")
-            );
+            return Err(ProblemKind::Invalid.with(LIGHT_QUEUE_HAS_NO_SETTINGS));
         }
         self.existing_topic(&change.topic)?;
         self.put_topic(change).await
