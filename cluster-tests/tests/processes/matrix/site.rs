@@ -64,6 +64,9 @@ impl Site {
         wait_until("the first user", || site.api(owner.clone()).is_ok());
         site.api(CreateTopic { topic: FILLER_TOPIC.to_owned(), queues: Some(1), ..CreateTopic::default() })
             .unwrap();
+        // No producer answers the checks of the open transactions, which would be discarded on a slow machine.
+        let key = "transaction_check_interval_ms".to_owned();
+        site.api(ChangeSetting { key, value: "3600000".to_owned(), broker: None }).unwrap();
         site
     }
 
