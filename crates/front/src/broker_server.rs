@@ -509,6 +509,9 @@ impl BrokerServer {
         if let Some(task) = member_sync {
             abort_and_wait(task).await;
         }
+        // The tasks of the sessions may run a little longer. They must not report the following disconnects, because the
+        // other members keep these clients until they have moved.
+        self.context.mux_sessions.close_all();
         self.context.connections.close_all();
         grpc_clients.advance_connections_to(ConnectionState::Closed);
         // A second call has no effect.

@@ -61,6 +61,12 @@ impl MuxSessions {
         self.broadcast(client, Command::request(CLIENT_DISCONNECTED, Ext::new()));
     }
 
+    /// Ends all sessions at once, so that the other members are told nothing more.
+    pub(crate) fn close_all(&self) {
+        let sessions = std::mem::take(&mut *self.open.lock());
+        sessions.values().for_each(|mux| mux.close());
+    }
+
     /// Adds the session with a member, or removes it if `mux` is `None`.
     pub(crate) fn set_session(&self, member: u64, mux: Option<Arc<MuxSession>>) {
         let mut open = self.open.lock();
