@@ -590,7 +590,8 @@ async fn pull_over_hold_limit_gets_flow_control() {
     let f = Fixture::start_with(Limits { group, ..Limits::default() }).await;
     let (mut held, mut other) = (f.client().await, f.client().await);
     held.call_ok(send("T", "zero")).await;
-    held.call_ok(pull("T", 0, 5000, "*")).await;
+    // A pull must not wait for the message, as it would keep the only place until just after its answer.
+    assert!(f.broker.context.replica.wait_until_visible().await);
     held.write([pull("T", 1, 20_000, "*")]).await;
     f.wait_until(|f| f.broker.stats().held_pulls == 1).await;
     let turned_away = other.call(pull("T", 1, 20_000, "*")).await;
