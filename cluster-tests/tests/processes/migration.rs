@@ -6,7 +6,7 @@ mod rocketmq;
 use raftmq_client::{
     Client, ClientConfig, Message, MessageQueue, Producer, PullConsumer, PullOptions, TopicConfig,
 };
-use raftmq_cluster_tests::harness::{Group, GroupOptions, PortKind, ProcessGroupGuard};
+use raftmq_cluster_tests::harness::{Group, GroupOptions, PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_remoting::body::{LockBatchRequest, LockBatchResponse, TopicRouteData};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::CreateTopicHeader;
@@ -14,7 +14,7 @@ use raftmq_remoting::{Command, fastjson};
 use tokio::runtime::Runtime;
 
 use crate::TIMEOUT;
-use crate::folder::{Folder, wait_until};
+use crate::folder::{Folder, stop, wait_until};
 
 const OLD: &str = "broker-a";
 const NEW: &str = "broker-b";
@@ -71,6 +71,12 @@ impl Site {
     #[track_caller]
     fn expect(&self, arguments: &str, status: i32, expected: &str) -> String {
         self.folder.expect(&self.command(arguments), status, expected)
+    }
+
+    /// Runs a command through the admin API, and returns its output.
+    #[track_caller]
+    fn manage(&self, command: &str) -> String {
+        self.folder.expect(&format!("{command} --addr {}", self.group.node(1).addr(PortKind::Admin)), 0, "")
     }
 
     /// Runs `work` with a new client, which has no old routes.
@@ -257,7 +263,7 @@ fn plan_names_a_parent_its_bound_group_and_light_queues() {
         "group create agents --broker broker-b",
         "group create agents --broker broker-a --attribute lite.bind.topic=Orders",
     ] {
-        site.folder.expect(&format!("{command} --addr {}", site.group.node(1).addr(PortKind::Admin)), 0, "");
+        site.manage(command);
     }
     let message =
         Message::new("Orders", "x").with_lite_topic("a").with_property("INNER_MULTI_DISPATCH", "%LMQ%door");
@@ -273,4 +279,19 @@ fn plan_names_a_parent_its_bound_group_and_light_queues() {
             site.folder.run(&site.command("migrate plan --to broker-b")).1.contains(finding)
         });
     }
+}
+
+#[test]
+fn plan_refuses_a_name_server_that_does_not_know_the_new_broker() {
+    let site = Site::start();
+    let ports = PortBlock::reserve().unwrap();
+    let address = ports.addr(PortKind::NameServer);
+    let guard = ProcessGroupGuard::new().unwrap();
+    let stranger = site.folder.start(&format!("namesrv --listen {address}"), &guard);
+    let name_servers = format!("{};{address}", site.group.name_servers());
+    let drain = format!("cluster drain {OLD} --to {NEW} --route-seconds 0 --yes --namesrv {name_servers}");
+    let problem = format!("the leader of {NEW} does not register at the name server {address}");
+    wait_until("the refusal", || site.folder.run(&drain).1.contains(&problem));
+    assert_eq!(site.permissions(), [6]);
+    stop(stranger);
 }

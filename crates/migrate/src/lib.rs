@@ -76,6 +76,7 @@ impl Migration<'_> {
         let mut findings = Findings::new(&self.options.waived);
         self.print_plan(&mut findings).await?;
         self.check_fit(&mut findings).await?;
+        self.check_registrations(&mut findings).await?;
         self.print(&findings)?;
         ensure!(findings.is_clear(), "nothing was changed, because of the problems above");
         Ok(())

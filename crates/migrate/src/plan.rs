@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
 use raftmq_message::kv::ORDER_TOPIC_CONFIG;
-use raftmq_remoting::body::KvTable;
+use raftmq_remoting::body::{ClusterInfo, KvTable};
 use raftmq_remoting::codes::{request, response};
 
 use crate::brokers::{Table, WRITE};
@@ -119,6 +119,25 @@ impl Migration<'_> {
             }
         }
         Ok(orders)
+    }
+
+    /// Refuses a new broker that some name server does not know with its leader. A switch waits for every name server, and
+    /// would fail after its first changes.
+    pub(crate) async fn check_registrations(&self, findings: &mut Findings) -> anyhow::Result<()> {
+        const LEADER_ID: i64 = 0;
+        for addr in &self.cluster.name_servers {
+            let answer = self.cluster.call(addr, command(request::GET_BROKER_CLUSTER_INFO, [])).await?;
+            let known = body_of::<ClusterInfo>(addr, answer)?.broker_addr_table;
+            for broker in &self.record.to {
+                if known.get(broker).is_none_or(|members| !members.broker_addrs.contains_key(&LEADER_ID)) {
+                    findings.refuse(format!(
+                        "the leader of {broker} does not register at the name server {addr}: give every node of {broker} \
+                         all name servers in `namesrv`, or try again if {broker} is electing a leader"
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     pub(crate) async fn print_plan(&self, findings: &mut Findings) -> anyhow::Result<()> {
