@@ -295,3 +295,38 @@ fn plan_refuses_a_name_server_that_does_not_know_the_new_broker() {
     assert_eq!(site.permissions(), [6]);
     stop(stranger);
 }
+
+#[test]
+fn drain_holds_lite_consumers_back_until_they_have_read_the_old_broker() {
+    let site = Site::start();
+    site.manage("topic create Chats --queues 2 --broker broker-a --attribute message.type=LITE");
+    site.manage("group create agents --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=true");
+    site.manage("message send Chats first --lite-topic ann");
+    let drain =
+        site.command("cluster drain broker-a --to broker-b --waive lite-topics --ignore-group billing --yes");
+    let guard = ProcessGroupGuard::new().unwrap();
+    let mut draining = site.folder.start(&drain, &guard);
+    wait_until("the switch", || site.folder.read("output").contains("topic Chats is switched"));
+    site.manage("message send Chats second --lite-topic ann");
+
+    let receive = |broker: &str, wait_ms: &str| {
+        let fields = [
+            ("clientId", "client"),
+            ("consumerGroup", "agents"),
+            ("topic", "Chats"),
+            ("maxMsgNum", "8"),
+            ("invisibleTime", "3600000"),
+            ("pollTime", wait_ms),
+        ];
+        let answer =
+            site.call(broker, Command::request(request::POP_LITE_MESSAGE, fields.into_iter().collect()));
+        String::from_utf8_lossy(&answer.body).into_owned()
+    };
+    wait_until("both messages", || site.manage("message list Chats --lite-topic ann").contains("second"));
+    assert_eq!(receive(NEW, "500"), "");
+    assert!(receive(OLD, "20000").contains("first"));
+    assert_eq!(receive(NEW, "500"), "", "the first message is still in flight");
+    site.manage("offset reset agents Chats --broker broker-a --to last --yes");
+    assert!(draining.wait().unwrap().success(), "{}", site.folder.read("output"));
+    assert!(receive(NEW, "20000").contains("second"));
+}

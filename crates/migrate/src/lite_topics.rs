@@ -8,7 +8,7 @@ use raftmq_remoting::codes::request;
 use crate::cluster::command;
 use crate::findings::Findings;
 use crate::migration::Migration;
-use crate::profile::is_bound;
+use crate::profile::{is_bound, is_parent};
 use crate::queues::length;
 
 impl Migration<'_> {
@@ -16,6 +16,26 @@ impl Migration<'_> {
         let mut groups = self.cluster.groups(broker).await?;
         groups.retain(|_, group| is_bound(group, parent));
         Ok(groups.into_keys().collect())
+    }
+
+    /// Returns true if a consumer group reads a topic through its lite topics, and the broker tells its backlog there.
+    pub(crate) async fn has_lite_backlog(
+        &self,
+        broker: &str,
+        group: &str,
+        topic: &str,
+    ) -> anyhow::Result<bool> {
+        Ok(self.topic_on(broker, topic).is_some_and(is_parent)
+            && self.bound_groups(broker, topic).await?.contains(group)
+            && self.cluster.profile(broker).await?.is_raftmq())
+    }
+
+    /// Returns the backlog of a bound consumer group on a RaftMQ broker.
+    pub(crate) async fn lite_backlog(&self, broker: &str, group: &str, parent: &str) -> anyhow::Result<u64> {
+        let fields = [("consumerGroup", group), ("topicList", parent)];
+        let stats: ConsumeStats =
+            self.cluster.ask(broker, command(request::GET_CONSUME_STATS, fields)).await?;
+        Ok(stats.offset_table.values().map(|queue| length(queue.consumer_offset..queue.broker_offset)).sum())
     }
 
     /// Returns the backlog of the bound groups in a parent with messages; `None` if it is unknown.
@@ -34,11 +54,7 @@ impl Migration<'_> {
         }
         let mut sum = 0;
         for group in bound - &self.record.ignored_groups {
-            let fields = [("consumerGroup", group.as_str()), ("topicList", parent)];
-            let stats: ConsumeStats =
-                self.cluster.ask(broker, command(request::GET_CONSUME_STATS, fields)).await?;
-            let backlog: u64 =
-                stats.offset_table.values().map(|own| length(own.consumer_offset..own.broker_offset)).sum();
+            let backlog = self.lite_backlog(broker, &group, parent).await?;
             if backlog > 0 {
                 findings.wait(format!(
                     "{group} has a backlog of {backlog} in lite topics of {parent} on {broker}; if it is out \

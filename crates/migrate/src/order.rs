@@ -1,7 +1,8 @@
 //! Keeps orderly consumers from a topic's new queues until they have read its old ones.
 //!
 //! An orderly consumer reads only queues that it has locked. So the migration takes the locks of the new queues for every group,
-//! and releases them when that group has no backlog on the old brokers. Other consumers take no locks and notice nothing. RaftMQ
+//! and releases them when that group has no backlog on the old brokers. On RaftMQ, a lock of a parent also
+//! holds back the consumers of its lite topics. Other consumers take no locks and notice nothing. RaftMQ
 //! keeps these locks until they are released. RocketMQ keeps them for a minute, so they are renewed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -253,6 +254,9 @@ impl Migration<'_> {
 
     /// Returns a group's backlog in the queues that routes offer to consumers.
     async fn readable_backlog(&self, broker: &str, group: &str, name: &str) -> anyhow::Result<u64> {
+        if self.has_lite_backlog(broker, group, name).await? {
+            return self.lite_backlog(broker, group, name).await;
+        }
         let count = self.topic_on(broker, name).map_or(0, |config| config.read_queue_nums);
         let mut ends = self.cluster.ends(broker, name, count).await?;
         ends.retain(|id, _| *id < count);

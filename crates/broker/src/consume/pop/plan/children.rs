@@ -21,6 +21,11 @@ impl SubscriptionPlan<'_> {
     ) -> Result<Option<Planned>, Error> {
         let (group, parent) = &self.check(receive)?;
         let lite = group.lite_for(parent)?;
+        // A migration locks the queues of a parent until the consumer group has read the old broker's lite topics.
+        if self.sources.locks.is_locked(self.group, self.topic, 0) {
+            self.looks_again = true;
+            return Ok(None);
+        }
         // A receive from before a change of the wildcard gets nothing.
         let Some(mut ready) = self.children.take_if(|ready| ready.is_wildcard == lite.is_wildcard) else {
             return Ok(None);
