@@ -330,3 +330,47 @@ fn drain_holds_lite_consumers_back_until_they_have_read_the_old_broker() {
     assert!(draining.wait().unwrap().success(), "{}", site.folder.read("output"));
     assert!(receive(NEW, "20000").contains("second"));
 }
+
+#[test]
+fn finish_carries_the_delayed_messages_that_still_wait() {
+    let site = Site::start();
+    site.commit(OLD, 1);
+    site.manage("topic create Reminders --queues 1 --broker broker-a");
+    let send = |delay: (&str, &str), key: &str| {
+        let message =
+            Message::new("Reminders", "x").with_property(delay.0, delay.1).with_property("KEYS", key);
+        let queue = MessageQueue { topic: "Reminders".to_owned(), ..queue(OLD) };
+        wait_until("the send", || {
+            site.with_client(async |client| {
+                Producer::new(client, "shop").unwrap().send_to(&message, &queue).await.is_ok()
+            })
+        });
+    };
+    send(("TIMER_DELAY_SEC", "86400"), "cancelled");
+    wait_until("the timer", || site.manage("delay list").contains("Reminders"));
+    site.manage("delay cancel Reminders --yes");
+    send(("TIMER_DELAY_MS", "100"), "delivered");
+    send(("TIMER_DELAY_SEC", "25920000"), "far");
+    send(("DELAY", "18"), "level");
+    wait_until("the delivery", || site.manage("message list Reminders").contains("delivered"));
+    let waiting = || {
+        let page: serde_json::Value = serde_json::from_str(&site.manage("delay list --json")).unwrap();
+        let due_on = |broker: &str| {
+            let items = page["items"].as_array().unwrap().iter().filter(|item| item["broker"] == broker);
+            items.map(|item| item["due_ms"].as_i64().unwrap()).collect::<Vec<_>>()
+        };
+        (due_on(OLD), due_on(NEW))
+    };
+
+    site.expect("cluster drain broker-a --to broker-b --yes", 0, "");
+    site.expect("migrate finish --yes", 1, "`finish --carry` copies them");
+    let mut output = String::new();
+    wait_until("the end of the migration", || {
+        output += &site.folder.run(&site.command("migrate finish --carry --waive Reminders --yes")).1;
+        output.contains("the migration is finished")
+    });
+    assert!(output.contains("2 messages are carried over"), "{output}");
+    wait_until("the copies", || waiting().1.len() == 2);
+    let (originals, copies) = waiting();
+    assert_eq!(originals, copies);
+}

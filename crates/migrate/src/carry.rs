@@ -134,6 +134,8 @@ impl Migration<'_> {
         refusals: &mut Refusals,
     ) -> anyhow::Result<()> {
         let new = self.record.to.first().cloned().context("the record names no new broker")?;
+        let is_delayed = batch.iter().any(|message| message.due_ms.is_some());
+        let waits_on_raftmq = is_delayed && self.cluster.profile(&queue.broker_name).await?.is_raftmq();
         for near in batch.chunk_by(|one, next| one.offset / PULL_MESSAGES == next.offset / PULL_MESSAGES) {
             let mut records = Vec::new();
             let keep = |record: &RecordView<'_>| {
@@ -141,7 +143,12 @@ impl Migration<'_> {
                 records.extend(message.map(|message| (message, record.bytes().to_vec())));
                 Ok(())
             };
-            self.cluster.scan(queue, near[0].offset..near[near.len() - 1].offset + 1, keep).await?;
+            let offsets = near[0].offset..near[near.len() - 1].offset + 1;
+            if waits_on_raftmq {
+                self.cluster.scan_waiting(queue, offsets, keep).await?;
+            } else {
+                self.cluster.scan(queue, offsets, keep).await?;
+            }
             let mut sends = Vec::new();
             for (message, bytes) in &records {
                 let record = RecordView::parse(bytes)?;

@@ -4,6 +4,7 @@
 //! end. So a message that moves meanwhile is seen at least once, or has made a topic grow.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use anyhow::{Context, ensure};
 use raftmq_message::RecordView;
@@ -13,6 +14,7 @@ use raftmq_message::topic::{RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HAL
 use raftmq_remoting::body::MessageQueue;
 use raftmq_remoting::codes::request;
 
+use crate::cluster::NoAnswer;
 use crate::cluster::command;
 use crate::findings::Findings;
 use crate::ledger::{Fingerprint, destination};
@@ -167,10 +169,36 @@ impl Migration<'_> {
                         return Err(error);
                     }
                 }
+                Some(delay_ms) if self.lists_messages() && old.is_raftmq() => {
+                    let queue = queue(&old.name, SCHEDULE_TOPIC, id);
+                    let due_ms =
+                        |record: &RecordView<'_>| Some(record.store_timestamp_ms().saturating_add(*delay_ms));
+                    if !self.list_waiting(&queue, next..ends.max_offset, due_ms, pending).await? {
+                        pending.unlisted += length(next..ends.max_offset);
+                    }
+                }
                 _ => pending.unlisted += length(next..ends.max_offset),
             }
         }
         Ok(())
+    }
+
+    /// Lists the messages that wait in a queue of a RaftMQ broker. Returns false if the broker does not tell all of them,
+    /// as an earlier release does not. The caller then has to count them.
+    async fn list_waiting(
+        &self,
+        queue: &MessageQueue,
+        offsets: Range<i64>,
+        due_ms: impl Fn(&RecordView<'_>) -> Option<i64>,
+        pending: &mut Pending,
+    ) -> anyhow::Result<bool> {
+        let list = |record: &RecordView<'_>| {
+            pending.list(queue, record, due_ms(record).context("a timer has no due time")?)
+        };
+        match self.cluster.scan_waiting(queue, offsets, list).await {
+            Err(error) if error.is::<NoAnswer>() => Err(error),
+            outcome => Ok(outcome.is_ok()),
+        }
     }
 
     /// Returns the offset up to which the timer topic is accounted for.
@@ -179,6 +207,13 @@ impl Migration<'_> {
         let ends = self.cluster.ends_of(queue.clone()).await?;
         if ends.max_offset <= 0 {
             return Ok(0);
+        }
+        let due_ms = |record: &RecordView<'_>| record.property(names::TIMER_OUT_MS)?.parse().ok();
+        if old.is_raftmq()
+            && self.lists_messages()
+            && self.list_waiting(&queue, 0..ends.max_offset, due_ms, pending).await?
+        {
+            return Ok(ends.max_offset);
         }
         let is_long = length(ends.min_offset..ends.max_offset) > QUICK_SCAN_RECORDS_MAX;
         // RocketMQ's count lacks the timers in RocksDB, and each recall lowers it, even a repeated one.

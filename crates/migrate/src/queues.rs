@@ -154,4 +154,32 @@ impl Cluster {
         }
         Ok(())
     }
+
+    /// Calls `visit` with the delayed messages that still wait in a queue of a RaftMQ broker. A pull would also return
+    /// those that are delivered, and would miss those that have outlived their segment.
+    pub(crate) async fn scan_waiting(
+        &self,
+        queue: &MessageQueue,
+        mut offsets: Range<i64>,
+        mut visit: impl FnMut(&RecordView<'_>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        const WAITING_FIELD: &str = "waiting";
+        let broker = &queue.broker_name;
+        while !offsets.is_empty() {
+            let fields = [
+                ("consumerGroup", "TOOLS_CONSUMER"),
+                ("topic", &queue.topic),
+                ("queueId", &queue.queue_id.to_string()),
+                ("maxMsgNums", "1"),
+                (WAITING_FIELD, &format!("{}..{}", offsets.start, offsets.end)),
+            ];
+            let answer = self.tell(broker, command(request::PEEK_MESSAGE, fields)).await?;
+            let next = answer.ext.get_i64(WAITING_FIELD)?.filter(|next| *next > offsets.start);
+            offsets.start = next.with_context(|| format!("{broker} does not list its delayed messages"))?;
+            for record in RecordIter::new(&answer.body) {
+                visit(&record?)?;
+            }
+        }
+        Ok(())
+    }
 }

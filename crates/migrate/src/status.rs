@@ -467,8 +467,16 @@ impl Migration<'_> {
         let not_due = format!("{broker} has delayed messages or retries that are not due");
         if self.record.is_undone && delayed > 0 {
             findings.unknown("delayed", not_due + "; check that they are for its own topics");
-        } else if pending.is_of_raftmq && delayed > 0 {
-            findings.wait(not_due + "; `raftmq delay list` shows them");
+        } else if pending.is_of_raftmq && !self.lists_messages() && delayed > 0 {
+            findings.wait_for_delayed(
+                not_due + "; `raftmq delay list` shows them, and `finish --carry` copies them",
+            );
+        } else if pending.is_of_raftmq && pending.unlisted > 0 {
+            findings.wait(format!(
+                "{broker} has {} delayed messages that cannot be carried over, as they are unreadable or too large, or \
+                 as it runs RaftMQ 0.3.0 or earlier; `raftmq delay list` shows them",
+                pending.unlisted
+            ));
         } else if self.lists_messages() && pending.unlisted > 0 {
             findings.wait(format!(
                 "{broker} has {} delayed messages that cannot be carried over, as they are unreadable or \

@@ -24,6 +24,7 @@ mod recall;
 mod redelivery;
 mod schedule;
 mod timers;
+pub mod waiting;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

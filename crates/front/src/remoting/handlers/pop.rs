@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raftmq_broker::consume::pop::{Popped, PoppedBatch, Receive, StartAt};
 use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue, popped_topic};
+use raftmq_broker::produce::delay::waiting::WaitingMessages;
 use raftmq_broker::state::{PopQueue, Receipt, attempt_number};
 use raftmq_broker::{Error, LimitReached};
 use raftmq_remoting::body::{BatchAck, BatchAckRequest};
@@ -288,6 +289,10 @@ pub(crate) async fn change_invisible_time(context: Arc<GroupContext>, command: C
     )
 }
 
+/// A RaftMQ extension of a peek, which migrations use. The request has a range of offsets in this field, and the answer
+/// has the offset at which to go on.
+const WAITING_FIELD: &str = "waiting";
+
 /// Handles request 200052.
 pub(crate) async fn peek(
     context: &Arc<GroupContext>,
@@ -295,6 +300,9 @@ pub(crate) async fn peek(
     command: &Command,
 ) -> HandlerResult {
     let PeekHeader { consumer_group, topic, queue_id, max_msg_nums, .. } = PeekHeader::decode(command)?;
+    if let Some(offsets) = command.ext.get(WAITING_FIELD) {
+        return peek_waiting(context, topic, queue_id, &offsets).await;
+    }
     let count = message_count(max_msg_nums)?;
     let denied = denied_topics(context, channel, command, &topic);
     let lookup = context.run_lookup(move |context| {
@@ -306,6 +314,31 @@ pub(crate) async fn peek(
     }
     Ok(Reply {
         ext: PopResponse { rest: rest.cast_signed(), ..PopResponse::default() }.to_ext(),
+        body: concatenated(records.iter()).into(),
+    })
+}
+
+/// Answers a peek that asks for the delayed messages which still wait in a range of offsets, such as `5..900`.
+async fn peek_waiting(
+    context: &Arc<GroupContext>,
+    topic: String,
+    queue_id: i32,
+    offsets: &str,
+) -> HandlerResult {
+    let range =
+        offsets.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
+    let Some((offsets, queue_id)) = range.zip(u32::try_from(queue_id).ok()) else {
+        return Err(Refusal::invalid_parameter(
+            "waiting needs a queue, and a range of offsets such as 5..900",
+        ));
+    };
+    context.replica.wait_until_visible().await;
+    let read = move |context: &GroupContext| {
+        WaitingMessages::read(&context.replica, &topic, queue_id, offsets.clone())
+    };
+    let WaitingMessages { records, next_offset } = context.run_lookup(read).await??;
+    Ok(Reply {
+        ext: [(WAITING_FIELD, next_offset.to_string().as_str())].into_iter().collect(),
         body: concatenated(records.iter()).into(),
     })
 }
