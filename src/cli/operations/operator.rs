@@ -248,12 +248,29 @@ impl Operator {
         let effect = request.effect().filter(|_| request.is_risky() && !self.args.yes);
         let expiry = self.expiry(request).await;
         let needs_yes = expiry.as_ref().is_some_and(|expiry| expiry.needs_yes) && !self.args.yes;
-        let risks: Vec<_> = effect.into_iter().chain(expiry.map(|expiry| expiry.text)).collect();
+        let mut risks: Vec<_> = effect.into_iter().chain(expiry.map(|expiry| expiry.text)).collect();
+        // A script gets this warning with the result.
+        if let Request::CreateTopic(creation) = request
+            && !self.args.yes
+            && is_watched()
+            && self.spreads_topic(creation).await == Some(true)
+        {
+            risks.push(SPREAD_WARNING.to_owned());
+        }
         if needs_yes {
             self.name_cluster().await?;
             return confirm(&risks.join(" "));
         }
         if risks.is_empty() { Ok(()) } else { self.confirm_at_terminal(&risks.join(" ")).await }
+    }
+
+    /// Returns true if a creation adds an existing topic to further broker groups, and `None` if no topic is found.
+    async fn spreads_topic(&self, creation: &CreateTopic) -> Option<bool> {
+        let topic = self.fetch(GetTopic { topic: creation.topic.clone() }).await.ok()?;
+        let holders = split_answer::<Topic>(&topic).ok()?.0.summary.brokers;
+        let brokers: Page<Broker> = split_answer(&self.fetch(ListBrokers::default()).await.ok()?).ok()?.0;
+        let is_target = |name: &String| creation.broker.as_ref().is_none_or(|only| only == name);
+        Some(brokers.items.iter().any(|broker| is_target(&broker.name) && !holders.contains(&broker.name)))
     }
 
     /// Deletes a consumer group's dead letters. Their topic stays if an operator has given it attributes, such as

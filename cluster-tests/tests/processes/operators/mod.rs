@@ -17,4 +17,5 @@ mod on_call;
 mod pages;
 mod resends;
 mod schema;
+mod several_brokers;
 pub(crate) mod shop;

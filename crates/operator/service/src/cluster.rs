@@ -1,5 +1,6 @@
 //! Executes each operation on the brokers that it concerns, and merges their parts.
 
+mod spread;
 mod users;
 
 use std::collections::BTreeSet;
@@ -198,6 +199,9 @@ impl Admin {
                 }
                 json!(operation.change().await?)
             }
+            Request::CreateTopic(creation) if fan_out.directory.addresses.len() > 1 => {
+                json!(Box::pin(operation.create_topic(creation)).await?)
+            }
             Request::CopyUsers(copy) => {
                 fan_out.directory.select(Some(&copy.from))?;
                 Box::pin(users::check_copy(&fan_out, copy)).await?;
@@ -259,6 +263,15 @@ impl Execution<'_> {
         let brokers: Vec<_> = done.iter().map(|(name, _)| name.clone()).collect();
         let outcome = self.request.outcome(&brokers.join(", "));
         Ok(Done { message: notes.into_iter().fold(outcome, |text, note| text + " " + note), brokers })
+    }
+
+    async fn create_topic(&self, creation: &CreateTopic) -> Result<Done, Problem> {
+        let Some(spread) = spread::with_existing_settings(self.fan_out, creation).await else {
+            return self.change().await;
+        };
+        let mut done = Execution { request: &spread.into(), ..*self }.change().await?;
+        done.message += &format!(" {SPREAD_WARNING}");
+        Ok(done)
     }
 
     async fn change_users(&self) -> Result<Done, Problem> {

@@ -1,0 +1,30 @@
+//! Topics, consumer groups and settings that only some broker groups have.
+
+use serde_json::json;
+
+use super::shop::Shop;
+use crate::folder::wait_until;
+
+#[track_caller]
+fn run(shop: &Shop, command: &str) -> String {
+    shop.folder.expect(&format!("{command} --addr {}", shop.address), 0, "")
+}
+
+#[test]
+fn spread_topic_keeps_its_settings_and_warns_about_the_order() {
+    let shop = Shop::start();
+    let created = run(
+        &shop,
+        "topic create Parcels --queues 4 --ordered --attribute message.type=FIFO --broker broker-a",
+    );
+    assert!(!created.contains("out of order"), "{created}");
+    wait_until("the topic", || shop.get("/topics?search=Parcels")["items"][0]["name"] == "Parcels");
+    let spread = run(&shop, "topic create Parcels");
+    assert!(spread.contains("out of order"), "{spread}");
+    wait_until("both parts", || !shop.get("/topics/Parcels")["configs"][1].is_null());
+    let part = &shop.get("/topics/Parcels")["configs"][1];
+    assert_eq!(
+        json!([part["broker"], part["write_queues"], part["ordered"], part["attributes"]]),
+        json!(["broker-b", 4, true, { "message.type": "FIFO" }])
+    );
+}

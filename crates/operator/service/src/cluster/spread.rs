@@ -1,0 +1,60 @@
+//! Spreads a topic: creates it on further broker groups, with the settings that it has on the others.
+
+use raftmq_api::{CreateTopic, GetTopic, Topic, TopicConfig};
+
+use crate::call::Call;
+use crate::fan_out::FanOut;
+
+/// Returns the creation with the settings of the existing topic, or `None` if no broker group has the topic.
+pub(super) async fn with_existing_settings(
+    fan_out: &FanOut<'_>,
+    creation: &CreateTopic,
+) -> Option<CreateTopic> {
+    let query = Call::of(GetTopic { topic: creation.topic.clone() });
+    // The creation itself reports the broker groups that cannot be reached.
+    let parts = fan_out.execute::<Topic>(None, query).await.ok()?;
+    let mut configs = parts.into_iter().flat_map(|(_, topic)| topic.configs);
+    configs.find(|config| !config.is_light_queue).map(|existing| inherit(creation, &existing))
+}
+
+/// The permission is not inherited, because the existing part may be read-only while it is drained.
+fn inherit(creation: &CreateTopic, existing: &TopicConfig) -> CreateTopic {
+    let is_named = |name: &str| creation.attributes.iter().any(|text| text.split('=').next() == Some(name));
+    let inherited = existing.attributes.iter().filter(|(name, _)| !is_named(name));
+    let inherited = inherited.map(|(name, value)| format!("{name}={value}"));
+    // A new topic has no attribute that `NAME=` could remove.
+    let named = creation
+        .attributes
+        .iter()
+        .filter(|text| text.split_once('=').is_none_or(|(_, value)| !value.is_empty()));
+    CreateTopic {
+        queues: creation.queues.or(Some(existing.write_queues)),
+        ordered: creation.ordered || existing.ordered,
+        attributes: inherited.chain(named.cloned()).collect(),
+        ..creation.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_settings_come_before_those_of_the_existing_topic() {
+        let attributes = [("message.type", "FIFO"), ("retention.ms", "9"), ("dedup.window.ms", "5")];
+        let existing = TopicConfig {
+            write_queues: 4,
+            ordered: true,
+            attributes: attributes.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            ..TopicConfig::default()
+        };
+        let plain = inherit(&CreateTopic::default(), &existing);
+        assert_eq!((plain.queues, plain.ordered, plain.attributes.len()), (Some(4), true, 3));
+
+        let attributes = vec!["retention.ms=7".to_owned(), "dedup.window.ms=".to_owned()];
+        let named =
+            inherit(&CreateTopic { queues: Some(2), attributes, ..CreateTopic::default() }, &existing);
+        assert_eq!(named.queues, Some(2));
+        assert_eq!(named.attributes, ["message.type=FIFO", "retention.ms=7"]);
+    }
+}
