@@ -28,3 +28,23 @@ fn spread_topic_keeps_its_settings_and_warns_about_the_order() {
         json!(["broker-b", 4, true, { "message.type": "FIFO" }])
     );
 }
+
+#[test]
+fn overview_names_what_differs_between_broker_groups() {
+    let shop = Shop::start();
+    let names = ["retention_hours", "shipping", "Parcels"];
+    let named = || {
+        let findings = shop.get("/overview")["findings"].to_string();
+        names.map(|name| findings.contains(name))
+    };
+    run(&shop, "topic create Parcels");
+    run(&shop, "topic change Parcels --attribute message.type=FIFO --broker broker-b");
+    run(&shop, "group create shipping --orderly true --broker broker-a");
+    run(&shop, "settings set retention_hours 720 --broker broker-a --yes");
+    wait_until("all differences", || named() == [true; 3]);
+
+    run(&shop, "topic change Parcels --attribute message.type=FIFO");
+    run(&shop, "group create shipping --orderly true");
+    run(&shop, "settings set retention_hours 720 --yes");
+    wait_until("no difference", || named() == [false; 3]);
+}

@@ -21,6 +21,8 @@ pub(crate) enum Call {
     Report,
     /// Asks for the consumer groups that need attention.
     TroubledGroups,
+    /// Asks for the [`Definitions`](crate::definitions::Definitions) of the broker group.
+    Definitions,
     /// Asks for the consumptions of a message that traces record.
     Traces {
         id: String,

@@ -5,8 +5,9 @@ mod users;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{join_all, join3};
 use raftmq_api::*;
 use raftmq_front::{AdminHandler, Refusal};
 use raftmq_message::child::is_light_queue;
@@ -14,6 +15,7 @@ use raftmq_message::properties::names;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::archive::check_take_over;
 use crate::brokers::Brokers;
@@ -29,7 +31,7 @@ use crate::permissions::Caller;
 use crate::sender::Sender;
 use crate::turns::Turns;
 use crate::vanished::{KnownBrokers, LOOKUP_INTERVAL};
-use crate::{consumption, findings};
+use crate::{consumption, definitions, findings};
 use users::UserComparison;
 
 /// Executes operations for the operators who talk to this node, and for other nodes.
@@ -125,8 +127,10 @@ impl Admin {
         let mut result = match &request {
             Request::GetOverview(_) => {
                 let users = Box::pin(self.user_comparison.findings(&fan_out, caller));
-                let (overview, of_users) = join(self.reports.overview(&fan_out), users).await;
-                let mut findings = [vanished, of_users, overview.findings].concat();
+                let differences = Box::pin(differences_between_brokers(&fan_out));
+                let (overview, of_users, differences) =
+                    join3(self.reports.overview(&fan_out), users, differences).await;
+                let mut findings = [vanished, of_users, overview.findings, differences].concat();
                 findings.sort_by_key(|finding| finding.severity);
                 json!(Overview { findings, ..overview })
             }
@@ -218,6 +222,21 @@ impl Admin {
         }
         Ok(result)
     }
+}
+
+/// Compares the broker groups that answer in time. The overview names the others anyway, and must not wait for them.
+async fn differences_between_brokers(fan_out: &FanOut<'_>) -> Vec<Finding> {
+    const PATIENCE: Duration = Duration::from_millis(250);
+    if fan_out.directory.addresses.len() < 2 {
+        return Vec::new();
+    }
+    let ask = |name: String| async move {
+        let answer =
+            timeout(PATIENCE, fan_out.brokers.execute(&fan_out.directory, &name, &Call::Definitions)).await;
+        Some((name, serde_json::from_value(answer.ok()?.ok()?).ok()?))
+    };
+    let answers = join_all(fan_out.directory.addresses.keys().cloned().map(ask)).await;
+    definitions::findings(&answers.into_iter().flatten().collect::<Vec<_>>())
 }
 
 fn with_reached_time(mut page: Value, direction: Direction) -> Value {

@@ -28,6 +28,7 @@ mod call;
 mod cluster;
 mod consumption;
 mod cursor;
+mod definitions;
 mod disks;
 mod fan_out;
 mod findings;

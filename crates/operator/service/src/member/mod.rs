@@ -78,6 +78,7 @@ impl LocalMember {
         let request = match call {
             Call::Report => return Ok(json!(self.report())),
             Call::TroubledGroups => return json_of(self.troubled_groups()),
+            Call::Definitions => return Ok(json!(self.definitions())),
             Call::Traces { id } => return json_of(self.traced_consumptions(&id)),
             Call::Operation(request) => *request,
         };

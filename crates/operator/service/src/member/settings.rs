@@ -1,8 +1,12 @@
 //! The replicated settings of a broker.
 
 use raftmq_api::*;
+use raftmq_broker::queue::QueueKind;
+use raftmq_broker::state::SubscriptionGroup;
+use serde_json::json;
 
 use super::local::{LocalMember, problem_of};
+use crate::definitions::Definitions;
 
 impl LocalMember {
     pub(super) fn settings(&self) -> Page<Setting> {
@@ -12,6 +16,41 @@ impl LocalMember {
             Some(Setting { brokers: vec![self.name().to_owned()], ..setting })
         };
         Page::whole(self.server.settings().values().filter_map(describe).collect())
+    }
+
+    pub(super) fn definitions(&self) -> Definitions {
+        let mut definitions = Definitions::default();
+        for (name, value) in self.server.settings().values() {
+            let is_changed = self.state().config_overrides.has(name);
+            let Some(setting) = self.node.settings.of_broker(name, &value, is_changed) else { continue };
+            definitions.changed_settings.extend(is_changed.then(|| setting.key.clone()));
+            definitions.settings.insert(setting.key, setting.value);
+        }
+        let describe = |group: &SubscriptionGroup| {
+            let SubscriptionGroup {
+                consume_enable,
+                consume_message_orderly,
+                retry_max_times,
+                attributes,
+                ..
+            } = group;
+            json!([consume_enable, consume_message_orderly, retry_max_times, attributes, group.retry_policy])
+                .to_string()
+        };
+        let default = describe(&SubscriptionGroup::new(""));
+        let groups = self.state().groups.all();
+        let groups = groups.iter().map(|group| (group.name.clone(), describe(group)));
+        definitions.groups = groups.filter(|(_, settings)| *settings != default).collect();
+        for topic in self.state().topics.all() {
+            if QueueKind::of_topic(&topic.name) == QueueKind::Ordinary
+                && !self.server.is_system_topic(&topic.name)
+            {
+                definitions
+                    .topics
+                    .insert(topic.name.clone(), json!([topic.order, topic.attributes]).to_string());
+            }
+        }
+        definitions
     }
 
     pub(super) async fn change_setting(&self, change: &ChangeSetting) -> Result<(), Problem> {

@@ -1,0 +1,80 @@
+//! Finds the settings, consumer groups and topics that differ between broker groups. Each broker group stores its own, so
+//! one that is added later begins with the defaults.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftmq_api::{Finding, Severity};
+use serde::{Deserialize, Serialize};
+
+/// A finding names at most this many things.
+const NAMED_MAX: usize = 10;
+
+/// What operators have defined on one broker group. Each value is a text that is only compared.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Definitions {
+    /// The values of all settings, by key.
+    pub(crate) settings: BTreeMap<String, String>,
+    /// The keys that were changed while the broker group ran.
+    pub(crate) changed_settings: BTreeSet<String>,
+    /// The consumer groups that do not have the default settings.
+    pub(crate) groups: BTreeMap<String, String>,
+    /// The order flag and the attributes of each topic of an application.
+    pub(crate) topics: BTreeMap<String, String>,
+}
+
+/// Compares each broker group with the first one. An operator may want a difference, so these findings are only notes.
+pub(crate) fn findings(of_brokers: &[(String, Definitions)]) -> Vec<Finding> {
+    let Some(((first, reference), others)) = of_brokers.split_first() else { return Vec::new() };
+    let mut findings = Vec::new();
+    for (name, other) in others {
+        let changed = reference.changed_settings.union(&other.changed_settings);
+        let settings =
+            changed.filter(|key| differs_where_both_have(&reference.settings, &other.settings, key));
+        let groups: BTreeSet<_> = reference.groups.keys().chain(other.groups.keys()).collect();
+        let groups =
+            groups.into_iter().filter(|group| reference.groups.get(*group) != other.groups.get(*group));
+        let topics = reference
+            .topics
+            .keys()
+            .filter(|topic| differs_where_both_have(&reference.topics, &other.topics, topic));
+        let settings = listed(settings).map(|keys| {
+            Finding::new(
+                Severity::Info,
+                format!("{name} and {first} have different values for these settings: {keys}."),
+                "Unless you want this difference, run `raftmq settings set` without `--broker`.",
+            )
+        });
+        let groups = listed(groups).map(|groups| Finding::new(
+            Severity::Info,
+            format!("{name} and {first} have different settings for these consumer groups: {groups}."),
+            "Unless you want this difference, run `raftmq group create` where a consumer group is missing, and `raftmq group change` for the others.",
+        ));
+        let topics = listed(topics).map(|topics| {
+            Finding::new(
+                Severity::Info,
+                format!(
+                    "{name} and {first} have different attributes or order flags for these topics: {topics}."
+                ),
+                "Unless you want this difference, run `raftmq topic change` without `--broker`.",
+            )
+        });
+        let all = [settings, groups, topics].into_iter().flatten();
+        findings.extend(all.map(|finding| Finding { broker: Some(name.clone()), ..finding }));
+    }
+    findings
+}
+
+fn differs_where_both_have(
+    one: &BTreeMap<String, String>,
+    other: &BTreeMap<String, String>,
+    key: &str,
+) -> bool {
+    one.get(key).zip(other.get(key)).is_some_and(|(one, other)| one != other)
+}
+
+/// Returns `None` if there are no names.
+fn listed<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let mut named: Vec<_> = names.by_ref().take(NAMED_MAX).map(String::as_str).collect();
+    named.extend(names.next().map(|_| "…"));
+    (!named.is_empty()).then(|| named.join(", "))
+}
