@@ -5,7 +5,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `plan` | chooses the brokers, and says what will be done |
+//! | `plan` | chooses the brokers, checks their registrations, and says what will be done |
 //! | `fit` | finds the names, limits and features that the new broker would refuse |
 //! | `retention` | finds the topics whose messages it would keep for a shorter time |
 //! | `prepare` | creates groups, read-only topics and offsets on the new broker |

@@ -129,7 +129,13 @@ impl Migration<'_> {
             let answer = self.cluster.call(addr, command(request::GET_BROKER_CLUSTER_INFO, [])).await?;
             let known = body_of::<ClusterInfo>(addr, answer)?.broker_addr_table;
             for broker in &self.record.to {
-                if known.get(broker).is_none_or(|members| !members.broker_addrs.contains_key(&LEADER_ID)) {
+                let has_leader =
+                    known.get(broker).is_some_and(|members| members.broker_addrs.contains_key(&LEADER_ID));
+                // A name server lets a follower stand in for a missing leader, but only a leader registers topics. Most
+                // brokers have a topic with their own name.
+                let has_topics = self.topic_on(broker, broker).is_none()
+                    || self.route(addr, broker).await?.iter().any(|queues| queues.broker_name == *broker);
+                if !has_leader || !has_topics {
                     findings.refuse(format!(
                         "the leader of {broker} does not register at the name server {addr}: give every node of {broker} \
                          all name servers in `namesrv`, or try again if {broker} is electing a leader"

@@ -101,7 +101,7 @@ impl Migration<'_> {
         Ok((!queues.is_empty()).then(|| queues.join(";")))
     }
 
-    async fn route(&self, name_server: &str, name: &str) -> anyhow::Result<Vec<QueueData>> {
+    pub(crate) async fn route(&self, name_server: &str, name: &str) -> anyhow::Result<Vec<QueueData>> {
         match self
             .cluster
             .call(name_server, command(request::GET_ROUTEINFO_BY_TOPIC, [("topic", name)]))

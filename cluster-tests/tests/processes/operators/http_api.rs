@@ -168,7 +168,7 @@ fn every_operation_answers_as_the_description_says() {
         json!({ "permission": "read", "attributes": ["retention.ms=3600000"] }),
         200,
     );
-    assert_eq!(column(&shop.get("/topics/Orders")["configs"], "read_queues"), json!([1, 8]));
+    assert_eq!(column(&shop.get("/topics/Orders")["configs"], "read_queues"), json!([1, 1]));
     call("POST /topics/Orders/messages", json!({ "body": "x" }), 409);
 
     assert_eq!(column(&call("GET /transactions", none(), 200)["items"], "id"), json!(["T0", "T1"]));

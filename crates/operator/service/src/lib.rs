@@ -16,6 +16,7 @@
 //! | `merge`, `cursor` | combine the brokers' parts; positions in lists that span brokers |
 //! | `overview`, `findings` | the state of the cluster; what needs attention, and its remedy |
 //! | `archive` | the same for the archive |
+//! | `definitions` | the settings, consumer groups and topics that differ between broker groups |
 //! | `consumption` | the consumers and the pace of a consumer group |
 //! | `member` | one member's part of each operation |
 //! | `attributes` | the attributes that an operation sets |

@@ -12,6 +12,7 @@
 //! | `redelivery` | encodes the copy of a delayed message for its real queue |
 //! | `driver` | the task that runs a schedule while this member leads |
 //! | `recall` | takes back timer messages before they are due |
+//! | `waiting` | reads the messages that still wait, for a migration |
 
 #[cfg(test)]
 mod corrupt;
