@@ -132,7 +132,7 @@ impl RocketMq {
                 body(json!({"brokerAddrTable": self.brokers.iter().map(data).collect::<BTreeMap<_, _>>()}))
             }
             request::GET_ROUTEINFO_BY_TOPIC => body(json!({"queueDatas": [
-                {"brokerName": "old", "perm": self.topics[topic].perm},
+                {"brokerName": "old", "perm": self.topics.get(topic).map_or(0, |config| config.perm)},
                 {"brokerName": "new", "perm": 6},
             ]})),
             request::GET_BROKER_CONFIG => done().with_body(java_properties::write(self.settings.clone())),
