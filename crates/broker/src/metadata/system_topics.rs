@@ -168,4 +168,23 @@ mod tests {
         assert!(replica.store().log().last().unwrap().index < ATTEMPTS);
         replica.group().shutdown().await;
     }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn first_send_of_a_new_broker_group_waits_for_the_default_topic() {
+        let dir = tempfile::tempdir().unwrap();
+        let replica = crate::tests::start_single_member(dir.path()).await;
+        let config = DynamicConfigStore::new(replica.state().config_overrides.clone(), Default::default());
+        let topics = TopicRegistry::new(replica.clone(), Arc::new(config), &Limits::default());
+        let wanted = crate::metadata::TopicToCreate {
+            name: "Orders",
+            default_topic: topic::AUTO_CREATE_TOPIC,
+            queues: 1,
+            producer_group: "shop",
+        };
+        let default = Topic::new(topic::AUTO_CREATE_TOPIC, 8, READ_WRITE | perm::INHERIT);
+        let outcomes = tokio::join!(biased; topics.create_topic_for_send(wanted), topics.add_topic(Purpose::Ordinary, default));
+        assert_eq!(outcomes, (Ok(()), Ok(())));
+        assert!(replica.state().topics.has("Orders"));
+        replica.group().shutdown().await;
+    }
 }

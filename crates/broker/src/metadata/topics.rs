@@ -2,9 +2,11 @@
 //! letters of consumer groups.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use raftmq_message::topic::{self, dlq_topic};
 use raftmq_raft::{Change, Purpose};
+use tokio::time::{Instant, sleep};
 
 use super::dynamic_config::DynamicConfigStore;
 use super::entries::{add_entry, put_entry};
@@ -12,7 +14,7 @@ use super::perm::{self, READ_WRITE};
 use super::topic_change::TopicChange;
 use crate::consume::retry_queues::queues_for_priorities;
 use crate::error::{Error, LimitReached};
-use crate::leader::{Entry, Leadership};
+use crate::leader::{CLIENT_PATIENCE, Entry, Leadership};
 use crate::limits::{Limits, REGISTRATION_BYTES_MAX};
 use crate::replica::Replica;
 use crate::state::{CHILDREN_FEATURE_LEVEL, PopCommand, Pops, Topic, TopicCommand, Topics};
@@ -90,6 +92,9 @@ impl TopicRegistry {
     pub async fn create_topic_for_send(&self, request: TopicToCreate<'_>) -> Result<(), Error> {
         let TopicToCreate { name, default_topic, queues, producer_group } = request;
         let missing = || Error::NoTopic(name.to_owned());
+        if default_topic == topic::AUTO_CREATE_TOPIC {
+            self.wait_for_system_topic(default_topic).await;
+        }
         if !self.dynamic_config.current().auto_create_topic {
             return Err(missing());
         }
@@ -138,6 +143,16 @@ impl TopicRegistry {
                 .await?;
         }
         if topics.has(name) { Ok(()) } else { Err(LimitReached::Topics(topics.count()).into()) }
+    }
+
+    /// Waits for a short while if a system topic is missing. A new broker group serves a moment before its leader has
+    /// created these topics.
+    async fn wait_for_system_topic(&self, name: &str) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(5);
+        let deadline = Instant::now() + CLIENT_PATIENCE;
+        while !self.replica.state().topics.has(name) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     pub(super) async fn add_topic_if_missing(&self, purpose: Purpose, topic: Topic) -> Result<(), Error> {

@@ -48,10 +48,8 @@ async fn check_delivery_times(ahead_ms: i64) {
         World { clock, ..World::system() }
     };
     let cluster = TestCluster::start_in_worlds(&[], world).await;
-    while cluster.members[0].0.context.leader_term().is_err() {
-        let leader = cluster.leader().await;
+    while let leader @ 1.. = cluster.leader().await {
         cluster.members[leader].1.transfer_leadership(Some(1)).await;
-        cluster.leader().await;
     }
     let mut client = cluster.client(0).await;
     let now_ms = SystemClock::default().now_ms();
