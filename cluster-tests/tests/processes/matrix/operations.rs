@@ -1,4 +1,4 @@
-//! What each operation does to a cell, and which result it has to have.
+//! This module runs each operation on a cell, and checks its result.
 //!
 //! [`act`] runs while the messages are in their place. The node then restarts, and the
 //! pending messages are released. [`go_on`] starts whatever has to come after that, and [`verify`] checks the result.

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 /// A finding names at most this many things.
 const NAMED_MAX: usize = 10;
 
-/// What operators have defined on one broker group. Each value is a text that is only compared.
+/// This holds the definitions that operators have made on one broker group. Each value is a
+/// text that is only compared.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Definitions {
     /// The values of all settings, by key.
