@@ -17,9 +17,9 @@ use crate::error::{Error, NotServing};
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::replica::Replica;
 use crate::state::{
-    CLAIMS_FEATURE_LEVEL, ExpiryCommand, ExpiryOffsets, GroupCommand, Groups, Named, NamedCommand,
-    OffsetCommand, OffsetCommit, Offsets, Removal, Removals, RequestModes, Rescues, UnusedGroupCommand,
-    UnusedGroups, Views,
+    CLAIMS_FEATURE_LEVEL, DELETIONS_FEATURE_LEVEL, DeletionCommand, ExpiryCommand, ExpiryOffsets,
+    GroupCommand, Groups, Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, RecentDeletions,
+    Removal, Removals, RequestModes, Rescues, UnusedGroupCommand, UnusedGroups, Views,
 };
 
 /// Deletes a topic or a light queue with its messages and offsets. It names one that may be deleted.
@@ -91,7 +91,9 @@ impl Deletions {
         // The remains of a topic with such a name still have their queues.
         let has_queues = || self.views.derived.queues().topics().into_iter().any(|name| *name == *topic);
         if self.replica.is_light_queue(topic) && !has_queues() {
-            let removing = remove_light_queue(leadership.clone(), self.offsets.clone(), topic.to_owned());
+            let removal = self.light_queue_removal(topic)?;
+            let removing =
+                remove_light_queue(leadership.clone(), self.offsets.clone(), topic.to_owned(), removal);
             // Pops have to wait for the removal even if the caller has stopped waiting.
             return raftmq_world::spawn(removing).await.unwrap_or(Err(NotServing::Stopping.into()));
         }
@@ -199,7 +201,9 @@ impl Deletions {
 
     /// Stores the removal of a topic with its messages and its consumer offsets.
     pub(crate) async fn store_topic_removal(&self, leadership: &Leadership, name: &str) -> Result<(), Error> {
-        let change = self.with_rescue::<Removals>(name, &Removal::Topic(name.to_owned()))?;
+        let remembered = remember(&self.replica, &DeletionCommand::Topic)?;
+        let change =
+            append::<Removals>(self.keep_for_rescue(remembered, name)?, &Removal::Topic(name.to_owned()))?;
         leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
     }
 
@@ -211,20 +215,40 @@ impl Deletions {
             return Err(NotServing::NotReady.into());
         }
         let below = self.replica.store().dispatched_physical_offset();
-        let change =
-            self.with_rescue::<ExpiryOffsets>(name, &ExpiryCommand::Topics(vec![(name.to_owned(), below)]))?;
+        let expiry = ExpiryCommand::Topics(vec![(name.to_owned(), below)]);
+        let change = append::<ExpiryOffsets>(self.keep_for_rescue(None, name)?, &expiry)?;
         leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
     }
 
-    /// Returns the change for a command that takes all messages from a topic. An archive keeps them for a rescue.
-    fn with_rescue<T: Table>(&self, topic: &str, command: &T::Command) -> Result<Change, Error> {
+    /// Adds the command with which an archive keeps a topic's messages for a rescue. The next command of the change
+    /// has to take all messages from that topic.
+    fn keep_for_rescue(&self, change: Option<Change>, topic: &str) -> Result<Option<Change>, Error> {
         let group = self.replica.group();
         if !self.replica.archive().is_expected() || group.feature_level() < CLAIMS_FEATURE_LEVEL {
-            return Ok(Change::new::<T>(command)?);
+            return Ok(change);
         }
         let rescue = RescueCommand::Begin { topic: topic.to_owned(), now_ms: group.clock().now_ms() };
-        Ok(Change::new::<Rescues>(&rescue)?.with_command::<T>(command)?)
+        append::<Rescues>(change, &rescue).map(Some)
     }
+
+    fn light_queue_removal(&self, name: &str) -> Result<Change, Error> {
+        let store = self.replica.store();
+        let position = store.dispatched_physical_offset();
+        let segment_start = position - position % store.log().segment_bytes();
+        let deletion = DeletionCommand::LightQueue { name: name.to_owned(), segment_start };
+        append::<Removals>(remember(&self.replica, &deletion)?, &Removal::LightQueue(name.to_owned()))
+    }
+}
+
+/// Begins a change whose deletion the broker group remembers across restarts; `None` if its feature level is too low.
+fn remember(replica: &Replica, deletion: &DeletionCommand) -> Result<Option<Change>, Error> {
+    let is_possible = replica.group().feature_level() >= DELETIONS_FEATURE_LEVEL;
+    Ok(is_possible.then(|| Change::new::<RecentDeletions>(deletion)).transpose()?)
+}
+
+/// Adds a command to a change, or begins a change with it.
+fn append<T: Table>(change: Option<Change>, command: &T::Command) -> Result<Change, Error> {
+    Ok(change.map_or_else(|| Change::new::<T>(command), |change| change.with_command::<T>(command))?)
 }
 
 /// Removes a light queue with its offsets and leases. Its messages stay in their topics.
@@ -232,10 +256,11 @@ async fn remove_light_queue(
     mut leadership: Leadership,
     offsets: Arc<PendingOffsets>,
     name: String,
+    removal: Change,
 ) -> Result<(), Error> {
     let mut lock = leadership.lock_copies_and_commits().await;
     offsets.discard_topic(&name);
-    let outcome = remove_children(&mut lock, &Removal::LightQueue(name.clone())).await;
+    let outcome = remove_children(&mut lock, removal).await;
     offsets.discard_topic(&name);
     outcome
 }

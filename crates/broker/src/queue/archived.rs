@@ -16,7 +16,7 @@ const SHARED_RECORD_BYTES_MIN: usize = 256 << 10;
 pub(crate) struct ArchiveView<'a> {
     pub(super) archive: &'a Archive,
     pub(super) store: &'a Store,
-    state: &'a State,
+    pub(super) state: &'a State,
 }
 
 impl<'a> ArchiveView<'a> {

@@ -73,7 +73,7 @@ impl<'a> ChildReader<'a> {
             return Some(0..end);
         }
         let start = match &*self.local.parent {
-            NO_PARENT => 0,
+            NO_PARENT => self.view.state.removals.recent.first_segment_of(self.name()),
             parent => self.view.topic(parent)?.object(0)?.id.start,
         };
         archive.child_indexes(start..end).map(|[first, _]| first.id.start..end)

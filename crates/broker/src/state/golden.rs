@@ -276,6 +276,14 @@ fn changes() -> Vec<(&'static str, Change)> {
         ),
         ("rescue begun", change::<Rescues>(RescueCommand::Begin { topic: "v".into(), now_ms: 2 })),
         ("rescues ended", change::<Rescues>(RescueCommand::End { cutoff_ms: 1 })),
+        ("topic remembered", change::<RecentDeletions>(DeletionCommand::Topic)),
+        (
+            "light queue remembered",
+            change::<RecentDeletions>(DeletionCommand::LightQueue {
+                name: "%LMQ%q".into(),
+                segment_start: 4,
+            }),
+        ),
     ]
 }
 
@@ -380,7 +388,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        16,
+        17,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

@@ -25,6 +25,7 @@
 //! | [`LiteSubscriptions`] | 19 | the lite topics of each consumer |
 //! | [`Archived`] | 20 | the objects of the archive, and where each topic begins in them |
 //! | [`Rescues`] | 21 | the deleted topics whose archived messages are kept |
+//! | [`RecentDeletions`] | 22 | the topics and light queues that were deleted last, with their consumer offsets |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -80,7 +81,7 @@ pub use child_offsets::{ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
-pub(crate) use extractors::may_enter_children;
+pub(crate) use extractors::{child_flags, may_enter_children};
 pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use kv::{KvCommand, KvConfigTable};
@@ -95,7 +96,8 @@ pub(crate) use pops::RETRIES_FEATURE_LEVEL;
 pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, Receipt};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
-pub use recent_deletions::RecentDeletions;
+pub(crate) use recent_deletions::DELETIONS_FEATURE_LEVEL;
+pub use recent_deletions::{DeletionCommand, RecentDeletions};
 pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
 pub(crate) use rescues::CLAIMS_FEATURE_LEVEL;
@@ -217,6 +219,7 @@ impl State {
             .with(self.lite_subscriptions.clone())
             .with(self.archived.clone())
             .with(Arc::new(Rescues(self.archived.catalog.clone())))
+            .with(self.removals.recent.clone())
     }
 }
 

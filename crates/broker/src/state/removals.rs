@@ -37,7 +37,7 @@ pub struct Removals {
     locks: Arc<Locks>,
     pops: Arc<Pops>,
     archived: Arc<Archived>,
-    pub recent: RecentDeletions,
+    pub recent: Arc<RecentDeletions>,
 }
 
 impl Removals {
@@ -49,7 +49,7 @@ impl Removals {
         pops: Arc<Pops>,
         archived: Arc<Archived>,
     ) -> Self {
-        Self { topics, offsets, locks, pops, archived, recent: RecentDeletions::default() }
+        Self { topics, offsets, locks, pops, archived, recent: Arc::default() }
     }
 
     fn forget_consumers_of(&self, topic: &str) {

@@ -211,3 +211,24 @@ async fn offsets_from_a_deleted_topic_hide_no_message_of_the_new_one() {
     assert_eq!(moved_to(&client.call(pull("T", 9, 0, "*")).await), 2);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offsets_from_a_deleted_topic_hide_no_message_after_a_restart() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    client.call_ok(put_group_with_reader("G", 0)).await;
+    client.call_ok(create_topic_request()).await;
+    send_and_get_offset(&mut client, "old").await;
+    client.call_ok(offset_request(request::UPDATE_CONSUMER_OFFSET, Some("1"))).await;
+    client.call_ok(delete_topic_request()).await;
+    client.call_ok(create_topic_request()).await;
+    for _ in 0..2 {
+        send_and_get_offset(&mut client, "new").await;
+    }
+    let f = f.restart().await;
+    let mut client = f.client().await;
+    client.call_ok(offset_request(request::UPDATE_CONSUMER_OFFSET, Some("1"))).await;
+    assert_eq!(f.state.offsets.get("G", "T", 0), Some(0));
+    assert_eq!(moved_to(&client.call(pull("T", 1, 0, "*")).await), 0);
+    f.stop().await;
+}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_raft::Purpose;
+use raftmq_raft::{Change, Purpose};
 use raftmq_store::{NO_PARENT, StoreError};
 use tokio::time::Instant;
 
@@ -198,11 +198,8 @@ impl LiteService {
                 tracing::warn!(group, topic = &*parent, messages, example, "unconsumed lite topics expire");
             }
             if !expired.ends.is_empty() {
-                remove_children(
-                    &mut lock,
-                    &Removal::LiteTopics { parent: parent.to_string(), ends: expired.ends },
-                )
-                .await?;
+                let removal = Removal::LiteTopics { parent: parent.to_string(), ends: expired.ends };
+                remove_children(&mut lock, Change::new::<Removals>(&removal)?).await?;
             }
             let loss = |(group, (messages, _))| UnconsumedLoss { group, topic: parent.to_string(), messages };
             retention.add_losses(expired.losses.into_iter().map(loss).collect());
@@ -214,9 +211,9 @@ impl LiteService {
 }
 
 /// *Invariant 15* of ARCHITECTURE.md: no round of pops runs until the tables and the view both lack these children.
-pub(crate) async fn remove_children(copy_lock: &mut CopyLock<'_>, removal: &Removal) -> Result<(), Error> {
+pub(crate) async fn remove_children(copy_lock: &mut CopyLock<'_>, removal: Change) -> Result<(), Error> {
     let lock = copy_lock.lock_leases().await;
-    let outcome = lock.write(Entry::command::<Removals>(Purpose::Consumption, removal)?).await;
+    let outcome = lock.write(Entry::Change(Purpose::Consumption, removal)).await;
     lock.wait_until_dispatched().await;
     outcome.stored().map(drop)
 }

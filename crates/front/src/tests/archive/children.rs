@@ -107,6 +107,27 @@ async fn light_queue_is_read_from_the_archive_until_it_or_its_topics_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_light_queue_gets_no_message_of_a_deleted_one_although_no_index_shows_the_deletion() {
+    let bucket = Arc::new(MemoryBucket::default());
+    let f = Fixture::start_configured(|config| bucket.configure(config)).await;
+    let client = &mut f.client().await;
+    client.call_ok(send_to_child("T", MULTI_DISPATCH, QUEUE, "old")).await;
+    archive_all(&f.broker, client).await;
+    client.call_ok(request_with(request::DELETE_TOPIC_IN_BROKER, &format!("topic={QUEUE}"))).await;
+    // The new queue's first message goes before its segment is archived, so that segment gets no index.
+    client.call_ok(send_to_child("Short", MULTI_DISPATCH, QUEUE, "gone")).await;
+    client.call_ok(request_with(request::DELETE_TOPIC_IN_BROKER, "topic=Short")).await;
+    archive_all(&f.broker, client).await;
+    client.call_ok(send_to_child("T", MULTI_DISPATCH, QUEUE, "new")).await;
+    archive_all(&f.broker, client).await;
+    assert_eq!(client.query_queue_field(request::GET_MIN_OFFSET, QUEUE, "offset").await, 1);
+    assert_eq!(drain(client, 1, "*").await, "new");
+    let from_start = client.call(pull(QUEUE, 0, 0, "*")).await;
+    assert!(!message_bodies(&from_start.body).concat().starts_with(b"old"));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lite_topics_are_popped_and_reset_in_the_archive() {
     let bucket = Arc::new(MemoryBucket::default());
     let f = Fixture::start_configured(|config| bucket.configure(config)).await;
