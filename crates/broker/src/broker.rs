@@ -12,6 +12,8 @@ mod metadata;
 mod services;
 mod tasks;
 
+pub use consuming::OffsetCopy;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 

@@ -39,7 +39,7 @@ pub mod state;
 #[cfg(test)]
 mod tests;
 
-pub use broker::{Broker, BrokerSettings, BrokerTask};
+pub use broker::{Broker, BrokerSettings, BrokerTask, OffsetCopy};
 pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;
 pub use raftmq_archive as archive;

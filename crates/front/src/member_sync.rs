@@ -224,7 +224,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
     let number = context.process.next_connection_id();
     let (mux, reader) = context.process.open_mux(stream);
     let close_on_drop = CloseOnDrop(mux.clone());
-    let grpc_calls = ForwardedCalls::new(context.clone(), (number, mux.clone()));
+    let grpc_calls = ForwardedCalls::new(context.clone(), number, mux.clone());
     let served = handle_events(&mux, reader, |event| match event {
         MuxEvent::StreamOpened { stream, client, address } => {
             connection::serve_remote_client(&context, number, &mux, stream, client, address);

@@ -115,9 +115,9 @@ impl BrokerMetrics {
             forward_times: context.stats.forward_times.counts(),
             delivery_times: histograms.delivery_times.counts(),
             topic_delivery_times: by_topic()
-                .map(|(topic, own)| (topic, own.delivery_times.counts()))
+                .map(|(topic, of_topic)| (topic, of_topic.delivery_times.counts()))
                 .collect(),
-            topic_sizes: by_topic().map(|(topic, own)| (topic, own.sizes.counts())).collect(),
+            topic_sizes: by_topic().map(|(topic, of_topic)| (topic, of_topic.sizes.counts())).collect(),
             oldest_message_age_ms: oldest_message_age_ms(context),
             is_retention_held: broker.retention().hold().is_some_and(|hold| !is_routine_hold(&hold.by)),
             unconsumed_losses: broker.retention().unconsumed_losses(),
@@ -147,19 +147,20 @@ impl BrokerMetrics {
         self.delayed_messages = (1..=context.config.delay_levels.count()).map(waiting).collect();
         self.unscanned_timers = Some(stored(TIMER_TOPIC, 0).saturating_sub(delay.timer_progress().scanned));
         let producers = broker.clients().producers().into_iter().map(|(_, client, _)| client);
-        self.producers = count_clients(("", ""), producers).collect();
+        self.producers = count_clients("", "", producers).collect();
         for group in broker.clients().consumer_groups() {
             let Some(settings) = broker.clients().consume_settings(&group) else { continue };
             let mode = if settings.kind.rocketmq_name() == "CONSUME_ACTIVELY" { "pull" } else { "push" };
             let clients = broker.clients().consumer_clients(&group).into_iter();
-            self.consumers.extend(count_clients((&group, mode), clients));
+            self.consumers.extend(count_clients(&group, mode, clients));
         }
     }
 }
 
 /// Counts the clients of one group by language, version and protocol.
 fn count_clients<'a>(
-    (group, consume_mode): (&'a str, &'static str),
+    group: &'a str,
+    consume_mode: &'static str,
     clients: impl Iterator<Item = Client<ClientConnection>>,
 ) -> impl Iterator<Item = ConnectionCount> + 'a {
     let mut counts = BTreeMap::new();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
 use raftmq_message::kv::ORDER_TOPIC_CONFIG;
-use raftmq_remoting::body::{ClusterInfo, KvTable};
+use raftmq_remoting::body::{ClusterInfo, KvTable, LEADER_BROKER_ID};
 use raftmq_remoting::codes::{request, response};
 
 use crate::brokers::{Table, WRITE};
@@ -124,13 +124,13 @@ impl Migration<'_> {
     /// Refuses a new broker that some name server does not know with its leader. A switch waits for every name server, and
     /// would fail after its first changes.
     pub(crate) async fn check_registrations(&self, findings: &mut Findings) -> anyhow::Result<()> {
-        const LEADER_ID: i64 = 0;
         for addr in &self.cluster.name_servers {
             let answer = self.cluster.call(addr, command(request::GET_BROKER_CLUSTER_INFO, [])).await?;
             let known = body_of::<ClusterInfo>(addr, answer)?.broker_addr_table;
             for broker in &self.record.to {
-                let has_leader =
-                    known.get(broker).is_some_and(|members| members.broker_addrs.contains_key(&LEADER_ID));
+                let has_leader = known
+                    .get(broker)
+                    .is_some_and(|members| members.broker_addrs.contains_key(&LEADER_BROKER_ID));
                 // A name server lets a follower stand in for a missing leader, but only a leader registers topics. Most
                 // brokers have a topic with their own name.
                 let has_topics = self.topic_on(broker, broker).is_none()

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
+use raftmq_message::migration::WAITING_FIELD;
 use raftmq_message::{RecordIter, RecordView};
 use raftmq_remoting::body::{ConsumeStats, MessageQueue, TopicOffset, TopicStatsTable};
 use raftmq_remoting::codes::{request, response};
@@ -163,7 +164,6 @@ impl Cluster {
         mut offsets: Range<i64>,
         mut visit: impl FnMut(&RecordView<'_>) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        const WAITING_FIELD: &str = "waiting";
         let broker = &queue.broker_name;
         while !offsets.is_empty() {
             let fields = [

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use raftmq_message::java_properties;
 use raftmq_message::kv::{KvChange, KvConfig, ORDER_TOPIC_CONFIG};
-use raftmq_remoting::body::{BrokerData, DataVersion, KvTable, RegisterBrokerBody, TopicList};
+use raftmq_remoting::body::{
+    BrokerData, DataVersion, KvTable, LEADER_BROKER_ID, RegisterBrokerBody, TopicList,
+};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{
     BrokerHeartbeatHeader, ClusterHeader, DeleteKvConfigHeader, DeleteTopicRouteHeader, HeaderError,
@@ -16,7 +18,7 @@ use serde::Serialize;
 
 use super::kv::KvStore;
 use super::settings::{NamesrvSettings, TIMEOUT_MS_ALLOWED};
-use super::table::{BrokerTable, LEADER_BROKER_ID, MemberRegistration, UnlistedTopics};
+use super::table::{BrokerTable, MemberRegistration, UnlistedTopics};
 
 /// Bit of `topicSysFlag` that marks a unit topic in RocketMQ's unit mode.
 const UNIT_FLAG: i32 = 1;

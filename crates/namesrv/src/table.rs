@@ -25,11 +25,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_remoting::body::{
-    BrokerData, ClusterInfo, DataVersion, QueueData, TopicConfig, TopicRouteData, perm,
+    BrokerData, ClusterInfo, DataVersion, LEADER_BROKER_ID, QueueData, TopicConfig, TopicRouteData, perm,
 };
 
-/// The id under which a leader registers.
-pub(crate) const LEADER_BROKER_ID: i64 = 0;
 /// Limits the number of queues of a topic on a broker. RocketMQ's own benchmark topic has 1024.
 const QUEUES_MAX: i32 = 65_536;
 /// Limits the length of a name or an address in bytes.

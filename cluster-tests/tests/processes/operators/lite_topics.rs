@@ -11,11 +11,6 @@ use super::shop::{Shop, http};
 use crate::folder::wait_until;
 
 #[track_caller]
-fn run(shop: &Shop, command: &str, expected: &str) {
-    shop.folder.expect(&format!("{command} --addr {}", shop.address), 0, expected);
-}
-
-#[track_caller]
 fn assert_refused(shop: &Shop, command: &str, reason: &str) {
     let (status, output) = shop.folder.run(&format!("{command} --addr {}", shop.address));
     assert!(status != 0 && output.contains(reason), "{command}: {output}");
@@ -32,9 +27,9 @@ fn wait_for_lag(shop: &Shop, lag: u64, in_flight: u64) {
 #[test]
 fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
     let mut shop = Shop::start();
-    run(&shop, "topic create Chats --broker broker-b --attribute message.type=LITE", "");
-    run(&shop, "group create agents --attribute lite.bind.topic=Chats", "");
-    run(&shop, "message send Chats hi --lite-topic ann", "broker-b/");
+    shop.expect("topic create Chats --broker broker-b --attribute message.type=LITE", "");
+    shop.expect("group create agents --attribute lite.bind.topic=Chats", "");
+    shop.expect("message send Chats hi --lite-topic ann", "broker-b/");
     let subscription = pb::SyncLiteSubscriptionRequest {
         topic: Some(pb::Resource::named("Chats")),
         group: Some(pb::Resource::named("agents")),
@@ -50,9 +45,9 @@ fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
     });
     wait_for_lag(&shop, 1, 0);
 
-    run(&shop, "topic create Chats --broker broker-a --attribute message.type=LITE", "");
+    shop.expect("topic create Chats --broker broker-a --attribute message.type=LITE", "");
     shop.send("Chats", 0, "__LITE_TOPIC=bob;", "hi");
-    run(&shop, "group create local --broker broker-a --attribute lite.bind.topic=Chats", "");
+    shop.expect("group create local --broker broker-a --attribute lite.bind.topic=Chats", "");
     let refused = pb::SyncLiteSubscriptionRequest {
         group: Some(pb::Resource::named("local")),
         lite_topic_set: vec!["bob".into()],
@@ -66,12 +61,11 @@ fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
     });
 
     shop.send("Chats", 0, "__LITE_TOPIC=ann;", "hi");
-    run(
-        &shop,
+    shop.expect(
         "group create sole --attribute lite.bind.topic=Chats --attribute lite.sub.model=Exclusive",
         "",
     );
-    run(&shop, "group create far --broker broker-b --attribute lite.bind.topic=Chats", "");
+    shop.expect("group create far --broker broker-b --attribute lite.bind.topic=Chats", "");
     let address = shop.group.node(2).addr(PortKind::Client).to_string();
     let rival = runtime.block_on(Connection::connect(&*World::system().network, &address, "d")).unwrap();
     let subscribe = async |client: &Connection, group: &str| {
@@ -108,33 +102,33 @@ fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
 #[test]
 fn operators_see_and_change_lite_topics_and_priorities() {
     let mut shop = Shop::start();
-    run(&shop, "topic create Jobs --queues 4 --broker broker-a --attribute message.type=PRIORITY", "Jobs");
-    run(&shop, "group create urgent --priority-factor 80", "urgent");
+    shop.expect("topic create Jobs --queues 4 --broker broker-a --attribute message.type=PRIORITY", "Jobs");
+    shop.expect("group create urgent --priority-factor 80", "urgent");
     assert_eq!(shop.get("/groups/urgent")["priority_factor"], 80);
     assert_refused(&shop, "group change urgent --priority-factor 101 --yes", "0 to 100");
-    run(&shop, "message send Jobs now --priority 2", "broker-a/2 offset 0");
+    shop.expect("message send Jobs now --priority 2", "broker-a/2 offset 0");
 
-    run(&shop, "topic create Chats --attribute message.type=LITE --attribute lite.topic.expiration=60", "");
-    run(&shop, "group create agents --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=1", "");
-    run(&shop, "group create idle --attribute lite.bind.topic=Chats", "");
+    shop.expect("topic create Chats --attribute message.type=LITE --attribute lite.topic.expiration=60", "");
+    shop.expect("group create agents --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=1", "");
+    shop.expect("group create idle --attribute lite.bind.topic=Chats", "");
     assert_refused(&shop, "group create wrong --attribute lite.sub.model=Mine", "Exclusive");
     assert_refused(&shop, "message send Chats hi --lite-topic a.b", "ASCII letters");
     for name in ["ann", "bob", "ann"] {
-        run(&shop, &format!("message send Chats hi --lite-topic {name}"), "broker-a/0");
+        shop.expect(&format!("message send Chats hi --lite-topic {name}"), "broker-a/0");
     }
     wait_for_lag(&shop, 3, 0);
     assert_eq!(column(&shop.get("/topics/Chats")["groups"], "lag"), json!([3, 0]));
     let children = json!(all_items(&shop, "/lite-topics?topic=Chats&group=agents", 1));
     assert_eq!(column(&children, "name"), json!(["ann", "bob"]));
     assert_eq!(column(&children, "lag"), json!([2, 1]));
-    run(&shop, "topic children Chats --name bob", "bob");
-    run(&shop, "group show agents", "broker-a/ann");
+    shop.expect("topic children Chats --name bob", "bob");
+    shop.expect("group show agents", "broker-a/ann");
     assert_refused(&shop, "topic children Chats --group urgent", "lite.bind.topic");
     let page = http(shop.address, "GET /ui/lite-topics?topic=Chats", "Accept-Language: zh-CN\r\n", "").body;
     assert!(page.contains("的轻量主题") && page.contains("bob"), "{page}");
 
-    run(&shop, "offset reset agents Chats --to last --preview", "skips 3 messages");
-    run(&shop, "offset reset agents Chats --lite-topic ann --to 2 --yes", "skips 2 messages");
+    shop.expect("offset reset agents Chats --to last --preview", "skips 3 messages");
+    shop.expect("offset reset agents Chats --lite-topic ann --to 2 --yes", "skips 2 messages");
     wait_for_lag(&shop, 1, 0);
     let pop = json!({
         "clientId": "c", "consumerGroup": "agents", "topic": "Chats", "maxMsgNum": "1", "attemptId": "1",
@@ -142,15 +136,15 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     });
     shop.call(0, request::POP_LITE_MESSAGE, pop, "");
     wait_for_lag(&shop, 1, 1);
-    run(&shop, "group in-flight agents", "bob");
+    shop.expect("group in-flight agents", "bob");
     let message = shop.get("/topics/Chats/messages/broker-a/0/0");
     assert_eq!(column(&message["consumption"], "state"), json!(["consumed"]));
-    run(&shop, "group acknowledge agents Chats broker-a/0/1 --yes", "");
+    shop.expect("group acknowledge agents Chats broker-a/0/1 --yes", "");
     wait_for_lag(&shop, 0, 0);
     let reset = json!({ "topic": "Chats", "group": "agents", "timestamp": "0" });
     shop.call(0, request::INVOKE_BROKER_TO_RESET_OFFSET, reset, "");
     wait_for_lag(&shop, 3, 0);
-    run(&shop, "offset reset idle Chats --to last --yes", "No offset has moved");
+    shop.expect("offset reset idle Chats --to last --yes", "No offset has moved");
     assert_refused(&shop, "topic change Chats --read-queues 9 --attribute message.type=", "no more messages");
     let page = http(shop.address, "GET /ui/groups/agents", "", "").body;
     assert!(page.contains("Chats") && page.contains("Copy offsets"), "{page}");
@@ -169,27 +163,27 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     });
     shop.call(0, request::UPDATE_CONSUMER_OFFSET, fields, "");
     wait_until("the device's group", || shop.get("/groups?search=lamp")["items"][0]["lag"] == 1);
-    run(&shop, "group show %LMQ%lamp@1", "%LMQ%door");
-    run(&shop, "group in-flight %LMQ%lamp@1", "");
-    run(&shop, "group delete %LMQ%lamp@1 --yes", "is deleted");
+    shop.expect("group show %LMQ%lamp@1", "%LMQ%door");
+    shop.expect("group in-flight %LMQ%lamp@1", "");
+    shop.expect("group delete %LMQ%lamp@1 --yes", "is deleted");
     assert_refused(&shop, "group show %LMQ%lamp@1", "no consumer group");
     let mode = json!({ "consumerGroup": "urgent", "topic": "%LMQ%door", "mode": "POP" });
     shop.call(0, request::SET_MESSAGE_REQUEST_MODE, json!({}), &mode.to_string());
     let dead = json!({ "group": "urgent", "offset": stored.to_string(), "delayLevel": "-1" });
     shop.call(0, request::CONSUMER_SEND_MSG_BACK, dead, "");
-    run(&shop, "dlq resend urgent --all --yes", "1 dead letter");
+    shop.expect("dlq resend urgent --all --yes", "1 dead letter");
     wait_until("the resent message", || shop.get("/groups/urgent")["lag"] == 1);
-    run(&shop, "topic show %LMQ%door", "urgent");
-    run(&shop, "message list %LMQ%door", "open");
+    shop.expect("topic show %LMQ%door", "urgent");
+    shop.expect("message list %LMQ%door", "open");
     assert_refused(&shop, "topic change %LMQ%door --read-queues 2", "has no settings");
-    run(&shop, "offset reset urgent %LMQ%door --to last --yes", "skips 1 message");
+    shop.expect("offset reset urgent %LMQ%door --to last --yes", "skips 1 message");
     let metrics = http(shop.address, "GET /metrics", "", "").body;
     for (name, value) in [("raftmq_lite_topics{", " 2"), ("raftmq_light_queues{", " 1")] {
         assert!(metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value)), "{name}");
     }
 
     // Of a message's leases in several queues, the listed one ends.
-    run(&shop, "topic create Signals --broker broker-a", "");
+    shop.expect("topic create Signals --broker broker-a", "");
     shop.send("Signals", 0, "INNER_MULTI_DISPATCH=%LMQ%one,%LMQ%two;", "on");
     wait_until("both queues", || !shop.get("/lite-topics")["items"][2].is_null());
     for (queue, invisible_ms) in [("%LMQ%one", "3600000"), ("%LMQ%two", "7200000")] {
@@ -201,6 +195,6 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     }
     for queue in ["%LMQ%two", "%LMQ%one"] {
         wait_until(queue, || shop.get("/groups/urgent/in-flight")["items"][0]["lite_topic"] == queue);
-        run(&shop, "group acknowledge urgent Signals broker-a/0/0 --yes", "");
+        shop.expect("group acknowledge urgent Signals broker-a/0/0 --yes", "");
     }
 }

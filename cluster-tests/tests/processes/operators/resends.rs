@@ -9,11 +9,6 @@ use crate::folder::wait_until;
 
 const HOUR_MS: &str = "3600000";
 
-#[track_caller]
-fn run(shop: &Shop, command: &str) -> String {
-    shop.folder.expect(&format!("{command} --addr {}", shop.address), 0, "")
-}
-
 /// Waits until a consumer group gets messages, and returns their bodies.
 fn receive(shop: &mut Shop, group: &str, topic: &str) -> Vec<String> {
     let code = if topic.starts_with("%LMQ%") { request::POP_MESSAGE } else { request::POP_LITE_MESSAGE };
@@ -35,26 +30,23 @@ fn end_lease(shop: &Shop, verb: &str, group: &str, is_wanted: impl Fn(&Value) ->
         !lease.is_null() && is_wanted(&lease)
     });
     let topic = lease["topic"].as_str().unwrap();
-    run(shop, &format!("group {verb} {group} {topic} broker-a/{}/{} --yes", lease["queue"], lease["offset"]));
+    shop.run(&format!("group {verb} {group} {topic} broker-a/{}/{} --yes", lease["queue"], lease["offset"]));
 }
 
 fn create_parent(shop: &Shop, groups: &[&str]) {
-    run(shop, "topic create Chats --queues 1 --broker broker-a --attribute message.type=LITE");
+    shop.run("topic create Chats --queues 1 --broker broker-a --attribute message.type=LITE");
     for group in groups {
-        run(
-            shop,
-            &format!(
-                "group create {group} --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=1"
-            ),
-        );
+        shop.run(&format!(
+            "group create {group} --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=1"
+        ));
     }
 }
 
 #[test]
 fn popped_dead_letter_returns_to_its_light_queue_whatever_the_offsets_say() {
     let mut shop = Shop::start();
-    run(&shop, "topic create Signals --queues 1 --broker broker-a");
-    run(&shop, "group create doors --max-retries 0");
+    shop.run("topic create Signals --queues 1 --broker broker-a");
+    shop.run("group create doors --max-retries 0");
     shop.send("Signals", 0, "INNER_MULTI_DISPATCH=%LMQ%a,%LMQ%b;POPPED_FROM=%LMQ%a;", "open");
     let pop = json!({
         "consumerGroup": "doors", "topic": "%LMQ%b", "queueId": "0", "maxMsgNums": "1", "invisibleTime": "100",
@@ -63,11 +55,11 @@ fn popped_dead_letter_returns_to_its_light_queue_whatever_the_offsets_say() {
     shop.call(0, request::POP_MESSAGE, pop, "");
     wait_until("the dead letter", || shop.get("/groups/doors")["dead_letters"] == 1);
 
-    run(&shop, "offset reset doors Signals --to last --yes");
-    run(&shop, "topic delete %LMQ%b --yes");
-    run(&shop, "dlq resend doors --all --yes");
+    shop.run("offset reset doors Signals --to last --yes");
+    shop.run("topic delete %LMQ%b --yes");
+    shop.run("dlq resend doors --all --yes");
     assert_eq!(receive(&mut shop, "doors", "%LMQ%b"), ["open"]);
-    assert!(run(&shop, "message show %LMQ%b broker-a/0/0").contains("Signals"));
+    assert!(shop.run("message show %LMQ%b broker-a/0/0").contains("Signals"));
 }
 
 #[test]
@@ -81,16 +73,16 @@ fn resent_copy_is_no_lag_of_other_consumer_groups_and_no_rescue_repeats_it() {
     }
     let dead = json!({ "group": "failing", "offset": stored.to_string(), "delayLevel": "-1" });
     shop.call(0, request::CONSUMER_SEND_MSG_BACK, dead, "");
-    run(&shop, "dlq resend failing --all --yes");
+    shop.run("dlq resend failing --all --yes");
     wait_until("the copy", || shop.get("/groups/failing")["lag"] == 1);
     assert_eq!(shop.get("/groups/content")["lag"], 0);
 
-    run(&shop, "backup copy --broker broker-a");
+    shop.run("backup copy --broker broker-a");
     let printed = shop.folder.expect("log messages --backup copy --topic Chats --json", 0, "");
     assert_eq!(printed.matches("hello").count(), 1, "{printed}");
 
     // The source has not begun the lite topic, so the destination begins it again too.
-    run(&shop, "offset copy late content --yes");
+    shop.run("offset copy late content --yes");
     assert_eq!(receive(&mut shop, "content", "Chats"), ["hello"]);
 }
 
@@ -103,16 +95,16 @@ fn lease_of_an_expired_message_is_listed_and_can_be_ended() {
         assert_eq!(receive(&mut shop, group, "Chats"), ["old"]);
     }
     // The lite topic stays only if it has a message that has not expired.
-    run(&shop, "topic change Chats --attribute retention.ms=10000 --yes");
+    shop.run("topic change Chats --attribute retention.ms=10000 --yes");
     wait_until("the expiry of the first message", || {
         shop.send("Chats", 0, "__LITE_TOPIC=ann;", "new");
         shop.get("/lite-topics?topic=Chats")["items"][0]["min_offset"] != 0
     });
-    run(&shop, "topic change Chats --attribute retention.ms= --yes");
+    shop.run("topic change Chats --attribute retention.ms= --yes");
     shop.send("Chats", 0, "__LITE_TOPIC=ann;", "new");
 
     end_lease(&shop, "acknowledge", "acknowledging", |lease| lease["is_gone"] == true);
-    run(&shop, "offset reset resetting Chats --to first --yes");
+    shop.run("offset reset resetting Chats --to first --yes");
     for group in ["acknowledging", "resetting"] {
         assert_eq!(receive(&mut shop, group, "Chats")[0], "new");
     }

@@ -5,21 +5,14 @@ use serde_json::json;
 use super::shop::Shop;
 use crate::folder::wait_until;
 
-#[track_caller]
-fn run(shop: &Shop, command: &str) -> String {
-    shop.folder.expect(&format!("{command} --addr {}", shop.address), 0, "")
-}
-
 #[test]
 fn spread_topic_keeps_its_settings_and_warns_about_the_order() {
     let shop = Shop::start();
-    let created = run(
-        &shop,
-        "topic create Parcels --queues 4 --ordered --attribute message.type=FIFO --broker broker-a",
-    );
+    let created =
+        shop.run("topic create Parcels --queues 4 --ordered --attribute message.type=FIFO --broker broker-a");
     assert!(!created.contains("out of order"), "{created}");
     wait_until("the topic", || shop.get("/topics?search=Parcels")["items"][0]["name"] == "Parcels");
-    let spread = run(&shop, "topic create Parcels");
+    let spread = shop.run("topic create Parcels");
     assert!(spread.contains("out of order"), "{spread}");
     wait_until("both parts", || !shop.get("/topics/Parcels")["configs"][1].is_null());
     let part = &shop.get("/topics/Parcels")["configs"][1];
@@ -37,14 +30,14 @@ fn overview_names_what_differs_between_broker_groups() {
         let findings = shop.get("/overview")["findings"].to_string();
         names.map(|name| findings.contains(name))
     };
-    run(&shop, "topic create Parcels");
-    run(&shop, "topic change Parcels --attribute message.type=FIFO --broker broker-b");
-    run(&shop, "group create shipping --orderly true --broker broker-a");
-    run(&shop, "settings set retention_hours 720 --broker broker-a --yes");
+    shop.run("topic create Parcels");
+    shop.run("topic change Parcels --attribute message.type=FIFO --broker broker-b");
+    shop.run("group create shipping --orderly true --broker broker-a");
+    shop.run("settings set retention_hours 720 --broker broker-a --yes");
     wait_until("all differences", || named() == [true; 3]);
 
-    run(&shop, "topic change Parcels --attribute message.type=FIFO");
-    run(&shop, "group create shipping --orderly true");
-    run(&shop, "settings set retention_hours 720 --yes");
+    shop.run("topic change Parcels --attribute message.type=FIFO");
+    shop.run("group create shipping --orderly true");
+    shop.run("settings set retention_hours 720 --yes");
     wait_until("no difference", || named() == [false; 3]);
 }

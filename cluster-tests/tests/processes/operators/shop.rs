@@ -60,6 +60,18 @@ pub(super) struct Shop {
 }
 
 impl Shop {
+    /// Runs a command that has to succeed and to print `expected`, and returns its output.
+    #[track_caller]
+    pub(super) fn expect(&self, command: &str, expected: &str) -> String {
+        self.folder.expect(&format!("{command} --addr {}", self.address), 0, expected)
+    }
+
+    /// Runs a command that has to succeed, and returns its output.
+    #[track_caller]
+    pub(super) fn run(&self, command: &str) -> String {
+        self.expect(command, "")
+    }
+
     pub(super) fn start() -> Self {
         let folder = Folder::new();
         std::fs::write(folder.path("key"), "a key that is long enough for secrets").unwrap();

@@ -15,6 +15,13 @@ use crate::error::Error;
 use crate::queue::stale_offsets::GroupPlace;
 use crate::state::{Subscriber, SubscriptionGroup};
 
+/// Two consumer groups that [`Broker::check_offset_copy`] has accepted.
+#[derive(Clone, Copy, Debug)]
+pub struct OffsetCopy<'a> {
+    source: &'a str,
+    destination: &'a str,
+}
+
 impl<C: Connection> Broker<C> {
     /// Returns the filter for a subscription's expression. Pulls and pops share one cache of filters.
     ///
@@ -87,7 +94,11 @@ impl<C: Connection> Broker<C> {
     ///
     /// # Errors
     /// Only one of them consumes the lite topics of a parent.
-    pub fn check_offset_copy(&self, source: &str, destination: &str) -> Result<(), Error> {
+    pub fn check_offset_copy<'a>(
+        &self,
+        source: &'a str,
+        destination: &'a str,
+    ) -> Result<OffsetCopy<'a>, Error> {
         let parent_of = |name| Some(self.replica.state().groups.get(name)?.lite()?.parent.to_owned());
         let reason = match (parent_of(source), parent_of(destination)) {
             (Some(parent), other) if other.as_ref() != Some(&parent) => format!(
@@ -97,7 +108,7 @@ impl<C: Connection> Broker<C> {
             (None, Some(parent)) => format!(
                 "{destination} consumes the lite topics of {parent}, in which {source} has no offsets: reset to a time"
             ),
-            _ => return Ok(()),
+            _ => return Ok(OffsetCopy { source, destination }),
         };
         Err(Error::ChangeRejected(reason))
     }
@@ -105,14 +116,13 @@ impl<C: Connection> Broker<C> {
     /// Copies the offsets of one consumer group to another, for the topics that `is_selected` accepts.
     ///
     /// # Errors
-    /// [`Self::check_offset_copy`] refuses the consumer groups, or the offsets are not stored.
+    /// The offsets are not stored.
     pub async fn copy_offsets(
         &self,
-        source: &str,
-        destination: &str,
+        copy: OffsetCopy<'_>,
         is_selected: impl Fn(&str) -> bool,
     ) -> Result<(), Error> {
-        self.check_offset_copy(source, destination)?;
+        let OffsetCopy { source, destination } = copy;
         match self.replica.state().groups.get(destination).filter(|group| group.lite().is_some()) {
             Some(bound) if bound.lite().is_some_and(|lite| is_selected(lite.parent)) => {
                 self.lite.copy_offsets(source, bound).await

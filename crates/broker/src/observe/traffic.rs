@@ -236,13 +236,13 @@ impl Traffic {
                 continue;
             }
             let counts = TrafficCounts { messages: *messages, bytes: *bytes, operations: 1, took_ms };
-            table.add(tick, (topic, *queue_id), TrafficKind::Put, counts);
+            table.add(tick, topic, *queue_id, TrafficKind::Put, counts);
         }
     }
 
     /// Counts messages of a queue that a consumer group received or sent back.
-    pub fn add(&self, queue: (&str, u32), kind: TrafficKind<'_>, counts: TrafficCounts) {
-        self.table.lock().add(tick_number(self.clock.monotonic()), queue, kind, counts);
+    pub fn add(&self, topic: &str, queue_id: u32, kind: TrafficKind<'_>, counts: TrafficCounts) {
+        self.table.lock().add(tick_number(self.clock.monotonic()), topic, queue_id, kind, counts);
     }
 
     /// Records the age of the first message in `records`, which a consumer of `topic` is about to get.
@@ -291,13 +291,7 @@ fn key_of_queue(of_topic: u64, queue_id: u32) -> u64 {
 }
 
 impl SeriesTable {
-    fn add(
-        &mut self,
-        tick: u64,
-        (topic, queue_id): (&str, u32),
-        kind: TrafficKind<'_>,
-        counts: TrafficCounts,
-    ) {
+    fn add(&mut self, tick: u64, topic: &str, queue_id: u32, kind: TrafficKind<'_>, counts: TrafficCounts) {
         if self.series.len() + 1 >= TRAFFIC_SERIES_MAX && tick >= self.last_sweep + IDLE_SERIES_SWEEP_TICKS {
             self.last_sweep = tick;
             self.series.retain(|_, series| !series.is_silent(tick));
@@ -367,7 +361,7 @@ mod tests {
         // One message per second, for two days.
         for second in 0..2 * 86_400 {
             clock.0.store(second, Ordering::Relaxed);
-            traffic.add(("t", 1), TrafficKind::Got("g"), one);
+            traffic.add("t", 1, TrafficKind::Got("g"), one);
             if second == 3599 {
                 let found = message_counts(traffic.counts_of("t", None, TrafficKind::Got("g"))).unwrap();
                 assert_eq!(found, [70, 3600, 3600]);
@@ -412,17 +406,17 @@ mod tests {
         let traffic = Traffic::new(clock.clone(), &[]);
         let one = TrafficCounts { messages: 1, ..TrafficCounts::default() };
         for queue in 0..TRAFFIC_SERIES_MAX as u32 {
-            traffic.add(("t", queue), TrafficKind::Put, one);
+            traffic.add("t", queue, TrafficKind::Put, one);
         }
         assert_eq!(traffic.table.lock().series.len(), TRAFFIC_SERIES_WITH_QUEUES_MAX);
         for topic in 0..TRAFFIC_SERIES_MAX {
-            traffic.add((&format!("{topic}"), 0), TrafficKind::Put, one);
+            traffic.add(&format!("{topic}"), 0, TrafficKind::Put, one);
         }
         assert_eq!(traffic.table.lock().series.len(), TRAFFIC_SERIES_MAX);
-        traffic.add(("u", 0), TrafficKind::Put, one);
+        traffic.add("u", 0, TrafficKind::Put, one);
         assert_eq!(message_counts(traffic.counts_of("u", None, TrafficKind::Put)), None);
         clock.0.store(2 * 86_400, Ordering::Relaxed);
-        traffic.add(("u", 0), TrafficKind::Put, one);
+        traffic.add("u", 0, TrafficKind::Put, one);
         assert_eq!(message_counts(traffic.counts_of("u", None, TrafficKind::Put)), Some([1, 1, 1]));
     }
 }

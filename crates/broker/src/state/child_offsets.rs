@@ -125,7 +125,8 @@ impl ChildOffsets {
     fn change_blocks(&self, change: impl FnOnce(&mut QueueMap<Arc<Block>>)) {
         let Content { blocks, count } = &mut *self.0.write();
         change(blocks);
-        *count = blocks.by_topic().flat_map(|(.., own)| own.values()).map(|block| block.len()).sum();
+        *count =
+            blocks.by_topic().flat_map(|(.., of_parent)| of_parent.values()).map(|block| block.len()).sum();
     }
 }
 

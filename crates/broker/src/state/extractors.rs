@@ -71,7 +71,7 @@ fn add_keys<'a>(
 /// Passes the parent and the name of each child that a message enters to `add`. Its copies keep their flags,
 /// but enter no child while they wait, nor as retries or dead letters.
 pub(super) fn children(message: &CommittedRecord<'_>, add: &mut dyn FnMut(&str, &str)) {
-    let flags = message.record.sys_flag() & (sys_flag::IN_LITE_TOPIC | sys_flag::IN_LIGHT_QUEUES);
+    let flags = child_flags(&message.record);
     if flags == 0 || !may_enter_children(message.record.topic()) {
         return;
     }
@@ -83,6 +83,11 @@ pub(super) fn children(message: &CommittedRecord<'_>, add: &mut dyn FnMut(&str, 
     let listed =
         property(sys_flag::IN_LIGHT_QUEUES, names::MULTI_DISPATCH).into_iter().flat_map(light_queues_in);
     listed.filter(|name| name.len() <= LIGHT_QUEUE_NAME_LEN_MAX).for_each(|name| add(NO_PARENT, name));
+}
+
+/// Returns the flags that say which kinds of children a message names. Its retries and dead letters keep these flags.
+pub(crate) fn child_flags(record: &RecordView<'_>) -> i32 {
+    record.sys_flag() & (sys_flag::IN_LITE_TOPIC | sys_flag::IN_LIGHT_QUEUES)
 }
 
 pub(crate) fn may_enter_children(topic: &str) -> bool {

@@ -131,7 +131,7 @@ impl Offsets {
     pub fn of_group(&self, group: &str) -> Vec<OffsetCommit> {
         let committed = self.committed.read();
         let of_group = committed.values_of_group(group).into_iter();
-        of_group.map(|(topic, queue_id, offset)| commit((group, topic, queue_id), *offset)).collect()
+        of_group.map(|(topic, queue_id, offset)| commit(group, topic, queue_id, *offset)).collect()
     }
 
     /// Calls `visit` with each group and topic, and the committed offsets by queue id. It works on a copy, so commits do not wait.
@@ -248,7 +248,7 @@ impl Offsets {
     }
 }
 
-fn commit((group, topic, queue_id): (&str, &str, u32), offset: u64) -> OffsetCommit {
+fn commit(group: &str, topic: &str, queue_id: u32, offset: u64) -> OffsetCommit {
     OffsetCommit { group: group.to_owned(), topic: topic.to_owned(), queue_id, offset }
 }
 
@@ -284,11 +284,16 @@ impl Table for Offsets {
         let committed = self.committed.read().clone();
         let resets = self.resets.read().clone();
         move || OffsetsImage {
-            committed: committed.all().map(|(g, t, q, offset)| commit((g, t, q), *offset)).collect(),
+            committed: committed
+                .all()
+                .map(|(group, topic, queue_id, offset)| commit(group, topic, queue_id, *offset))
+                .collect(),
             resets: resets
                 .pending
                 .all()
-                .map(|(g, t, q, r)| (commit((g, t, q), r.offset), r.number))
+                .map(|(group, topic, queue_id, reset)| {
+                    (commit(group, topic, queue_id, reset.offset), reset.number)
+                })
                 .collect(),
             reset_count: resets.count,
         }
@@ -321,7 +326,7 @@ mod tests {
     }
 
     fn commit_at(offset: u64) -> Vec<OffsetCommit> {
-        vec![commit(("g", "t", 1), offset)]
+        vec![commit("g", "t", 1, offset)]
     }
 
     /// Returns the test queue's committed offset and the offset of its pending reset.
@@ -365,7 +370,7 @@ mod tests {
     #[test]
     fn offsets_of_a_missing_topic_are_discarded() {
         let table = table();
-        let lost = vec![commit(("g", "gone", 0), 7)];
+        let lost = vec![commit("g", "gone", 0, 7)];
         table.apply(OffsetCommand::Commit(lost.clone())).unwrap();
         table.apply(OffsetCommand::Reset(lost)).unwrap();
         assert_eq!((table.get("g", "gone", 0), table.pending_reset("g", "gone", 0)), (None, None));
@@ -376,19 +381,19 @@ mod tests {
     fn image_is_a_snapshot_and_restores_everything() {
         let table = table();
         table.apply(OffsetCommand::Commit(commit_at(1))).unwrap();
-        table.apply(OffsetCommand::Reset(vec![commit(("h", "t", 2), 2)])).unwrap();
+        table.apply(OffsetCommand::Reset(vec![commit("h", "t", 2, 2)])).unwrap();
         let frozen = table.capture_image();
         table.apply(OffsetCommand::Reset(commit_at(3))).unwrap();
         table.apply(OffsetCommand::ForgetGroup("h".into())).unwrap();
         assert_eq!((table.get("h", "t", 2), table.pending_reset("h", "t", 2)), (None, None));
         let image = frozen();
-        assert_eq!(image.committed, [commit_at(1).remove(0), commit(("h", "t", 2), 2)]);
-        assert_eq!((&image.resets[..], image.reset_count), (&[(commit(("h", "t", 2), 2), 1)][..], 1));
+        assert_eq!(image.committed, [commit_at(1).remove(0), commit("h", "t", 2, 2)]);
+        assert_eq!((&image.resets[..], image.reset_count), (&[(commit("h", "t", 2, 2), 1)][..], 1));
         let restored = self::table();
         restored.restore(image.clone()).unwrap();
         assert_eq!(restored.capture_image()(), image);
         assert_eq!((offset_and_reset(&restored), restored.count()), ((Some(1), None), 2));
         assert_eq!(restored.pending_reset("h", "t", 2), Some(PendingReset { offset: 2, number: 1 }));
-        assert_eq!(restored.of_group("h"), [commit(("h", "t", 2), 2)]);
+        assert_eq!(restored.of_group("h"), [commit("h", "t", 2, 2)]);
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn client_of(call: &Call) -> Result<Arc<GrpcClient>, Failure> {
     let connection = connection.ok_or_else(Failure::interrupted)?.clone();
     let id = context.process.next_connection_id();
     let client = GrpcClient::new(id, &call.metadata, connection, context.process.epoch_ms());
-    let added = context.grpc_clients.add(client, (limits.memberships_per_connection, limits.memberships));
+    let added = context.grpc_clients.add(client, limits.memberships_per_connection, limits.memberships);
     Ok(added.ok_or(Error::from(LimitReached::MembershipsPerConnection(limits.memberships_per_connection)))?)
 }
 

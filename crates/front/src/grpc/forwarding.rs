@@ -237,7 +237,7 @@ pub(crate) struct ForwardedCalls {
 }
 
 impl ForwardedCalls {
-    pub(crate) fn new(context: Arc<GroupContext>, (mux_number, mux): (u64, Arc<MuxSession>)) -> Self {
+    pub(crate) fn new(context: Arc<GroupContext>, mux_number: u64, mux: Arc<MuxSession>) -> Self {
         Self { context, mux, mux_number, waiting: Arc::default(), latest_outlet: Mutex::default() }
     }
 

@@ -29,10 +29,10 @@ use crate::network::grpc_connection::ConnectionState;
 
 /// A producer makes this many attempts at a send, as with RocketMQ's proxy.
 const SEND_ATTEMPTS: i32 = 3;
-/// The first and the longest pause before a send that was refused as too many is repeated, in ms, and the factor between pauses.
-const SEND_BACKOFF: (i64, i64, i64) = (10, 1000, 2);
+/// The pauses before a client repeats a send that was refused as too many.
+const SEND_BACKOFF: Backoff = Backoff { initial_ms: 10, max_ms: 1000, multiplier: 2 };
 /// RocketMQ's values for a group with an exponential policy.
-const EXPONENTIAL_RETRIES: (i64, i64, i64) = (5000, 7_200_000, 2);
+const EXPONENTIAL_RETRIES: Backoff = Backoff { initial_ms: 5000, max_ms: 7_200_000, multiplier: 2 };
 /// RocketMQ's delays before the retries of a group without a policy of its own, in seconds.
 const RETRY_DELAYS: [i64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
@@ -168,10 +168,7 @@ impl Telemetry {
         let message_bytes = self.call.context.broker.settings().message_bytes;
         (publishing.max_body_size, publishing.validate_message_type) =
             (message_bytes.try_into().unwrap_or(i32::MAX), true);
-        Ok((
-            client,
-            pb::RetryPolicy { max_attempts: SEND_ATTEMPTS, strategy: Some(exponential(SEND_BACKOFF)) },
-        ))
+        Ok((client, pb::RetryPolicy { max_attempts: SEND_ATTEMPTS, strategy: Some(SEND_BACKOFF.strategy()) }))
     }
 
     fn apply_subscription(
@@ -242,33 +239,64 @@ fn duration_of_ms(ms: i64) -> ProtoDuration {
     duration_of(Duration::from_millis(ms.max(0).unsigned_abs()))
 }
 
-fn exponential((initial_ms, max_ms, multiplier): (i64, i64, i64)) -> Strategy {
-    let initial = Some(duration_of_ms(initial_ms));
-    let max = Some(duration_of_ms(max_ms));
-    Strategy::ExponentialBackoff(pb::ExponentialBackoff { initial, max, multiplier: multiplier as f32 })
+/// Delays that grow by a factor up to a limit.
+#[derive(Clone, Copy, Debug)]
+struct Backoff {
+    initial_ms: i64,
+    max_ms: i64,
+    multiplier: i64,
 }
 
-/// Lists the delays of an exponential policy up to the longest. Clients repeat the last one of a list.
-fn delays_of((initial_ms, max_ms, multiplier): (i64, i64, i64)) -> Vec<i64> {
-    let next = |ms: &i64| Some(ms.saturating_mul(multiplier).min(max_ms)).filter(|next| next > ms);
-    std::iter::successors(Some(initial_ms.min(max_ms)), next).take(EXPONENTIAL_STEPS_MAX).collect()
+impl Backoff {
+    /// Returns the exponential delays of a consumer group, if it has such a policy.
+    fn of_group(group: &SubscriptionGroup) -> Option<Self> {
+        let policy = &group.retry_policy;
+        let stored = policy.exponential.map(|(initial_ms, max_ms, multiplier)| Self {
+            initial_ms,
+            max_ms,
+            multiplier,
+        });
+        policy.is_exponential.then(|| stored.unwrap_or(EXPONENTIAL_RETRIES))
+    }
+
+    fn strategy(self) -> Strategy {
+        let initial = Some(duration_of_ms(self.initial_ms));
+        let max = Some(duration_of_ms(self.max_ms));
+        Strategy::ExponentialBackoff(pb::ExponentialBackoff {
+            initial,
+            max,
+            multiplier: self.multiplier as f32,
+        })
+    }
+
+    /// Lists the delays up to the longest. Clients repeat the last one of a list.
+    fn delays_ms(self) -> Vec<i64> {
+        let Self { initial_ms, max_ms, multiplier } = self;
+        let next = |ms: &i64| Some(ms.saturating_mul(multiplier).min(max_ms)).filter(|next| next > ms);
+        std::iter::successors(Some(initial_ms.min(max_ms)), next).take(EXPONENTIAL_STEPS_MAX).collect()
+    }
 }
 
 /// Returns a group's policy in a form that the client of this language reads.
 fn retry_policy_of(group: &SubscriptionGroup, language: &str) -> pb::RetryPolicy {
     let policy = &group.retry_policy;
-    let growth = policy.is_exponential.then(|| policy.exponential.unwrap_or(EXPONENTIAL_RETRIES));
-    let own = growth.map(delays_of).or_else(|| policy.customized.clone().filter(|delays| !delays.is_empty()));
-    let delays_ms = own.unwrap_or_else(|| RETRY_DELAYS.map(|seconds| seconds * 1000).into());
+    let growth = Backoff::of_group(group);
+    let listed = growth
+        .map(Backoff::delays_ms)
+        .or_else(|| policy.customized.clone().filter(|delays| !delays.is_empty()));
+    let delays_ms = listed.unwrap_or_else(|| RETRY_DELAYS.map(|seconds| seconds * 1000).into());
     let list_rounded_to = |unit_ms: i64| {
         let rounded = delays_ms.iter().map(|ms| ms.saturating_add(unit_ms - 1) / unit_ms * unit_ms);
         Strategy::CustomizedBackoff(pb::CustomizedBackoff { next: rounded.map(duration_of_ms).collect() })
     };
     let strategy = match (language, growth) {
         (PYTHON_LANGUAGE, _) => list_rounded_to(1000),
-        (_, Some(growth)) => exponential(growth),
+        (_, Some(growth)) => growth.strategy(),
         // This client ignores a policy with a list of delays, and would then make only one attempt.
-        (NODE_LANGUAGE, None) => exponential((delays_ms[0], delays_ms[delays_ms.len() - 1], 2)),
+        (NODE_LANGUAGE, None) => {
+            Backoff { initial_ms: delays_ms[0], max_ms: delays_ms[delays_ms.len() - 1], multiplier: 2 }
+                .strategy()
+        }
         (_, None) => list_rounded_to(1),
     };
     pb::RetryPolicy { max_attempts: group.retry_max_times.max(0).saturating_add(1), strategy: Some(strategy) }
@@ -294,7 +322,8 @@ mod tests {
             let next = seconds.iter().map(|seconds| duration_of_ms(seconds * 1000)).collect();
             let list = Strategy::CustomizedBackoff(pb::CustomizedBackoff { next });
             assert_eq!(retry_policy_of(&group, "PYTHON").strategy, Some(list), "{growth:?}");
-            assert_eq!(retry_policy_of(&group, "JAVA").strategy, Some(exponential(growth)));
+            let backoff = Backoff { initial_ms: growth.0, max_ms: growth.1, multiplier: growth.2 };
+            assert_eq!(retry_policy_of(&group, "JAVA").strategy, Some(backoff.strategy()));
         }
     }
 }

@@ -72,7 +72,8 @@ impl GrpcClients {
     pub(crate) fn add(
         &self,
         client: GrpcClient,
-        (of_connection_max, max): (usize, usize),
+        of_connection_max: usize,
+        max: usize,
     ) -> Option<Arc<GrpcClient>> {
         let Table { by_connection, by_id, .. } = &mut *self.0.lock();
         let of_connection = by_connection.get(&client.connection.id);

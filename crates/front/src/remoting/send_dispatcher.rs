@@ -103,7 +103,7 @@ impl SendDispatcher {
         let start = records.end();
         let header = SendBackHeader::decode(command).map_err(Refusal::from)?;
         match self.context.broker.send_encoder().send_back(&convert_send_back(command, &header), records)? {
-            Some(encoded) => sends.add(&self.context, &self.channel, (command, true), &encoded, start),
+            Some(encoded) => sends.add(&self.context, &self.channel, command, true, &encoded, start),
             // Retries are disabled for this consumer group, so no copy of the message is stored.
             None if command.is_oneway() => {}
             None => self.channel.append(|out| write_result(out, command, Reply::empty())),
@@ -125,7 +125,7 @@ impl SendDispatcher {
         if encoded.may_be_duplicate && !is_oneway() && !Mutation::StoreEveryTry.is_on() {
             return Err(SendRejection::PossibleDuplicate(records.split_off(start), encoded));
         }
-        sends.add(&self.context, &self.channel, (command, false), &encoded, start);
+        sends.add(&self.context, &self.channel, command, false, &encoded, start);
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl SendDispatcher {
         }
         let start = sends.records(&self.context).end();
         sends.records(&self.context).append(&records);
-        sends.add(&self.context, &self.channel, (command, false), &encoded, start);
+        sends.add(&self.context, &self.channel, command, false, &encoded, start);
         // The message is submitted at once, so that the next search for duplicates finds it.
         self.finish(sends);
         Ok(())
@@ -210,7 +210,7 @@ impl SendDispatcher {
         let answer =
             SendAnswer { queue_id: *queue_id, positions, key, trace_on, timer_topic: timer_topic.as_deref() };
         self.channel.append(|out| {
-            if let Err(error) = answer.write(&self.context, out, (command.serialization, command.opaque)) {
+            if let Err(error) = answer.write(&self.context, out, command.serialization, command.opaque) {
                 tracing::warn!(%error, "the answer to a duplicate send cannot be encoded");
             }
         });

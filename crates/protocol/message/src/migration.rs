@@ -12,3 +12,7 @@ pub const DISK_FULL_KEY: &str = "raftDiskFull";
 pub const LIGHT_QUEUES_KEY: &str = "raftLightQueues";
 /// The key of a broker's runtime information that has the number of objects in its archive, if it has one.
 pub const ARCHIVE_OBJECTS_KEY: &str = "raftArchiveObjects";
+
+/// The field with which a peek lists the delayed messages that still wait. The request has a range of offsets in this
+/// field, and the answer has the offset at which to go on.
+pub const WAITING_FIELD: &str = "waiting";

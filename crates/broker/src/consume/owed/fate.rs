@@ -6,7 +6,6 @@ use std::ops::Range;
 use raftmq_archive::optional;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
-use raftmq_message::record::sys_flag;
 use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic, retry_topic};
 use raftmq_store::{IndexFiles, LogSlice, StoreError};
 
@@ -14,6 +13,7 @@ use super::backlog::Backlog;
 use super::children::{ChildBacklog, is_bound, is_owed};
 use super::light::light_backlog;
 use crate::consume::retry_queues::{Pair, RESEND_QUEUE_ID, addressee, popped_topic};
+use crate::produce::delay::waiting::still_waits;
 use crate::produce::send::{origin_message_id, origin_topic};
 use crate::queue::child_reader::ChildReader;
 use crate::queue::kind::QueueKind;
@@ -22,7 +22,7 @@ use crate::queue::message_search::{KeyQuery, find_archived};
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
-use crate::state::{LeaseTerms, PopQueue, State, may_enter_children};
+use crate::state::{LeaseTerms, PopQueue, State, child_flags, may_enter_children};
 
 /// The search for a copy reads at most this many messages of one topic.
 const CANDIDATES_MAX: usize = 1024;
@@ -53,12 +53,8 @@ pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &Rec
     }
     let Some(newest) = copies.iter().max_by_key(|copy| copy.physical_offset()) else { return Some(fate) };
     let copy = RecordView::parse(newest).ok()?;
-    let is_waiting = || {
-        let next = state.delay.next_offset_of_level(copy.queue_id().cast_unsigned() + 1);
-        copy.queue_offset().cast_unsigned() >= next && !state.retry_cutoffs.cancel(&copy)
-    };
     Some(match copy.topic() {
-        SCHEDULE_TOPIC if is_waiting() => Fate::Retrying,
+        SCHEDULE_TOPIC if still_waits(state, &copy) => Fate::Retrying,
         SCHEDULE_TOPIC => Fate::Passed,
         topic if topic == dlq_topic(group) => Fate::Dead,
         _ => match fate_of_record(replica, group, &copy).ok()? {
@@ -79,8 +75,7 @@ pub fn topics_of_copies(state: &State, group: &str, message: &RecordView<'_>) ->
 
 /// Returns the topic that stores the copies with which a message, or its dead letter, enters a child again.
 pub fn topic_of_child_copies<'a>(message: &RecordView<'a>) -> Option<&'a str> {
-    let was_in_child = message.sys_flag() & (sys_flag::IN_LITE_TOPIC | sys_flag::IN_LIGHT_QUEUES) != 0;
-    Some(origin_topic(message)).filter(|topic| was_in_child && may_enter_children(topic))
+    Some(origin_topic(message)).filter(|topic| child_flags(message) != 0 && may_enter_children(topic))
 }
 
 /// Returns true if a record in one of the [`topics_of_copies`] is meant for this consumer group.

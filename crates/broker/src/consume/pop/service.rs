@@ -126,7 +126,7 @@ impl PopService {
             let read = retry_topic.as_deref().unwrap_or(&topic);
             let (reader, read) = self.parts.sources.replica.counted_names(&group, read);
             let queue_id = if is_child(batch.queue_id) { 0 } else { batch.queue_id };
-            self.traffic.add((read, queue_id), TrafficKind::Got(reader), got);
+            self.traffic.add(read, queue_id, TrafficKind::Got(reader), got);
             batch.records.iter().take(1).for_each(|first| self.traffic.record_delivery(read, first));
         }
         Ok(popped)

@@ -294,10 +294,9 @@ impl PullValidator {
                     };
                     let (group, topic) =
                         self.replica.counted_names(&valid_pull.group.name, &valid_pull.topic.name);
-                    let queue = (topic, valid_pull.queue_id);
-                    self.traffic.add(queue, TrafficKind::Got(group), got);
+                    self.traffic.add(topic, valid_pull.queue_id, TrafficKind::Got(group), got);
                     if let Some(first) = records.first() {
-                        self.traffic.record_delivery(queue.0, first);
+                        self.traffic.record_delivery(topic, first);
                     }
                     result.records = records;
                     if !found.taken.child_offsets.is_empty() {

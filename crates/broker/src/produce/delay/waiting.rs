@@ -55,14 +55,13 @@ impl WaitingMessages {
     }
 }
 
-fn still_waits(state: &State, record: &RecordView<'_>) -> bool {
+/// Returns true if a record in the topic of delay levels or of timers is neither delivered nor withdrawn.
+pub(crate) fn still_waits(state: &State, record: &RecordView<'_>) -> bool {
     let offset = record.queue_offset().cast_unsigned();
     if record.topic() == SCHEDULE_TOPIC {
         let level = record.queue_id().cast_unsigned() + 1;
         return offset >= state.delay.next_offset_of_level(level) && !state.retry_cutoffs.cancel(record);
     }
     let due_ms = read_due_ms(record.property(names::TIMER_OUT_MS));
-    let progress = state.delay.timer_progress();
-    let is_delivered = offset < progress.scanned && (due_ms, offset) <= (progress.due_ms, progress.offset);
-    !is_delivered && !state.recalls.has(Recall { due_ms, offset })
+    state.recalls.settled_outcome(Recall { due_ms, offset }).is_none()
 }

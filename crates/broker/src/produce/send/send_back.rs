@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, names};
-use raftmq_message::record::sys_flag;
 use raftmq_message::topic::{dlq_topic, retry_topic};
 use raftmq_message::{RecordParts, RecordView};
 
@@ -26,7 +25,7 @@ use crate::observe::traffic::{TrafficCounts, TrafficKind};
 use crate::queue::copies::copied_parts;
 use crate::queue::reader::record_at;
 use crate::replica::Replica;
-use crate::state::{State, SubscriptionGroup, may_enter_children};
+use crate::state::{State, SubscriptionGroup, child_flags, may_enter_children};
 
 /// Delay level of a message's first retry, 10 s by default. Each further redelivery adds one level.
 const FIRST_RETRY_LEVEL: i32 = 3;
@@ -80,8 +79,7 @@ pub(super) fn encode_send_back(
     let one = TrafficCounts { messages: 1, operations: 1, ..TrafficCounts::default() };
     // A consumer can give its retry any origin, and each name would get a counter.
     let topic = Some(origin_topic(&record)).filter(|topic| state.topics.has(topic)).unwrap_or(record.topic());
-    let from = (topic, record.queue_id().cast_unsigned());
-    settings.traffic.add(from, TrafficKind::SentBack(&group.name), one);
+    settings.traffic.add(topic, record.queue_id().cast_unsigned(), TrafficKind::SentBack(&group.name), one);
     Ok(Some(encoded))
 }
 
@@ -136,8 +134,7 @@ pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redi
 /// Returns the topic to which the message was first sent. A producer can name any origin, but a dead letter from a child
 /// is later resent into that topic. So a message in a child always has its own topic as its origin.
 pub(crate) fn origin_topic<'a>(record: &RecordView<'a>) -> &'a str {
-    let has_child_flags = record.sys_flag() & (sys_flag::IN_LITE_TOPIC | sys_flag::IN_LIGHT_QUEUES) != 0;
-    let is_in_child = has_child_flags && may_enter_children(record.topic());
+    let is_in_child = child_flags(record) != 0 && may_enter_children(record.topic());
     record.property(names::RETRY_TOPIC).filter(|_| !is_in_child).unwrap_or(record.topic())
 }
 

@@ -87,7 +87,9 @@ pub(super) fn in_flight(replica: &Replica, end: u64) -> Result<Vec<PendingQueue>
         }
     }
     let queues = queues.into_iter();
-    queues.map(|(name, (by, own))| PendingQueue::new(replica, name, Rule::Listed(own), by, end)).collect()
+    queues
+        .map(|(name, (by, offsets))| PendingQueue::new(replica, name, Rule::Listed(offsets), by, end))
+        .collect()
 }
 
 impl PendingQueue {

@@ -62,7 +62,7 @@ pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> 
     let source = &header.source;
     let destination = &header.destination;
     let check = context.broker.check_offset_copy(source, destination);
-    check.map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
+    let copy = check.map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
     context.create_group(destination).await?;
     let subscribed: BTreeSet<_> = context.broker.clients().subscribed_topics(source).into_iter().collect();
     let requested_topic = header.topic.filter(|topic| !topic.is_empty());
@@ -70,6 +70,6 @@ pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> 
         requested_topic.as_deref().is_none_or(|requested_topic| requested_topic == topic)
             && (header.offline || subscribed.is_empty() || subscribed.contains(topic))
     };
-    context.broker.copy_offsets(source, destination, is_selected).await?;
+    context.broker.copy_offsets(copy, is_selected).await?;
     Reply::empty()
 }

@@ -8,6 +8,7 @@ use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue, popped_topic};
 use raftmq_broker::produce::delay::waiting::WaitingMessages;
 use raftmq_broker::state::{PopQueue, Receipt, attempt_number};
 use raftmq_broker::{Error, LimitReached};
+use raftmq_message::migration::WAITING_FIELD;
 use raftmq_remoting::body::{BatchAck, BatchAckRequest};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::encode_header;
@@ -288,10 +289,6 @@ pub(crate) async fn change_invisible_time(context: Arc<GroupContext>, command: C
         .to_ext(),
     )
 }
-
-/// A RaftMQ extension of a peek, which migrations use. The request has a range of offsets in this field, and the answer
-/// has the offset at which to go on.
-const WAITING_FIELD: &str = "waiting";
 
 /// Handles request 200052.
 pub(crate) async fn peek(

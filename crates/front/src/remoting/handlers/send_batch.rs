@@ -85,7 +85,8 @@ impl SendBatch {
         &mut self,
         context: &Arc<GroupContext>,
         channel: &Arc<Channel>,
-        (request, code_only): (&Command, bool),
+        request: &Command,
+        code_only: bool,
         encoded: &EncodedSend,
         start: BufferPosition,
     ) {
@@ -94,7 +95,8 @@ impl SendBatch {
             let own_records = self.records.split_off(start);
             let in_flight_guard = context.open_sends.begin();
             self.submit(context, channel);
-            (self.records, self.in_flight_guard) = (own_records, Some(in_flight_guard));
+            self.records = own_records;
+            self.in_flight_guard = Some(in_flight_guard);
         }
         self.count += encoded.records;
         self.replies.push(PendingReply {
@@ -238,7 +240,7 @@ impl PendingSends {
                 trace_on,
                 timer_topic: reply.timer_topic.as_deref(),
             };
-            answer.write(context, out, (reply.serialization, reply.opaque))
+            answer.write(context, out, reply.serialization, reply.opaque)
         };
         if let Err(error) = written {
             tracing::warn!(%error, "the answer to a stored message cannot be encoded");
@@ -276,7 +278,8 @@ impl SendAnswer<'_> {
         &self,
         context: &GroupContext,
         out: &mut BytesMut,
-        (serialization, opaque): (Serialization, i32),
+        serialization: Serialization,
+        opaque: i32,
     ) -> Result<(), EncodeError> {
         let Self { queue_id, positions, key, trace_on, timer_topic } = *self;
         let store_host = context.config.store_host;

@@ -106,7 +106,8 @@ impl LocalMember {
     ) -> Result<QueueProgress, StoreError> {
         let child = &backlog.child;
         let lite = group.lite().filter(|_| !is_light_queue(child.name()));
-        let (topic, queue) = lite.map_or((child.name(), 0), |lite| (lite.parent, child.queue_id()));
+        let topic = lite.map_or(child.name(), |lite| lite.parent);
+        let queue = child.consumed_queue_id();
         let leases = self.state().pops.get(&group.name, topic, queue);
         let owner = leases.and_then(|leases| leases.get(backlog.oldest_offset())?.owner);
         let consumers = || self.broker().clients().consumer_ids(&group.name).into_iter();

@@ -3,6 +3,7 @@
 use raftmq_api::*;
 use raftmq_broker::consume::owed::{Fate, is_bound, light_readers, lite_place};
 use raftmq_broker::consume::retry_queues::{addressee, is_resent_into_child};
+use raftmq_message::RecordView;
 
 use super::local::LocalMember;
 use super::messages::BODY_BYTES_MAX;
@@ -12,15 +13,13 @@ impl LocalMember {
     pub(super) fn message(&self, get: &GetMessage) -> Result<MessageDetails, Problem> {
         let named = self.existing_topic_or_light_queue(&get.topic)?;
         let record = self.record(&named.name, get.queue, get.offset)?;
+        let view = RecordView::parse(&record).ok();
         // The message of a light queue is shown as one of its own topic.
-        let topic =
-            raftmq_message::RecordView::parse(&record).map_or(&*named.name, |message| message.topic());
+        let topic = view.as_ref().map_or(&*named.name, |message| message.topic());
         let consumption = |group: String| {
             let filter =
                 self.broker().clients().topic_filter(&group, topic).and_then(|known| known.subscription);
-            let fate = raftmq_message::RecordView::parse(&record)
-                .ok()
-                .and_then(|message| self.broker().fate_of(&group, &message));
+            let fate = view.as_ref().and_then(|message| self.broker().fate_of(&group, message));
             let state = match fate {
                 Some(Fate::InFlight) => ConsumptionState::InFlight,
                 Some(Fate::Retrying) => ConsumptionState::Retrying,
@@ -38,18 +37,19 @@ impl LocalMember {
             };
             Consumption { group, state, ..Consumption::default() }
         };
-        let view = raftmq_message::RecordView::parse(&record);
         // The later copies of a retry may be those of other groups.
         let original =
-            view.as_ref().ok().filter(|_| !topic.starts_with('%') && !self.server.is_system_topic(topic));
+            view.as_ref().filter(|_| !topic.starts_with('%') && !self.server.is_system_topic(topic));
         let mut groups = original.map(|message| self.groups_with_copies(message)).unwrap_or_default();
         let replica = self.broker().replica();
         let is_for_others = |group: &str| {
             is_bound(replica, group, topic)
-                && view.as_ref().is_ok_and(|message| matches!(lite_place(replica, group, message), Ok(None)))
+                && view
+                    .as_ref()
+                    .is_some_and(|message| matches!(lite_place(replica, group, message), Ok(None)))
         };
         groups.extend(self.groups_of_topic(topic).into_iter().filter(|group| !is_for_others(group)));
-        if let Ok(message) = &view {
+        if let Some(message) = &view {
             if is_resent_into_child(message) {
                 groups = addressee(message).map(str::to_owned).into_iter().collect();
             } else if original.is_some() {

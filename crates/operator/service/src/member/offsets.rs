@@ -176,14 +176,14 @@ impl LocalMember {
 
     pub(super) async fn copy_offsets(&self, copy: &CopyOffsets) -> Result<(), Problem> {
         self.leadership()?;
-        let source = self.existing_group(&copy.source)?;
+        self.existing_group(&copy.source)?;
         copy.topic.as_deref().map(|topic| self.existing_topic_or_light_queue(topic)).transpose()?;
-        self.broker().check_offset_copy(&copy.source, &copy.group).map_err(problem_of)?;
+        let checked = self.broker().check_offset_copy(&copy.source, &copy.group).map_err(problem_of)?;
         if !self.state().groups.has(&copy.group) && !self.broker().replica().is_device_group(&copy.group) {
             let creation = GroupChange::new(&copy.group);
             self.broker().consumer_groups().change_group(&creation).await.map_err(problem_of)?;
         }
         let is_selected = |topic: &str| copy.topic.as_deref().is_none_or(|only| only == topic);
-        self.broker().copy_offsets(&source.name, &copy.group, is_selected).await.map_err(problem_of)
+        self.broker().copy_offsets(checked, is_selected).await.map_err(problem_of)
     }
 }

@@ -9,20 +9,23 @@ use super::local::{LocalMember, problem_of};
 use crate::definitions::Definitions;
 
 impl LocalMember {
-    pub(super) fn settings(&self) -> Page<Setting> {
+    /// Returns each setting of the broker group, with true if an operator has changed it at run time.
+    fn described_settings(&self) -> Vec<(Setting, bool)> {
         let describe = |(name, value): (&str, String)| {
-            let setting =
-                self.node.settings.of_broker(name, &value, self.state().config_overrides.has(name))?;
-            Some(Setting { brokers: vec![self.name().to_owned()], ..setting })
+            let is_changed = self.state().config_overrides.has(name);
+            Some((self.node.settings.of_broker(name, &value, is_changed)?, is_changed))
         };
-        Page::whole(self.server.settings().values().filter_map(describe).collect())
+        self.server.settings().values().filter_map(describe).collect()
+    }
+
+    pub(super) fn settings(&self) -> Page<Setting> {
+        let of_broker = |(setting, _)| Setting { brokers: vec![self.name().to_owned()], ..setting };
+        Page::whole(self.described_settings().into_iter().map(of_broker).collect())
     }
 
     pub(super) fn definitions(&self) -> Definitions {
         let mut definitions = Definitions::default();
-        for (name, value) in self.server.settings().values() {
-            let is_changed = self.state().config_overrides.has(name);
-            let Some(setting) = self.node.settings.of_broker(name, &value, is_changed) else { continue };
+        for (setting, is_changed) in self.described_settings() {
             definitions.changed_settings.extend(is_changed.then(|| setting.key.clone()));
             definitions.settings.insert(setting.key, setting.value);
         }

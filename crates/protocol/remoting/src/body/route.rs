@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+/// The broker id under which a leader registers.
+pub const LEADER_BROKER_ID: i64 = 0;
+
 /// A group of brokers with the same name, and their addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BrokerData {
-    /// Addresses as `ip:port` by broker id. Id 0 is the leader.
+    /// Addresses as `ip:port` by broker id. The leader has [`LEADER_BROKER_ID`].
     pub broker_addrs: BTreeMap<i64, String>,
     pub broker_name: String,
     pub cluster: String,
