@@ -32,12 +32,19 @@ impl GroupPlace<'_> {
         self.replica.state().removals.recent.old_offset(self.group, self.topic, self.queue_id)
     }
 
-    /// Returns the offset at which a pull has to go on, if the consumer group has not begun the new queue and asks
-    /// for the place that it had reached in the deleted one. The new queue may have grown beyond that place already.
+    /// Returns true if the consumer group has not begun the new queue, and may have reached this offset in the deleted
+    /// one. A consumer is often ahead of its last commit, and the new queue may have grown beyond its place already.
+    fn is_old(&self, offset: u64, stored: &Range<u64>) -> bool {
+        self.old_offset().is_some_and(|old_offset| offset >= old_offset)
+            && offset > stored.start
+            && self.proven_offset(stored) == stored.start
+    }
+
+    /// Returns the offset at which a pull has to go on, if its own offset is from the deleted queue.
     pub(crate) fn restart_of_pull(&self, offset: u64) -> Option<u64> {
-        let old_offset = self.old_offset()?;
+        self.old_offset()?;
         let stored = self.stored();
-        if offset >= old_offset && offset > stored.start && self.proven_offset(&stored) == stored.start {
+        if self.is_old(offset, &stored) {
             return Some(stored.start);
         }
         self.replica.state().removals.recent.forget_offset(self.group, self.topic, self.queue_id);
@@ -54,8 +61,7 @@ impl GroupPlace<'_> {
         if self.replica.state().removals.recent.has(self.topic) {
             let stored = self.stored();
             let proven = self.proven_offset(&stored);
-            let is_stale = offset > stored.end || proven == stored.start && self.old_offset() == Some(offset);
-            return if is_stale { proven } else { offset };
+            return if offset > stored.end || self.is_old(offset, &stored) { proven } else { offset };
         }
         // No tool commits ahead in a retry queue, so this needs no memory of its deletion.
         if QueueKind::of_topic(self.topic).is_retries() && self.replica.store().has_dispatched_all() {
