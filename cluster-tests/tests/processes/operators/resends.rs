@@ -63,6 +63,24 @@ fn popped_dead_letter_returns_to_its_light_queue_whatever_the_offsets_say() {
 }
 
 #[test]
+fn new_light_queue_and_its_readers_have_no_part_in_the_messages_of_a_deleted_one() {
+    let mut shop = Shop::start();
+    shop.run("topic create Signals --queues 1 --broker broker-a");
+    shop.run("group create doors");
+    shop.send("Signals", 0, "INNER_MULTI_DISPATCH=%LMQ%a;KEYS=door;", "before");
+    wait_until("the light queue", || shop.run("topic children").contains("%LMQ%a"));
+    shop.run("topic delete %LMQ%a --yes");
+    shop.send("Signals", 0, "INNER_MULTI_DISPATCH=%LMQ%a;KEYS=door;", "after");
+    assert_eq!(receive(&mut shop, "doors", "%LMQ%a"), ["after"]);
+    let readers = |offset: u64| shop.run(&format!("message show Signals broker-a/0/{offset}"));
+    wait_until("the reader", || readers(1).contains("doors"));
+    assert!(!readers(0).contains("doors"));
+    let found = shop.expect("message search --topic %LMQ%a --key door", "after");
+    assert!(!found.contains("before"), "{found}");
+    shop.folder.expect(&format!("message show %LMQ%a broker-a/0/1 --addr {}", shop.address), 3, "own topic");
+}
+
+#[test]
 fn resent_copy_is_no_lag_of_other_consumer_groups_and_no_rescue_repeats_it() {
     let mut shop = Shop::start();
     create_parent(&shop, &["failing", "content", "late"]);

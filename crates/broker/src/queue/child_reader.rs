@@ -148,6 +148,14 @@ impl<'a> ChildReader<'a> {
         self.or_earlier(from, local, |archived| archived.queue.offset_from(physical_offset))
     }
 
+    /// Returns the offset of a message in this child; `None` for a message that an earlier child with this name had.
+    pub(crate) fn offset_of(&self, message: &RecordView<'_>) -> Result<Option<u64>, StoreError> {
+        let physical_offset = message.physical_offset().cast_unsigned();
+        let offset = self.offset_from(0, physical_offset)?;
+        let unit = self.unit_at(offset)?;
+        Ok(unit.is_some_and(|unit| unit.physical_offset == physical_offset).then_some(offset))
+    }
+
     /// Returns the offset of the first message that was stored at this time or later, or the end.
     pub fn offset_at_time(&self, time_ms: i64) -> Result<u64, StoreError> {
         let local = self.local.offset_at_time(time_ms)?;

@@ -15,6 +15,7 @@ use raftmq_store::{ChildQueue, NO_PARENT, Store};
 use crate::error::Error;
 use crate::metadata::names::check_group_name;
 use crate::metadata::perm;
+use crate::queue::child_reader::ChildReader;
 use crate::queue::kind::QueueKind;
 use crate::replica::Replica;
 use crate::state::{CHILDREN_FEATURE_LEVEL, SubscriptionGroup, Topic, may_enter_children};
@@ -94,9 +95,16 @@ pub(crate) fn light_queues_of<'a>(message: &RecordView<'a>) -> BTreeSet<&'a str>
     light_queues_in(list.filter(|_| message.sys_flag() & sys_flag::IN_LIGHT_QUEUES != 0).unwrap_or_default())
 }
 
-/// Returns true if a stored message is in a light queue. Its retries, and a message that still waits, are not.
-pub fn is_in_light_queue(message: &RecordView<'_>, name: &str) -> bool {
-    may_enter_children(message.topic()) && light_queues_of(message).contains(name)
+/// Returns true if a stored message is in a light queue. Its retries, a message that still waits, and a message of a
+/// deleted light queue with this name are not. May block on the disk. A message counts if the archive cannot tell.
+pub fn is_in_light_queue(replica: &Replica, message: &RecordView<'_>, name: &str) -> bool {
+    let is_in_new_queue = || {
+        let child = light_queue(replica.store(), name).map(|child| ChildReader::new(replica, child));
+        child.is_some_and(|child| !matches!(child.offset_of(message), Ok(None)))
+    };
+    may_enter_children(message.topic())
+        && light_queues_of(message).contains(name)
+        && (!replica.state().removals.recent.has(name) || is_in_new_queue())
 }
 
 /// Returns the light queues that a message to `topic` names in its properties. Its sender needs Pub on each.

@@ -114,7 +114,7 @@ fn fate_in_light_queues(
     let named = light_queues_of(message);
     for name in named.into_iter().filter(|name| offsets.get(group, name, 0).is_some()) {
         let Some(backlog) = light_backlog(replica, group, name).transpose()? else { continue };
-        match offset_in(&backlog.child, message)? {
+        match backlog.child.offset_of(message)? {
             Some(offset) if offset >= backlog.next => return Ok(Some(Fate::Ready)),
             Some(offset) if backlog.in_flight.contains(&offset) => return Ok(Some(Fate::InFlight)),
             Some(_) => fate = Some(Fate::Passed),
@@ -137,7 +137,7 @@ pub fn lite_place<'a>(
     let child = replica.store().children().find(lite.parent, name);
     let Some(child) = child.filter(|child| is_owed(replica, lite, child)) else { return Ok(None) };
     let backlog = ChildBacklog::new(replica, lite, child)?;
-    Ok(offset_in(&backlog.child, message)?.map(|offset| (backlog, offset)))
+    Ok(backlog.child.offset_of(message)?.map(|offset| (backlog, offset)))
 }
 
 /// Finds a group's lease of a message, in its own queue or in a child. Returns the queue and the offset that
@@ -155,9 +155,8 @@ pub fn lease_of(
     }
     for name in light_queues_of(message) {
         if let Some(child) = light_queue(replica.store(), name) {
-            places.extend(
-                offset_in(&ChildReader::new(replica, child), message)?.map(|offset| (name, 0, offset)),
-            );
+            places
+                .extend(ChildReader::new(replica, child).offset_of(message)?.map(|offset| (name, 0, offset)));
         }
     }
     let leases = places.into_iter().filter_map(|(topic, queue_id, offset)| {
@@ -166,14 +165,6 @@ pub fn lease_of(
     });
     // The list of messages in flight shows the same one of several leases.
     Ok(leases.max_by_key(|(queue, _, terms)| (queue.topic == topic, terms.visible_ms(), queue.topic.clone())))
-}
-
-/// Returns `None` for a message that an earlier child of this name had.
-fn offset_in(child: &ChildReader<'_>, message: &RecordView<'_>) -> Result<Option<u64>, StoreError> {
-    let physical_offset = message.physical_offset().cast_unsigned();
-    let offset = child.offset_from(0, physical_offset)?;
-    let unit = child.unit_at(offset)?;
-    Ok(unit.is_some_and(|unit| unit.physical_offset == physical_offset).then_some(offset))
 }
 
 fn fate_in_queue(replica: &Replica, group: &str, record: &RecordView<'_>) -> Fate {

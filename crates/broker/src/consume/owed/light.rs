@@ -8,7 +8,7 @@ use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_store::StoreError;
 
 use super::children::{ChildBacklog, LiteLag};
-use crate::queue::light_queues::{has_device_name, light_queue, light_queues_of};
+use crate::queue::light_queues::{has_device_name, is_in_light_queue, light_queue, light_queues_of};
 use crate::replica::Replica;
 
 /// Returns `None` if there is no light queue of this name.
@@ -35,7 +35,8 @@ pub fn light_backlogs<'a>(
 
 /// Returns the first `max` consumer groups, by name, that have an offset in one of a message's light queues.
 pub fn light_readers(replica: &Replica, message: &RecordView<'_>, max: usize) -> BTreeSet<String> {
-    let queues = light_queues_of(message);
+    let mut queues = light_queues_of(message);
+    queues.retain(|name| is_in_light_queue(replica, message, name));
     let mut readers = BTreeSet::new();
     if !queues.is_empty() {
         replica.state().offsets.for_each_topic(|group, topic, _| {

@@ -387,7 +387,8 @@ impl LocalMember {
         }
         let is_in_named_queue = |slice: &LogSlice| {
             light_queue.is_none_or(|name| {
-                RecordView::parse(slice).is_ok_and(|record| is_in_light_queue(&record, name))
+                RecordView::parse(slice)
+                    .is_ok_and(|record| is_in_light_queue(self.broker().replica(), &record, name))
             })
         };
         // A resent copy has the id and the topic of its original, which may be in the archive.
@@ -459,10 +460,13 @@ impl LocalMember {
     /// Returns the record at an offset of a queue.
     pub(super) fn record(&self, topic: &str, queue: u32, offset: u64) -> Result<LogSlice, Problem> {
         let missing = || {
-            ProblemKind::NotFound.with(format!(
-                "{topic} has no message at {}/{queue}/{offset}: it may have expired",
-                self.name()
-            ))
+            let position = format!("{}/{queue}/{offset}", self.name());
+            ProblemKind::NotFound.with(match self.broker().replica().is_light_queue(topic) {
+                true => format!(
+                    "{topic} has no message at {position}: lists show the position in the message's own topic, so name that topic"
+                ),
+                false => format!("{topic} has no message at {position}: it may have expired"),
+            })
         };
         QueueReader::new(self.broker().replica(), topic, queue)
             .message_at(offset)
