@@ -91,9 +91,6 @@ async fn recreated_topic_is_empty() {
             assert_eq!(send_and_get_offset(&mut client, "old").await, n, "{round}");
         }
         f.wait_until(|f| f.group.store().queue("T", 0).is_some_and(|queue| queue.max_offset() == 3)).await;
-        // A consumer may have read beyond its last commit in the deleted queue.
-        client.call_ok(offset_request(request::UPDATE_CONSUMER_OFFSET, Some("3"))).await;
-        assert_eq!(committed(), Some(0));
         assert_eq!(pull_from_start(&mut client).await.len(), 3);
         client.call_ok(offset_request(request::UPDATE_CONSUMER_OFFSET, Some("2"))).await;
         // Nothing waits for this one-way commit, so it races with the deletion. It must not show up in the next round's topic.
@@ -205,6 +202,9 @@ async fn offsets_from_a_deleted_topic_hide_no_message_of_the_new_one() {
         assert_eq!(committed(), Some(0));
         assert_eq!(moved_to(&client.call(pull("T", 2, 0, "*")).await), 0);
     }
+    // A consumer may have read beyond its last commit in the deleted queue.
+    client.call_ok(offset_request(request::UPDATE_CONSUMER_OFFSET, Some("3"))).await;
+    assert_eq!(committed(), Some(0));
     assert_eq!(pull_from_start(&mut client).await.len(), 3);
     client.call_ok(pull("T", 2, 0, "*")).await;
     for offset in ["2", "9"] {
