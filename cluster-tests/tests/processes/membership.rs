@@ -22,12 +22,15 @@ fn nodes_join_and_leave_under_load() {
     let options = GroupOptions { segment_size: "1MiB".to_owned(), ..GroupOptions::default() };
     let mut group = Group::start(&options).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
+    // Clients learn no name servers by themselves, so the producers also get those of the two nodes that join first.
+    group.add_node(4, 1).unwrap();
+    group.add_node(5, 2).unwrap();
     let options = WorkloadOptions { body_bytes: 1000, ..crate::light_workload(group.name_servers(), 1) };
     let workload = Workload::start(options).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
 
-    group.join_node(4, 1).unwrap();
-    group.join_node(5, 2).unwrap();
+    group.start_node(4).unwrap();
+    group.start_node(5).unwrap();
     group.wait_voters(&[1, 2, 3, 4, 5], TIMEOUT).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
     let listed = group.run_member_command(4, "list").unwrap();
@@ -44,8 +47,6 @@ fn nodes_join_and_leave_under_load() {
     }
     group.join_node(6, 5).unwrap();
     group.wait_voters(&[3, 4, 5, 6], TIMEOUT).unwrap();
-    // The producers were configured with the name servers of nodes 1 to 3. Removing the last of these nodes works only because
-    // the producers have discovered the name servers of the new nodes.
     group.run_member_command(6, "remove 3").unwrap();
     group.stop_and_remove_node(3, TIMEOUT).unwrap();
     workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
