@@ -37,7 +37,7 @@ use crate::network::mux::MuxSession;
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The broker id with which the leader registers.
-const LEADER_BROKER_ID: u64 = 0;
+const LEADER_BROKER_ID: u64 = raftmq_remoting::body::LEADER_BROKER_ID.cast_unsigned();
 /// Ext field with the name server's address, in registrations that another member has to forward.
 const NAME_SERVER_FIELD: &str = "nameServer";
 /// Timeout for a forwarded registration. It includes the time that the other member needs to connect to the name server.
@@ -140,11 +140,17 @@ impl NameServer<'_> {
     /// new leader that does not serve requests yet.
     pub(crate) fn identity(&self) -> Option<BrokerIdentity> {
         let role = self.context.replica.role();
-        // A copy of a member's directory still names a leader while it waits to join. It must not take the original's place.
-        if !self.context.replica.group().has_joined() {
+        if !self.knows_its_place() {
             return None;
         }
         Some(BrokerIdentity { id: broker_id(&role, self.context.config.node_id)?, term: role.term })
+    }
+
+    /// Returns false while a registration could take another member's place at the name server. A copy of a member's
+    /// directory names a leader while it waits to join. A new follower may have the leader's address without knowing so.
+    pub(crate) fn knows_its_place(&self) -> bool {
+        let group = self.context.replica.group();
+        group.has_joined() && group.knows_client_addresses()
     }
 
     /// Returns this member's identity if it leads.

@@ -44,7 +44,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
             // cut off.
             session = None;
         }
-        let has_joined = context.replica.group().has_joined();
+        let knows_its_place = name_server.knows_its_place();
         let mut outcome = register(&name_server, &mut guard, &mut session, is_cut_off).await;
         if let (Err(PeerError::Call(_)), Some(leader)) = (&outcome, name_server.leader_identity())
             && not_forwarded.is_none_or(|(identity, until)| identity != leader || until <= Instant::now())
@@ -64,8 +64,9 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
                     NameServerStatus { topics_version: version, ..NameServerStatus::default() },
                     was_asked,
                 );
-                // No event tells that the group has accepted this directory, so that is polled.
-                let pause = if has_joined { REGISTRATION_INTERVAL } else { REGISTRATION_RETRY_DELAY };
+                // No event tells that this member has learned its place in the group, so that is polled.
+                let is_settled = knows_its_place && name_server.knows_its_place();
+                let pause = if is_settled { REGISTRATION_INTERVAL } else { REGISTRATION_RETRY_DELAY };
                 session
                     .as_ref()
                     .map_or_else(|| Instant::now() + pause, RegistrationSession::next_registration_at)
