@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use raftmq_remoting::Command;
-use raftmq_remoting::body::{MessageQueue, SubscriptionData};
+use raftmq_remoting::body::{LEADER_BROKER_ID, MessageQueue, SubscriptionData};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{PullHeader, PullResponse, pull_flag};
 
@@ -15,8 +15,6 @@ use crate::error::ClientError;
 use crate::message::MessageExt;
 use crate::subscription::TAG_EXPRESSION_TYPE;
 
-/// Broker id of the leader.
-pub(crate) const LEADER_BROKER_ID: i64 = 0;
 /// A pull's timeout is its long-polling time plus this margin.
 const ANSWER_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// While a pull is held, the client checks at this interval if the topic has another leader, as a broker that hangs keeps its

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_remoting::body::{MessageQueue, SubscriptionData};
+use raftmq_remoting::body::{LEADER_BROKER_ID, MessageQueue, SubscriptionData};
 
 use super::queues::PullDecision;
 use super::shared::{LockedConsumerState, SharedConsumerState};
 use crate::consumer::PullStatus;
-use crate::pull_request::{LEADER_BROKER_ID, PullAnswer, PullBackoff, PullProgress, PullRequest};
+use crate::pull_request::{PullAnswer, PullBackoff, PullProgress, PullRequest};
 use crate::subscription::matches_subscription;
 
 /// Pause after a pull that the broker refused, like Java's `pullTimeDelayMillsWhenException`.

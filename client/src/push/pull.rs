@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftmq_message::properties::names;
 use raftmq_message::topic::RETRY_PREFIX;
-use raftmq_remoting::body::SubscriptionData;
+use raftmq_remoting::body::{LEADER_BROKER_ID, SubscriptionData};
 
 use super::inner::PushConsumerInner;
 use super::process_queue::{ProcessQueue, PullThresholds};
@@ -13,8 +13,7 @@ use crate::consumer::PullStatus;
 use crate::message::MessageExt;
 use crate::offset_store::ReadOffsetType;
 use crate::pull_request::{
-    LEADER_BROKER_ID, PullAnswer, PullBackoff, PullFailure, PullProgress, PullRequest,
-    is_unknown_subscription,
+    PullAnswer, PullBackoff, PullFailure, PullProgress, PullRequest, is_unknown_subscription,
 };
 use crate::subscription::matches_subscription;
 

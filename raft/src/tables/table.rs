@@ -167,10 +167,15 @@ impl Change {
     pub fn from_commands<T: Table>(
         commands: impl IntoIterator<Item = T::Command>,
     ) -> Result<Option<Self>, ChangeError> {
-        commands.into_iter().try_fold(None, |change: Option<Self>, command| match change {
-            None => Self::new::<T>(&command).map(Some),
-            Some(change) => change.with_command::<T>(&command).map(Some),
-        })
+        commands.into_iter().try_fold(None, |change, command| Self::append::<T>(change, &command).map(Some))
+    }
+
+    /// Adds a command to a change, or begins a change with the command.
+    ///
+    /// # Errors
+    /// See [`Self::new`].
+    pub fn append<T: Table>(change: Option<Self>, command: &T::Command) -> Result<Self, ChangeError> {
+        change.map_or_else(|| Self::new::<T>(command), |change| change.with_command::<T>(command))
     }
 
     /// Adds a command, which is applied after the existing ones.

@@ -232,6 +232,11 @@ impl CommitLog {
         self.segments.segment_bytes()
     }
 
+    /// Returns the physical offset at which the segment with this physical offset begins.
+    pub fn segment_start(&self, physical_offset: u64) -> u64 {
+        physical_offset - physical_offset % self.segment_bytes()
+    }
+
     /// Returns the number of truncations since startup. A reader compares it with an earlier value to notice a truncation.
     pub(crate) fn truncations(&self) -> u64 {
         self.truncations.load(Ordering::SeqCst)

@@ -27,8 +27,8 @@ fn wait_for_lag(shop: &Shop, lag: u64, in_flight: u64) {
 #[test]
 fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
     let mut shop = Shop::start();
-    shop.expect("topic create Chats --broker broker-b --attribute message.type=LITE", "");
-    shop.expect("group create agents --attribute lite.bind.topic=Chats", "");
+    shop.run("topic create Chats --broker broker-b --attribute message.type=LITE");
+    shop.run("group create agents --attribute lite.bind.topic=Chats");
     shop.expect("message send Chats hi --lite-topic ann", "broker-b/");
     let subscription = pb::SyncLiteSubscriptionRequest {
         topic: Some(pb::Resource::named("Chats")),
@@ -45,9 +45,9 @@ fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
     });
     wait_for_lag(&shop, 1, 0);
 
-    shop.expect("topic create Chats --broker broker-a --attribute message.type=LITE", "");
+    shop.run("topic create Chats --broker broker-a --attribute message.type=LITE");
     shop.send("Chats", 0, "__LITE_TOPIC=bob;", "hi");
-    shop.expect("group create local --broker broker-a --attribute lite.bind.topic=Chats", "");
+    shop.run("group create local --broker broker-a --attribute lite.bind.topic=Chats");
     let refused = pb::SyncLiteSubscriptionRequest {
         group: Some(pb::Resource::named("local")),
         lite_topic_set: vec!["bob".into()],
@@ -65,7 +65,7 @@ fn subscription_at_one_broker_reaches_the_broker_of_its_parent() {
         "group create sole --attribute lite.bind.topic=Chats --attribute lite.sub.model=Exclusive",
         "",
     );
-    shop.expect("group create far --broker broker-b --attribute lite.bind.topic=Chats", "");
+    shop.run("group create far --broker broker-b --attribute lite.bind.topic=Chats");
     let address = shop.group.node(2).addr(PortKind::Client).to_string();
     let rival = runtime.block_on(Connection::connect(&*World::system().network, &address, "d")).unwrap();
     let subscribe = async |client: &Connection, group: &str| {
@@ -108,9 +108,9 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     assert_refused(&shop, "group change urgent --priority-factor 101 --yes", "0 to 100");
     shop.expect("message send Jobs now --priority 2", "broker-a/2 offset 0");
 
-    shop.expect("topic create Chats --attribute message.type=LITE --attribute lite.topic.expiration=60", "");
-    shop.expect("group create agents --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=1", "");
-    shop.expect("group create idle --attribute lite.bind.topic=Chats", "");
+    shop.run("topic create Chats --attribute message.type=LITE --attribute lite.topic.expiration=60");
+    shop.run("group create agents --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=1");
+    shop.run("group create idle --attribute lite.bind.topic=Chats");
     assert_refused(&shop, "group create wrong --attribute lite.sub.model=Mine", "Exclusive");
     assert_refused(&shop, "message send Chats hi --lite-topic a.b", "ASCII letters");
     for name in ["ann", "bob", "ann"] {
@@ -139,7 +139,7 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     shop.expect("group in-flight agents", "bob");
     let message = shop.get("/topics/Chats/messages/broker-a/0/0");
     assert_eq!(column(&message["consumption"], "state"), json!(["consumed"]));
-    shop.expect("group acknowledge agents Chats broker-a/0/1 --yes", "");
+    shop.run("group acknowledge agents Chats broker-a/0/1 --yes");
     wait_for_lag(&shop, 0, 0);
     let reset = json!({ "topic": "Chats", "group": "agents", "timestamp": "0" });
     shop.call(0, request::INVOKE_BROKER_TO_RESET_OFFSET, reset, "");
@@ -164,7 +164,7 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     shop.call(0, request::UPDATE_CONSUMER_OFFSET, fields, "");
     wait_until("the device's group", || shop.get("/groups?search=lamp")["items"][0]["lag"] == 1);
     shop.expect("group show %LMQ%lamp@1", "%LMQ%door");
-    shop.expect("group in-flight %LMQ%lamp@1", "");
+    shop.run("group in-flight %LMQ%lamp@1");
     shop.expect("group delete %LMQ%lamp@1 --yes", "is deleted");
     assert_refused(&shop, "group show %LMQ%lamp@1", "no consumer group");
     let mode = json!({ "consumerGroup": "urgent", "topic": "%LMQ%door", "mode": "POP" });
@@ -183,7 +183,7 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     }
 
     // Of a message's leases in several queues, the listed one ends.
-    shop.expect("topic create Signals --broker broker-a", "");
+    shop.run("topic create Signals --broker broker-a");
     shop.send("Signals", 0, "INNER_MULTI_DISPATCH=%LMQ%one,%LMQ%two;", "on");
     wait_until("both queues", || !shop.get("/lite-topics")["items"][2].is_null());
     for (queue, invisible_ms) in [("%LMQ%one", "3600000"), ("%LMQ%two", "7200000")] {
@@ -195,6 +195,6 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     }
     for queue in ["%LMQ%two", "%LMQ%one"] {
         wait_until(queue, || shop.get("/groups/urgent/in-flight")["items"][0]["lite_topic"] == queue);
-        shop.expect("group acknowledge urgent Signals broker-a/0/0 --yes", "");
+        shop.run("group acknowledge urgent Signals broker-a/0/0 --yes");
     }
 }

@@ -56,7 +56,7 @@ impl<C: Connection> Broker<C> {
                 tasks.forget_leader_failures();
             }
             let dispatched = store.dispatched_physical_offset();
-            let last_segment = dispatched - dispatched % store.log().segment_bytes();
+            let last_segment = store.log().segment_start(dispatched);
             let expired = self.replica.state().expiry_offsets.log_expiry_offset();
             tasks.observe(Task::Dispatch, dispatched..store.committed_end());
             tasks.observe(Task::Checkpoints, store.checkpointed_physical_offset()..last_segment);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftmq_archive::RescueCommand;
 use raftmq_message::child::reserved_part;
 use raftmq_message::topic::is_system_topic;
-use raftmq_raft::{Change, Purpose, Table};
+use raftmq_raft::{Change, Purpose};
 
 use super::error::MetadataError;
 use super::topics::TopicRegistry;
@@ -202,8 +202,10 @@ impl Deletions {
     /// Stores the removal of a topic with its messages and its consumer offsets.
     pub(crate) async fn store_topic_removal(&self, leadership: &Leadership, name: &str) -> Result<(), Error> {
         let remembered = remember(&self.replica, &DeletionCommand::Topic)?;
-        let change =
-            append::<Removals>(self.keep_for_rescue(remembered, name)?, &Removal::Topic(name.to_owned()))?;
+        let change = Change::append::<Removals>(
+            self.keep_for_rescue(remembered, name)?,
+            &Removal::Topic(name.to_owned()),
+        )?;
         leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
     }
 
@@ -216,7 +218,7 @@ impl Deletions {
         }
         let below = self.replica.store().dispatched_physical_offset();
         let expiry = ExpiryCommand::Topics(vec![(name.to_owned(), below)]);
-        let change = append::<ExpiryOffsets>(self.keep_for_rescue(None, name)?, &expiry)?;
+        let change = Change::append::<ExpiryOffsets>(self.keep_for_rescue(None, name)?, &expiry)?;
         leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
     }
 
@@ -228,15 +230,17 @@ impl Deletions {
             return Ok(change);
         }
         let rescue = RescueCommand::Begin { topic: topic.to_owned(), now_ms: group.clock().now_ms() };
-        append::<Rescues>(change, &rescue).map(Some)
+        Ok(Some(Change::append::<Rescues>(change, &rescue)?))
     }
 
     fn light_queue_removal(&self, name: &str) -> Result<Change, Error> {
         let store = self.replica.store();
-        let position = store.dispatched_physical_offset();
-        let segment_start = position - position % store.log().segment_bytes();
+        let segment_start = store.log().segment_start(store.dispatched_physical_offset());
         let deletion = DeletionCommand::LightQueue { name: name.to_owned(), segment_start };
-        append::<Removals>(remember(&self.replica, &deletion)?, &Removal::LightQueue(name.to_owned()))
+        Ok(Change::append::<Removals>(
+            remember(&self.replica, &deletion)?,
+            &Removal::LightQueue(name.to_owned()),
+        )?)
     }
 }
 
@@ -244,11 +248,6 @@ impl Deletions {
 fn remember(replica: &Replica, deletion: &DeletionCommand) -> Result<Option<Change>, Error> {
     let is_possible = replica.group().feature_level() >= DELETIONS_FEATURE_LEVEL;
     Ok(is_possible.then(|| Change::new::<RecentDeletions>(deletion)).transpose()?)
-}
-
-/// Adds a command to a change, or begins a change with it.
-fn append<T: Table>(change: Option<Change>, command: &T::Command) -> Result<Change, Error> {
-    Ok(change.map_or_else(|| Change::new::<T>(command), |change| change.with_command::<T>(command))?)
 }
 
 /// Removes a light queue with its offsets and leases. Its messages stay in their topics.

@@ -35,8 +35,8 @@ impl<'a> ArchiveView<'a> {
 
     /// Splits a physical offset into the start of its segment and the position there.
     pub(super) fn segment_and_position(self, physical_offset: u64) -> (u64, u32) {
-        let position = physical_offset % self.store.log().segment_bytes();
-        (physical_offset - position, position as u32)
+        let start = self.store.log().segment_start(physical_offset);
+        (start, (physical_offset - start) as u32)
     }
 
     /// Returns the record for a unit of a child; `None` if it has expired in its topic, or was deleted with it.

@@ -197,7 +197,7 @@ impl Archiver {
         let store = self.replica.store();
         let unarchived =
             store.dispatched_physical_offset().saturating_sub(Segment::next_start(&self.replica));
-        unarchived - unarchived % store.log().segment_bytes()
+        store.log().segment_start(unarchived)
     }
 
     fn unconfirmed_bytes(&self) -> u64 {

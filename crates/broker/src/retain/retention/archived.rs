@@ -61,7 +61,7 @@ fn first_local_offsets(replica: &Replica, topic: &str) -> FirstOffsets {
 /// Returns the start of the first segment in which the log shows a topic's messages.
 fn first_local_segment(replica: &Replica, topic: &str) -> u64 {
     let expired = replica.state().expiry_offsets.topic_expiry_offset(topic);
-    expired - expired % replica.store().log().segment_bytes()
+    replica.store().log().segment_start(expired)
 }
 
 /// Returns the commands that have to precede an expiry of the log below `end`. The log then forgets the

@@ -396,7 +396,8 @@ impl LocalMember {
             is_in_named_queue(slice)
                 && RecordView::parse(slice).is_ok_and(|record| !is_resent_into_child(&record))
         };
-        let has_hit = !records.is_empty() || in_log.iter().any(|(found, _)| found.iter().any(is_hit));
+        let is_found_by_id = search.id.is_some()
+            && (!records.is_empty() || in_log.iter().any(|(found, _)| found.iter().any(is_hit)));
         let child = light_queue.and_then(|name| QueueReader::new(self.broker().replica(), name, 0).child());
         let archived_topics = child.map(|child| child.archived_topics(SEARCHED_CHILD_UNITS_MAX));
         let (archived_topics, has_all_topics) = archived_topics.transpose().map_err(unreadable)?.unzip();
@@ -408,7 +409,7 @@ impl LocalMember {
         };
         for (mut found, query) in in_log {
             let may_be_archived = archived_topics.as_ref().is_none_or(|topics| topics.contains(&query.topic));
-            if may_be_archived && (search.id.is_none() || !has_hit) {
+            if may_be_archived && !is_found_by_id {
                 archive.add_by_key(self.broker().replica(), &query, &mut found);
             }
             // The messages of other queues may have taken the places of those in the light queue.
