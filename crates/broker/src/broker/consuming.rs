@@ -6,6 +6,7 @@ use raftmq_message::RecordView;
 
 use super::Broker;
 use crate::clients::Connection;
+use crate::clients::MessageModel;
 use crate::consume::filter::{Filter, FilterError};
 use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
@@ -13,6 +14,7 @@ use crate::consume::owed::{Fate, bound_groups, fate_of};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::stale_offsets::GroupPlace;
+use crate::state::Broadcaster;
 use crate::state::{Subscriber, SubscriptionGroup};
 
 /// Two consumer groups that [`Broker::check_offset_copy`] has accepted.
@@ -45,6 +47,23 @@ impl<C: Connection> Broker<C> {
     ) -> Result<CommitOutcome, Error> {
         let offset = GroupPlace { replica: &self.replica, group, topic, queue_id }.offset_to_commit(offset);
         self.offsets.commit_offset(group, topic, queue_id, offset)
+    }
+
+    /// Notes that a client has asked for an offset of a queue. A broadcasting consumer does that when it has no offset
+    /// of its own, or when it seeks. So the offset of its next pull is not from a deleted queue with the same name.
+    pub fn note_offset_query(&self, connection: u64, topic: &str, queue_id: u32) {
+        let recent = &self.replica.state().removals.recent;
+        if !recent.has(topic) {
+            return;
+        }
+        for registration in self.clients.registrations(connection) {
+            for consumer in &registration.consumers {
+                if consumer.consume_settings.model == MessageModel::Broadcasting {
+                    let client_id = &registration.client.id;
+                    recent.mark(Broadcaster { group: &consumer.group, client_id, topic, queue_id });
+                }
+            }
+        }
     }
 
     /// Writes the pending consumer offsets to the log.

@@ -8,6 +8,7 @@ use raftmq_raft::Role;
 
 use super::Broker;
 use crate::clients::Connection;
+use crate::consume::broadcasters::MarkWriter;
 use crate::consume::lite::LiteCleaner;
 use crate::consume::pop::PopTask;
 use crate::leader::{LeaderTask, Leadership, run_while_leading};
@@ -43,6 +44,7 @@ impl<C: Connection> Broker<C> {
                 Box::pin(run_while_leading(&broker.replica, &broker.group_cleaner))
             }),
             broker_task(broker(), |broker| Box::pin(broker.clean_lite_topics())),
+            broker_task(broker(), |broker| Box::pin(broker.write_broadcaster_marks())),
             broker_task(broker(), |broker| Box::pin(run_while_leading(&broker.replica, &broker.table_usage))),
             broker_task(broker(), |broker| Box::pin(broker.watch_tasks())),
         ]
@@ -69,6 +71,10 @@ impl<C: Connection> Broker<C> {
         let members_of = &|group: &str| self.clients.consumer_ids(group);
         let cleaner = LiteCleaner { service: &self.lite, retention: &self.retention, members_of };
         run_while_leading(&self.replica, &cleaner).await;
+    }
+
+    async fn write_broadcaster_marks(&self) {
+        run_while_leading(&self.replica, &MarkWriter(&self.replica.state().removals.recent)).await;
     }
 
     async fn serve_pops(&self) {

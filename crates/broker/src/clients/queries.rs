@@ -84,6 +84,14 @@ impl<C: Connection> ClientRegistry<C> {
         Some((known.members.get(connection)?.client.clone(), data))
     }
 
+    /// Returns the client id of the member that uses `connection`, if its consumer group is broadcasting.
+    pub(crate) fn broadcaster_id(&self, group: &str, connection: u64) -> Option<String> {
+        let tables = self.tables.lock();
+        let known = tables.consumers.get(group)?;
+        let is_broadcasting = known.consume_settings.model == MessageModel::Broadcasting;
+        known.members.get(connection).filter(|_| is_broadcasting).map(|member| member.client.id.to_string())
+    }
+
     /// Returns the groups that heartbeats over `connection` have registered, one entry for each client id.
     pub fn registrations(&self, connection: u64) -> Vec<ClientRegistration<C>> {
         let tables = self.tables.lock();

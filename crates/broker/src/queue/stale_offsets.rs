@@ -8,6 +8,7 @@ use std::ops::Range;
 use super::kind::QueueKind;
 use super::reader::QueueReader;
 use crate::replica::Replica;
+use crate::state::Broadcaster;
 
 /// The place of a consumer group in one queue.
 pub(crate) struct GroupPlace<'a> {
@@ -32,22 +33,28 @@ impl GroupPlace<'_> {
         self.replica.state().removals.recent.old_offset(self.group, self.topic, self.queue_id)
     }
 
-    /// Returns true if the consumer group has not begun the new queue, and may have reached this offset in the deleted
-    /// one. A consumer is often ahead of its last commit, and the new queue may have grown beyond its place already.
-    fn is_old(&self, offset: u64, stored: &Range<u64>) -> bool {
-        self.old_offset().is_some_and(|old_offset| offset >= old_offset)
-            && offset > stored.start
-            && self.proven_offset(stored) == stored.start
-    }
-
     /// Returns the offset at which a pull has to go on, if its own offset is from the deleted queue.
     pub(crate) fn restart_of_pull(&self, offset: u64) -> Option<u64> {
-        self.old_offset()?;
+        let old_offset = self.old_offset()?;
         let stored = self.stored();
-        if self.is_old(offset, &stored) {
+        if is_old(offset, old_offset, &stored) && self.proven_offset(&stored) == stored.start {
             return Some(stored.start);
         }
         self.replica.state().removals.recent.forget_offset(self.group, self.topic, self.queue_id);
+        None
+    }
+
+    /// Like [`Self::restart_of_pull`], for a broadcasting consumer. Its offset in the deleted queue is unknown, so the
+    /// consumer has to begin the new queue at its start, or at an offset for which it has asked.
+    pub(crate) fn restart_of_broadcaster(&self, client_id: &str, offset: u64) -> Option<u64> {
+        let recent = &self.replica.state().removals.recent;
+        let broadcaster =
+            Broadcaster { group: self.group, client_id, topic: self.topic, queue_id: self.queue_id };
+        let start = recent.awaits(broadcaster).then(|| self.stored().start)?;
+        if offset > start {
+            return Some(start);
+        }
+        recent.mark(broadcaster);
         None
     }
 
@@ -61,7 +68,9 @@ impl GroupPlace<'_> {
         if self.replica.state().removals.recent.has(self.topic) {
             let stored = self.stored();
             let proven = self.proven_offset(&stored);
-            return if offset > stored.end || self.is_old(offset, &stored) { proven } else { offset };
+            let is_stale = proven == stored.start
+                && self.old_offset().is_some_and(|old_offset| is_old(offset, old_offset, &stored));
+            return if offset > stored.end || is_stale { proven } else { offset };
         }
         // No tool commits ahead in a retry queue, so this needs no memory of its deletion.
         if QueueKind::of_topic(self.topic).is_retries() && self.replica.store().has_dispatched_all() {
@@ -70,4 +79,10 @@ impl GroupPlace<'_> {
         }
         offset
     }
+}
+
+/// Returns true if a consumer that has not begun the new queue may have reached `offset` in the deleted one. A consumer
+/// is often ahead of its last commit, and the new queue may have grown beyond its place already.
+fn is_old(offset: u64, old_offset: u64, stored: &Range<u64>) -> bool {
+    offset >= old_offset && offset > stored.start
 }

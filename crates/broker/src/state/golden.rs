@@ -284,6 +284,16 @@ fn changes() -> Vec<(&'static str, Change)> {
                 segment_start: 4,
             }),
         ),
+        (
+            "broadcaster has begun",
+            change::<RecentDeletions>(DeletionCommand::Begun {
+                name: "%LMQ%q".into(),
+                marks: vec![recent_deletions::BroadcasterMark::new(
+                    Broadcaster { group: "g", client_id: "c", topic: "%LMQ%q", queue_id: 0 },
+                    1,
+                )],
+            }),
+        ),
     ]
 }
 

@@ -96,7 +96,7 @@ pub(crate) use pops::RETRIES_FEATURE_LEVEL;
 pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, Receipt};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
-pub(crate) use recent_deletions::DELETIONS_FEATURE_LEVEL;
+pub(crate) use recent_deletions::{Broadcaster, DELETIONS_FEATURE_LEVEL};
 pub use recent_deletions::{DeletionCommand, RecentDeletions};
 pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};

@@ -5,10 +5,10 @@
 //! * The archive still has indexes of a deleted light queue. `queue/child_reader.rs` begins after these indexes.
 //!
 //! [`Removals`](super::Removals) reports every deletion. Until the first command of this table, the content is in no
-//! checkpoint, because earlier releases do not know the table. Each member then has only the deletions that its
-//! process has applied.
+//! checkpoint, because earlier releases do not know the table. Each member keeps the deletions from that time beside
+//! the table, for as long as its process runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,6 +17,7 @@ use raftmq_raft::{FeatureLevel, Table};
 use raftmq_store::StoreError;
 use raftmq_world::hash::{HashMap, HashSet};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
 use super::by_queue::QueueMap;
@@ -27,17 +28,50 @@ pub(crate) const DELETIONS_FEATURE_LEVEL: FeatureLevel = 9;
 /// The oldest deletions are forgotten once their names and offsets together exceed this number.
 const ENTRIES_MAX: usize = 65_536;
 
+/// The most [`BroadcasterMark`]s of all deletions. Beyond this number, the oldest deletions stop watching broadcasters.
+const MARKS_MAX: usize = 65_536;
+
 /// The committed offsets in one topic, by consumer group and queue id.
 pub(super) type OffsetsByGroup = BTreeMap<String, BTreeMap<u32, u64>>;
 
-/// A command that precedes a [`Removal`](super::Removal) in the same change. From the first such command on, the
-/// table is in every checkpoint.
+/// A broadcasting consumer in one queue. Such a consumer keeps its offset on its own host, under its client id.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Broadcaster<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) client_id: &'a str,
+    pub(crate) topic: &'a str,
+    pub(crate) queue_id: u32,
+}
+
+/// Says that a [`Broadcaster`] has begun the queue that followed one particular deletion. It is a hash, so that its
+/// size does not depend on the names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct BroadcasterMark([u8; 8]);
+
+impl BroadcasterMark {
+    pub(super) fn new(broadcaster: Broadcaster<'_>, generation: u64) -> Self {
+        // The name of a consumer group has no zero byte.
+        let digest = Sha256::new()
+            .chain_update(generation.to_le_bytes())
+            .chain_update(broadcaster.queue_id.to_le_bytes())
+            .chain_update(broadcaster.group)
+            .chain_update([0])
+            .chain_update(broadcaster.client_id)
+            .finalize();
+        Self(std::array::from_fn(|index| digest[index]))
+    }
+}
+
+/// From the first command on, the table is in every checkpoint. That command is one of the two that precede a
+/// [`Removal`](super::Removal) in the same change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeletionCommand {
     /// A topic is deleted.
     Topic,
     /// A light queue is deleted. A new one with this name has no message in a segment before `segment_start`.
     LightQueue { name: String, segment_start: u64 },
+    /// Broadcasting consumers have begun the present queues with this name.
+    Begun { name: String, marks: Vec<BroadcasterMark> },
 }
 
 /// All deletions of one name.
@@ -47,21 +81,29 @@ pub struct Deletion {
     /// This is 0 unless a light queue had the name.
     segment_start: u64,
     offsets: OffsetsByGroup,
+    /// The number of times that the name was deleted.
+    generation: u64,
+    /// The broadcasting consumers that have begun the present queues; `None` if they are not watched.
+    begun: Option<BTreeSet<BroadcasterMark>>,
 }
 
 impl Deletion {
     fn entries(&self) -> usize {
         1 + self.offsets.values().map(BTreeMap::len).sum::<usize>()
     }
+
+    fn marks(&self) -> usize {
+        self.begun.as_ref().map_or(0, BTreeSet::len)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
 struct Content {
-    is_replicated: bool,
     /// The oldest deletion has the lowest number.
     by_number: BTreeMap<u64, Arc<Deletion>>,
     numbers: HashMap<String, u64>,
     entries: usize,
+    marks: usize,
 }
 
 impl Content {
@@ -72,12 +114,14 @@ impl Content {
     fn take(&mut self, name: &str) -> Option<Deletion> {
         let deletion = self.by_number.remove(&self.numbers.remove(name)?)?;
         self.entries -= deletion.entries();
+        self.marks -= deletion.marks();
         Some(Arc::unwrap_or_clone(deletion))
     }
 
     fn push(&mut self, deletion: Deletion) {
         let number = self.by_number.last_key_value().map_or(0, |(last, _)| last + 1);
         self.entries += deletion.entries();
+        self.marks += deletion.marks();
         self.numbers.insert(deletion.name.clone(), number);
         self.by_number.insert(number, Arc::new(deletion));
     }
@@ -96,32 +140,65 @@ impl Content {
         let oldest = self.by_number.values().next().filter(|_| is_too_large)?.name.clone();
         self.take(&oldest)
     }
+
+    fn add_marks(&mut self, name: &str, marks: &[BroadcasterMark]) {
+        let deletion = self.numbers.get(name).and_then(|number| self.by_number.get_mut(number));
+        if let Some(begun) = deletion.and_then(|deletion| Arc::make_mut(deletion).begun.as_mut()) {
+            self.marks += marks.iter().filter(|mark| begun.insert(**mark)).count();
+        }
+        // A single mark is never dropped, because its consumer would be sent back although it has begun.
+        let mut with_marks = self.by_number.values_mut().filter(|deletion| deletion.marks() > 0);
+        while self.marks > MARKS_MAX
+            && let Some(oldest) = with_marks.next()
+        {
+            self.marks -= oldest.marks();
+            Arc::make_mut(oldest).begun = None;
+        }
+    }
+}
+
+/// The deletions that a member knows.
+#[derive(Debug, Default)]
+struct Known {
+    /// The content of the table, which is equal on all members; `None` before the first command.
+    replicated: Option<Arc<Content>>,
+    /// The deletions that this process has applied before the first command.
+    earlier: Content,
 }
 
 #[derive(Debug, Default)]
 pub struct RecentDeletions {
     /// Most brokers delete nothing, so their pulls take no lock here.
     has_any: AtomicBool,
-    content: RwLock<Arc<Content>>,
+    known: RwLock<Known>,
     /// The queues in which this process has seen a consumer group leave its old offset behind. This is not replicated.
     left_behind: RwLock<QueueMap<()>>,
     unannounced: Mutex<HashSet<String>>,
     deleted: Notify,
+    /// The marks that this member has made and that are not in the table yet, by the deleted name.
+    unwritten: Mutex<BTreeSet<(String, BroadcasterMark)>>,
+    marked: Notify,
 }
 
 impl RecentDeletions {
     pub(super) fn record(&self, topic: &str, offsets: OffsetsByGroup) {
-        let mut shared = self.content.write();
-        let content = Arc::make_mut(&mut shared);
+        let mut known = self.known.write();
+        let Known { replicated, earlier } = &mut *known;
+        // Marks that a failover loses would send a consumer back again, so only the table has marks.
+        let begun = replicated.is_some().then(BTreeSet::new);
+        earlier.get(topic).into_iter().for_each(|deletion| self.recall_offsets(deletion));
+        let content = replicated.as_mut().map_or(earlier, Arc::make_mut);
         // A consumer may not have pulled since an earlier deletion, so the offsets from then stay.
         content.renew(topic, |deletion| {
             for (group, queues) in offsets {
                 deletion.offsets.entry(group).or_default().extend(queues);
             }
+            deletion.generation += 1;
+            deletion.begun = begun;
         });
-        content.get(topic).into_iter().for_each(|deletion| self.clear_marks(deletion));
+        content.get(topic).into_iter().for_each(|deletion| self.recall_offsets(deletion));
         while let Some(oldest) = content.take_excess() {
-            self.clear_marks(&oldest);
+            self.recall_offsets(&oldest);
             self.unannounced.lock().remove(&oldest.name);
         }
         self.unannounced.lock().insert(topic.to_owned());
@@ -130,7 +207,7 @@ impl RecentDeletions {
     }
 
     /// Undoes [`Self::forget_offset`] for the offsets of a deletion.
-    fn clear_marks(&self, deletion: &Deletion) {
+    fn recall_offsets(&self, deletion: &Deletion) {
         let mut left_behind = self.left_behind.write();
         for (group, queues) in &deletion.offsets {
             for queue_id in queues.keys() {
@@ -139,9 +216,10 @@ impl RecentDeletions {
         }
     }
 
-    fn read<T>(&self, name: &str, read: impl FnOnce(&Deletion) -> Option<T>) -> Option<T> {
-        let content = self.has_any.load(Ordering::Acquire).then(|| self.content.read())?;
-        read(content.get(name)?)
+    fn read<T>(&self, name: &str, read: impl Fn(&Deletion) -> Option<T>) -> Option<T> {
+        let known = self.has_any.load(Ordering::Acquire).then(|| self.known.read())?;
+        let mut contents = known.replicated.as_deref().into_iter().chain([&known.earlier]);
+        contents.find_map(|content| read(content.get(name)?))
     }
 
     /// Waits for deletions, and returns the names that were deleted since the last call.
@@ -169,6 +247,58 @@ impl RecentDeletions {
     pub(crate) fn forget_offset(&self, group: &str, topic: &str, queue_id: u32) {
         self.left_behind.write().insert(group, topic, queue_id, ());
     }
+
+    /// Returns the mark that the table lacks for a broadcasting consumer; `None` if it needs none.
+    fn missing_mark(&self, broadcaster: Broadcaster<'_>) -> Option<(String, BroadcasterMark)> {
+        self.read(broadcaster.topic, |deletion| {
+            let begun = deletion.begun.as_ref()?;
+            let mark = BroadcasterMark::new(broadcaster, deletion.generation);
+            (!begun.contains(&mark)).then(|| (deletion.name.clone(), mark))
+        })
+    }
+
+    /// Returns true if a broadcasting consumer may still have its offset from a deleted queue.
+    pub(crate) fn awaits(&self, broadcaster: Broadcaster<'_>) -> bool {
+        let Some(mark) = self.missing_mark(broadcaster) else { return false };
+        let unwritten = self.unwritten.lock();
+        // Without room for its mark, the consumer would be sent back after every pull.
+        let is_awaited = unwritten.len() < MARKS_MAX && !unwritten.contains(&mark);
+        drop(unwritten);
+        // The mark may have moved into the table in the meantime.
+        is_awaited && self.missing_mark(broadcaster).is_some()
+    }
+
+    /// Notes that a broadcasting consumer has begun the present queue.
+    pub(crate) fn mark(&self, broadcaster: Broadcaster<'_>) {
+        let Some(mark) = self.missing_mark(broadcaster) else { return };
+        let mut unwritten = self.unwritten.lock();
+        if unwritten.len() < MARKS_MAX && unwritten.insert(mark) {
+            self.marked.notify_one();
+        }
+    }
+
+    /// Waits for marks that are not in the table, and returns a command for at most `max` of them.
+    pub(crate) async fn next_marks(&self, max: usize) -> DeletionCommand {
+        loop {
+            if let Some(command) = self.unwritten_marks(max) {
+                return command;
+            }
+            self.marked.notified().await;
+        }
+    }
+
+    /// Returns true while a failover could send a broadcasting consumer back that has begun its queue.
+    pub fn has_unwritten_marks(&self) -> bool {
+        !self.unwritten.lock().is_empty()
+    }
+
+    fn unwritten_marks(&self, max: usize) -> Option<DeletionCommand> {
+        let unwritten = self.unwritten.lock();
+        let name = unwritten.first()?.0.clone();
+        let of_name = unwritten.iter().take_while(|(other, _)| *other == name);
+        let marks = of_name.take(max).map(|(_, mark)| *mark).collect();
+        Some(DeletionCommand::Begun { name, marks })
+    }
 }
 
 impl Table for RecentDeletions {
@@ -185,35 +315,41 @@ impl Table for RecentDeletions {
     }
 
     fn apply(&self, command: DeletionCommand) -> Result<(), StoreError> {
-        let mut shared = self.content.write();
-        if !shared.is_replicated {
-            // The members know different deletions so far, but the table has to be equal on all of them.
-            *shared = Arc::new(Content { is_replicated: true, ..Content::default() });
-            *self.left_behind.write() = QueueMap::default();
-        }
-        if let DeletionCommand::LightQueue { name, segment_start } = command {
-            Arc::make_mut(&mut shared).renew(&name, |deletion| deletion.segment_start = segment_start);
+        let mut known = self.known.write();
+        let content = Arc::make_mut(known.replicated.get_or_insert_default());
+        match command {
+            DeletionCommand::Topic => {}
+            DeletionCommand::LightQueue { name, segment_start } => {
+                content.renew(&name, |deletion| deletion.segment_start = segment_start);
+            }
+            DeletionCommand::Begun { name, marks } => {
+                content.add_marks(&name, &marks);
+                let mut unwritten = self.unwritten.lock();
+                for mark in marks {
+                    unwritten.remove(&(name.clone(), mark));
+                }
+            }
         }
         Ok(())
     }
 
     fn has_image(&self) -> bool {
-        self.content.read().is_replicated
+        self.known.read().replicated.is_some()
     }
 
     fn capture_image(&self) -> impl FnOnce() -> Vec<Deletion> + Send + Sync + 'static {
-        let content = self.content.read().clone();
+        let content = self.known.read().replicated.clone().unwrap_or_default();
         move || content.by_number.values().map(|deletion| Deletion::clone(deletion)).collect()
     }
 
     fn restore(&self, image: Vec<Deletion>) -> Result<(), StoreError> {
-        // A deletion follows each command, so only a checkpoint without this table gives an empty image.
-        let has_any = !image.is_empty();
-        let mut content = Content { is_replicated: has_any, ..Content::default() };
+        // A deletion follows the first command, so only a checkpoint without this table gives an empty image.
+        let is_replicated = !image.is_empty();
+        let mut content = Content::default();
         image.into_iter().for_each(|deletion| content.push(deletion));
-        *self.content.write() = Arc::new(content);
+        self.known.write().replicated = is_replicated.then(|| Arc::new(content));
         *self.left_behind.write() = QueueMap::default();
-        self.has_any.store(has_any, Ordering::Release);
+        self.has_any.fetch_or(is_replicated, Ordering::Release);
         Ok(())
     }
 }
@@ -239,6 +375,40 @@ mod tests {
         );
     }
 
+    fn delete(deletions: &RecentDeletions, topic: &str) {
+        deletions.apply(DeletionCommand::Topic).unwrap();
+        deletions.record(topic, OffsetsByGroup::default());
+    }
+
+    fn broadcaster(topic: &str, queue_id: u32) -> Broadcaster<'_> {
+        Broadcaster { group: "G", client_id: "host@DEFAULT", topic, queue_id }
+    }
+
+    #[test]
+    fn mark_from_before_a_further_deletion_does_not_count() {
+        let deletions = RecentDeletions::default();
+        delete(&deletions, "T");
+        deletions.mark(broadcaster("T", 0));
+        assert_eq!([0, 1].map(|queue_id| deletions.awaits(broadcaster("T", queue_id))), [false, true]);
+        let late = deletions.unwritten_marks(9).unwrap();
+        delete(&deletions, "T");
+        deletions.apply(late).unwrap();
+        assert!(deletions.awaits(broadcaster("T", 0)));
+        assert_eq!(deletions.unwritten_marks(9), None);
+    }
+
+    #[test]
+    fn oldest_deletion_stops_watching_broadcasters_beyond_the_limit() {
+        let deletions = RecentDeletions::default();
+        for topic in ["old", "new"] {
+            delete(&deletions, topic);
+            (0..=MARKS_MAX as u32 / 2).for_each(|queue_id| deletions.mark(broadcaster(topic, queue_id)));
+            deletions.apply(deletions.unwritten_marks(MARKS_MAX).unwrap()).unwrap();
+        }
+        assert_eq!(["old", "new"].map(|topic| deletions.awaits(broadcaster(topic, 0))), [false, false]);
+        assert_eq!(["old", "new"].map(|topic| deletions.awaits(broadcaster(topic, u32::MAX))), [false, true]);
+    }
+
     #[test]
     fn members_have_equal_images_whatever_their_processes_have_seen() {
         let running = RecentDeletions::default();
@@ -249,6 +419,7 @@ mod tests {
             member.apply(DeletionCommand::LightQueue { name: "q".into(), segment_start: 4096 }).unwrap();
             member.record("q", offsets(1));
         }
+        assert_eq!(running.old_offset("G", "before the upgrade", 0), Some(7));
         running.forget_offset("G", "q", 0);
         assert_eq!(running.old_offset("G", "q", 0), None);
         assert_eq!(running.capture_image()(), restarted.capture_image()());

@@ -338,13 +338,18 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     ),
     RequestSpec::new(CHECK_CLIENT_CONFIG, Any, (Nothing, &[]), immediate!(heartbeat::check_subscription)),
     // Queue offsets.
-    RequestSpec::new(GET_MAX_OFFSET, Leader, (Topic, &[Pub, Sub, Get]), ordered!(offsets::max_offset)),
+    RequestSpec::new(
+        GET_MAX_OFFSET,
+        Leader,
+        (Topic, &[Pub, Sub, Get]),
+        ordered!(offsets::max_offset, channel),
+    ),
     RequestSpec::new(GET_MIN_OFFSET, Leader, (Topic, &[Pub, Sub, Get]), immediate!(offsets::min_offset)),
     RequestSpec::new(
         SEARCH_OFFSET_BY_TIMESTAMP,
         Leader,
         (Topic, &[Pub, Sub, Get]),
-        background!(offsets::search_offset),
+        background!(offsets::search_offset, channel),
     ),
     RequestSpec::new(
         GET_EARLIEST_MSG_STORETIME,

@@ -235,3 +235,42 @@ async fn offsets_from_a_deleted_topic_hide_no_message_after_a_restart() {
     assert_eq!(moved_to(&client.call(pull("T", 1, 0, "*")).await), 0);
     f.stop().await;
 }
+
+/// Connects a broadcasting consumer of topic T.
+async fn broadcaster(f: &Fixture, id: &str) -> Client {
+    let mut client = f.client().await;
+    let message_model = raftmq_remoting::body::MessageModel::Broadcasting;
+    let beat = heartbeat(id, ConsumerData { message_model, ..consumer("G", &[("T", "*", 0)]) });
+    assert_eq!(client.call_for_code(beat).await, response::SUCCESS);
+    client
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broadcasting_consumer_is_sent_back_once_after_a_deletion() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    client.call_ok(put_group_with_reader("G", 0)).await;
+    client.call_ok(create_topic_request()).await;
+    client.call_ok(delete_topic_request()).await;
+    client.call_ok(create_topic_request()).await;
+    for _ in 0..3 {
+        send_and_get_offset(&mut client, "new").await;
+    }
+    let from_offset_2 = || pull("T", 2, 0, "*");
+    let mut returning = broadcaster(&f, "returning").await;
+    assert_eq!(moved_to(&returning.call(from_offset_2()).await), 0);
+    assert_eq!(pull_from_start(&mut returning).await.len(), 3);
+    returning.call_ok(from_offset_2()).await;
+    // A consumer without an offset of its own asks where to start.
+    let mut fresh = broadcaster(&f, "fresh").await;
+    assert_eq!(max_offset(&mut fresh).await, 3);
+    fresh.call_ok(from_offset_2()).await;
+    f.wait_until(|f| !f.state.removals.recent.has_unwritten_marks()).await;
+
+    let f = f.restart().await;
+    for id in ["returning", "fresh"] {
+        broadcaster(&f, id).await.call_ok(from_offset_2()).await;
+    }
+    assert_eq!(moved_to(&broadcaster(&f, "late").await.call(from_offset_2()).await), 0);
+    f.stop().await;
+}

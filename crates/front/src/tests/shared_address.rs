@@ -14,6 +14,8 @@ struct RegisteredAddresses {
     addresses: BTreeMap<i64, String>,
     /// Number of `REGISTER_FOLLOWER` requests received. They are refused, because RocketMQ does not know that request code.
     refused: usize,
+    /// Number of registrations with which a follower has taken the leader's place.
+    displacements: usize,
 }
 
 impl RegisteredAddresses {
@@ -22,6 +24,7 @@ impl RegisteredAddresses {
         match request.code {
             request::REGISTER_BROKER => {
                 let header = RegisterBrokerHeader::decode(request).unwrap();
+                self.displacements += usize::from(header.broker_id != 0);
                 self.addresses.retain(|_, address| *address != header.broker_addr);
                 self.addresses.insert(header.broker_id, header.broker_addr);
             }
@@ -55,6 +58,7 @@ async fn leader_stays_registered_while_followers_share_its_address() {
     .await;
     let is_led = |refused: usize| {
         let known = known.lock();
+        assert_eq!(known.displacements, 0, "a follower has registered with RocketMQ's own request code");
         known.refused >= refused && known.addresses == BTreeMap::from([(0, address.clone())])
     };
     cluster.leader().await;

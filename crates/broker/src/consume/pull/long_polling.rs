@@ -409,6 +409,16 @@ impl PullService {
         self.place_of(valid_pull).restart_of_pull(valid_pull.offset.try_into().ok()?)
     }
 
+    fn restart_of_broadcaster(&self, connection: u64, valid_pull: &ValidPull) -> Option<u64> {
+        let place = self.place_of(valid_pull);
+        // Pulls from other topics do not take the lock of the clients.
+        if !place.replica.state().removals.recent.has(place.topic) {
+            return None;
+        }
+        let client_id = self.validator.subscriptions.broadcaster_id(place.group, connection)?;
+        place.restart_of_broadcaster(&client_id, valid_pull.offset.try_into().ok()?)
+    }
+
     /// If an operator has reset the group's offset and the client has not been told yet, returns an `OffsetReset` result with the
     /// new offset. Only the leader can record that the client was told, so on a follower this result later becomes a redirect to
     /// the leader. The deletion of a topic counts as a reset to the start of the next topic with its name.
@@ -424,7 +434,9 @@ impl PullService {
                 pending.map(|reset| reset.offset)
             }
         };
-        let offset = offset.or_else(|| self.restart_of(valid_pull))?;
+        let offset = offset
+            .or_else(|| self.restart_of(valid_pull))
+            .or_else(|| self.restart_of_broadcaster(connection, valid_pull))?;
         let stored = QueueReader::new(replica, &topic.name, *queue_id).unexpired();
         Some(ScanResult::empty(
             PullStatus::OffsetReset,

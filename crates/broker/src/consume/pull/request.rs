@@ -27,11 +27,17 @@ use crate::state::{SubscriptionGroup, Topic};
 pub trait SubscriptionLookup: Send + Sync {
     /// Returns a group's filter for a topic; `None` if the group has no members.
     fn topic_filter(&self, group: &str, topic: &str) -> Option<TopicFilter>;
+    /// Returns the client id of a broadcasting consumer group's member on this connection.
+    fn broadcaster_id(&self, group: &str, connection: u64) -> Option<String>;
 }
 
 impl<C: Connection> SubscriptionLookup for ClientRegistry<C> {
     fn topic_filter(&self, group: &str, topic: &str) -> Option<TopicFilter> {
         self.topic_filter(group, topic)
+    }
+
+    fn broadcaster_id(&self, group: &str, connection: u64) -> Option<String> {
+        self.broadcaster_id(group, connection)
     }
 }
 

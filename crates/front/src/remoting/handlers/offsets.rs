@@ -12,6 +12,7 @@ use raftmq_remoting::header::{
 use raftmq_store::Boundary;
 
 use crate::group::group_context::GroupContext;
+use crate::network::channel::Channel;
 use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::consume::offsets::{CommitOutcome, initial_offset};
 use raftmq_broker::consume::owed::is_bound;
@@ -133,9 +134,17 @@ fn queue_bounds(context: &GroupContext, command: &Command) -> Result<(u64, u64),
 }
 
 /// Handles request 30: returns the offset after a queue's last committed message.
-pub(crate) async fn max_offset(context: &GroupContext, command: &Command) -> HandlerResult {
+pub(crate) async fn max_offset(
+    context: &GroupContext,
+    channel: &Channel,
+    command: &Command,
+) -> HandlerResult {
     context.replica.wait_until_visible().await;
     context.leader_term()?;
+    let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
+    if let Ok(queue_id) = u32::try_from(queue_id) {
+        context.broker.note_offset_query(channel.id, &topic, queue_id);
+    }
     offset_reply(queue_bounds(context, command)?.1)
 }
 
@@ -160,11 +169,16 @@ pub(crate) async fn earliest_store_time(context: Arc<GroupContext>, command: Com
 }
 
 /// Handles request 29: returns the offset for a time, or 0 if the queue does not exist.
-pub(crate) async fn search_offset(context: Arc<GroupContext>, command: Command) -> HandlerResult {
+pub(crate) async fn search_offset(
+    context: Arc<GroupContext>,
+    channel: Arc<Channel>,
+    command: Command,
+) -> HandlerResult {
     let header = SearchOffsetHeader::decode(&command)?;
     let Some(queue_id) = context.broker.queues().existing_queue_id(&header.topic, header.queue_id) else {
         return offset_reply(0);
     };
+    context.broker.note_offset_query(channel.id, &header.topic, queue_id);
     let is_upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("UPPER"));
     let boundary = if is_upper { Boundary::Upper } else { Boundary::Lower };
     let search = context.run_patient_lookup(move |context| {
