@@ -38,6 +38,9 @@ pub struct BrokerArgs {
     pub(crate) peers: Vec<Member>,
     pub(crate) join: Option<String>,
     pub(crate) join_as_learner: bool,
+    pub(crate) join_cluster: Option<String>,
+    pub(crate) zone: Option<String>,
+    pub(crate) group_ports: Option<(u16, u16)>,
     pub(crate) found: bool,
     pub(crate) secret_file: Option<PathBuf>,
     pub(crate) no_secret: bool,
@@ -136,6 +139,9 @@ impl BrokerArgs {
             peers: Vec::new(),
             join: None,
             join_as_learner: false,
+            join_cluster: None,
+            zone: None,
+            group_ports: None,
             found: false,
             secret_file: None,
             no_secret: false,
@@ -169,6 +175,18 @@ impl BrokerArgs {
     pub(crate) fn groups(&self) -> Vec<ServedGroup> {
         let first = ServedGroup { name: self.broker_name.clone(), listen: self.listen };
         [first].into_iter().chain(self.more_groups.iter().cloned()).collect()
+    }
+
+    /// Returns the first and the last client port for the broker groups that the cluster's layout places on this node.
+    pub(crate) fn group_ports(&self) -> Option<(u16, u16)> {
+        let port = self.listen.port();
+        self.group_ports
+            .or_else(|| Some((port.checked_add(10).filter(|_| port > 0)?, port.saturating_add(99))))
+    }
+
+    /// Returns the HTTP address of the node through which this node joins its broker group or its cluster.
+    pub(crate) fn join_address(&self) -> Option<&String> {
+        self.join.as_ref().or(self.join_cluster.as_ref())
     }
 
     pub(super) fn archive_cache_share(&self) -> usize {

@@ -30,4 +30,4 @@ pub(crate) use assignment::{Assignment, ConfigError, Origin};
 pub use broker_args::BrokerArgs;
 pub(crate) use broker_args::ServedGroup;
 pub(crate) use flags::SettingFlags;
-pub(crate) use resolve::{Config, DEV_VARIABLES, Sources, unknown_variables};
+pub(crate) use resolve::{CACHE_SHARE_BYTES_MIN, Config, DEV_VARIABLES, Sources, unknown_variables};

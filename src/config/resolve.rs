@@ -23,7 +23,7 @@ const DEFAULT_FILES: [&str; 2] = ["raftmq.toml", "/etc/raftmq/raftmq.toml"];
 /// The longest election timeout that members accept, in ms.
 const ELECTION_MS_MAX: u64 = 60_000;
 /// A group's share of the archive's cache has to hold some of the largest messages.
-const CACHE_SHARE_BYTES_MIN: usize = 16 << 20;
+pub(crate) const CACHE_SHARE_BYTES_MIN: usize = 16 << 20;
 
 /// All values that were given to settings, before they are checked.
 #[derive(Debug)]
@@ -160,8 +160,9 @@ impl Config {
         let place =
             self.file.as_ref().map_or("a file (--config)".to_owned(), |file| file.display().to_string());
         let required = [("id", "1"), ("dir", "/var/lib/raftmq"), ("peers", "1=127.0.0.1:10912")];
-        let is_missing =
-            |key: &str| self.assignment(key).is_none() && (key != "peers" || self.args.join.is_none());
+        let is_missing = |key: &str| {
+            self.assignment(key).is_none() && (key != "peers" || self.args.join_address().is_none())
+        };
         let missing = required.into_iter().filter(|(key, _)| is_missing(key));
         missing
             .map(|(key, example)| {

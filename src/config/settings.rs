@@ -141,12 +141,17 @@ macro_rules! node {
 }
 
 /// Pairs of settings that exclude each other.
-pub(super) const CONFLICTS: [(&str, &str); 9] = [
+pub(super) const CONFLICTS: [(&str, &str); 14] = [
     ("raft_advertise", "peers"),
     ("join", "peers"),
     ("join_as_learner", "peers"),
     ("join", "found"),
     ("join", "group"),
+    ("join_cluster", "peers"),
+    ("join_cluster", "join"),
+    ("join_cluster", "join_as_learner"),
+    ("join_cluster", "found"),
+    ("join_cluster", "group"),
     ("no_secret", "secret_file"),
     ("preferred", "never_lead"),
     ("preferred", "group"),
@@ -182,7 +187,7 @@ static START_SETTINGS: &[Setting] = &[
     node!("raft", "IP:PORT", raft, |text| listen_address(text)?).default("127.0.0.1:10912")
         .means("The address to listen on for the other members"),
     node!("raft_advertise", "HOST:PORT", raft_advertise, |text| Some(values::client_address(text)?))
-        .means("With `join`: the address at which the other members reach this node. Without it, `raft`, or \
+        .means("With `join_cluster` or `join`: the address at which the other members reach this node. Without it, `raft`, or \
                 for a wildcard the IP address from which this host reaches them"),
     node!("admin", "IP:PORT", admin, |text| listen_address(text)?).default("127.0.0.1:8081")
         .means("The address to listen on for HTTP: the admin API, health checks and metrics"),
@@ -193,7 +198,15 @@ static START_SETTINGS: &[Setting] = &[
                 `namesrv_listen` by themselves"),
     node!("peers", "LIST", peers, |text| values::peers(text)?).list(",").rocketmq("dLegerPeers")
         .means("The addresses of the group's nodes for each other, as `1=host:port,2=host:port,3=host:port`. This node uses them \
-                to find the group, whose log has the actual list of members. Required unless `join` is set"),
+                to find the group, whose log has the actual list of members. Required unless `join_cluster` or `join` is set"),
+    node!("join_cluster", "HOST:PORT", join_cluster, |text| Some(values::host_and_port(text)?))
+        .means("Join a running cluster through the HTTP port of any node. This node gets no replica until you add a broker \
+                group or rebalance the cluster"),
+    node!("zone", "NAME", zone, |text| Some(values::zone(text)?))
+        .means("The node's zone or rack. When the cluster places the replicas of a broker group, it chooses different zones"),
+    node!("group_ports", "FIRST-LAST", group_ports, |text| Some(values::ports(text)?))
+        .means("The client ports for the broker groups that the cluster places on this node. Each broker group takes five \
+                ports, and its VIP port is two below the first of them. Without it, from 10 to 99 above the port of `listen`"),
     node!("join", "HOST:PORT", join, |text| Some(values::host_and_port(text)?))
         .means("Join an existing group through the admin API of any member. The node gets the other settings from \
                 it, such as `peers`, `broker_name` and `namesrv`, and stores them in its directory"),

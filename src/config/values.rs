@@ -55,6 +55,18 @@ pub(super) fn range(text: &str) -> Result<(u64, u64), String> {
         .ok_or_else(|| "a range such as 200-300, the smaller number first".into())
 }
 
+pub(super) fn ports(text: &str) -> Result<(u16, u16), String> {
+    let ports =
+        range(text).ok().and_then(|(first, last)| Some((first.try_into().ok()?, last.try_into().ok()?)));
+    ports.ok_or_else(|| "a range of ports, such as 10921-11010".into())
+}
+
+pub(super) fn zone(text: &str) -> Result<String, String> {
+    const BYTES_MAX: usize = 63;
+    let is_valid = is_plain_name(text) && text.len() <= BYTES_MAX;
+    is_valid.then(|| text.to_owned()).ok_or_else(|| format!("up to {BYTES_MAX} letters, digits, -, _ and ."))
+}
+
 /// Parses an address to listen on.
 pub(super) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {

@@ -1,5 +1,6 @@
 //! Lets commands query and change a group through the admin API of any member.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -8,8 +9,8 @@ use raftmq_api::{Problem, ProblemKind, percent_encoded};
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_raft::FeatureLevel;
 use raftmq_world::Network;
-use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -43,6 +44,17 @@ pub(crate) struct ClusterResponse {
     #[serde(default)]
     pub(crate) damaged: Vec<String>,
     pub(crate) disk: Option<DiskEntry>,
+}
+
+/// The fields of a `/brokers` response that the layout of the cluster adds.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct BrokerList {
+    /// The broker group that keeps the layout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) home: Option<String>,
+    /// The broker groups without a member on this node, each with the HTTP addresses of its nodes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) elsewhere: BTreeMap<String, Vec<String>>,
 }
 
 /// The state of the member's disk in a `/cluster` response.
@@ -171,6 +183,29 @@ impl AdminClient<'_> {
             (name.clone(), Self { network: self.network, addr: self.addr.clone(), broker: Some(name) })
         };
         Ok(names.into_iter().map(client).collect())
+    }
+
+    /// Like [`Self::groups`], but includes the broker groups that the cluster's layout places on other nodes only.
+    pub(crate) async fn groups_of_cluster(&self) -> anyhow::Result<Vec<(String, Self)>> {
+        let mut groups = self.groups().await?;
+        let node = Self { network: self.network, addr: self.addr.clone(), broker: None };
+        for (name, addresses) in node.fetch::<BrokerList>(&self.addr, "/brokers").await?.elsewhere {
+            if self.broker.as_ref().is_some_and(|only| *only != name) {
+                continue;
+            }
+            // If no node answers, the first use of the client names the failure.
+            let addr = addresses.first().unwrap_or(&self.addr).clone();
+            let mut client = Self { network: self.network, addr, broker: Some(name.clone()) };
+            for address in addresses {
+                if client.fetch_cluster(&address).await.is_ok_and(|cluster| cluster.ready) {
+                    client.addr = address;
+                    break;
+                }
+            }
+            groups.retain(|(other, _)| *other != name);
+            groups.push((name, client));
+        }
+        Ok(groups)
     }
 
     /// Returns the group's state according to its leader, and the address of the leader's admin API. Waits for a leader if there

@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `server` | puts all routes together and serves them |
+//! | `group_routes` | builds the routes again when the node's members change |
 //! | `state`, `index` | the paths for state and health; the list of paths |
 //! | `view` | the JSON bodies, made from a member's state |
 //! | `operations` | the paths for metrics and logs |
@@ -25,6 +26,7 @@ pub(crate) mod client;
 pub(crate) mod commit_log;
 mod dev;
 pub(crate) mod group_client;
+mod group_routes;
 mod index;
 mod listener;
 mod login;

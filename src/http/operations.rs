@@ -12,20 +12,20 @@ use raftmq_world::World;
 use tokio::sync::Mutex;
 
 use super::response::error_response;
-use crate::node::member::Member;
+use crate::node::member_set::MemberSet;
 use crate::telemetry::logging;
 use crate::telemetry::metrics;
 
 /// The state of the handler for `/metrics`.
 struct Scraper {
-    members: Vec<Arc<Member>>,
+    members: Arc<MemberSet>,
     world: World,
     /// Held during a scrape, so that scrapes never take more than one processor.
     turn: Arc<Mutex<()>>,
 }
 
-pub(super) fn routes(members: &[Arc<Member>], world: &World) -> Router {
-    let scraper = Arc::new(Scraper { members: members.to_vec(), world: world.clone(), turn: Arc::default() });
+pub(super) fn routes(members: &Arc<MemberSet>, world: &World) -> Router {
+    let scraper = Arc::new(Scraper { members: members.clone(), world: world.clone(), turn: Arc::default() });
     Router::new().route("/metrics", get(scrape)).route("/logs", get(logs)).with_state(scraper)
 }
 
@@ -33,7 +33,7 @@ async fn scrape(State(scraper): State<Arc<Scraper>>) -> Response {
     let (turn, threads) = (scraper.turn.clone().lock_owned().await, scraper.world.threads.clone());
     let scraped = threads.run(move || {
         let _turn = turn;
-        metrics::scrape(&scraper.members, &scraper.world)
+        metrics::scrape(scraper.members.first().config().node_id, &scraper.members.placed(), &scraper.world)
     });
     match scraped.await {
         Some(Ok(text)) => ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),

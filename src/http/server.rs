@@ -10,14 +10,15 @@ use raftmq_admin::{Admin, NodeMember};
 use raftmq_world::{Listener, World};
 use tokio::task::JoinHandle;
 
+use super::group_client::BrokerList;
 use super::index::{unknown_method, unknown_path};
 use super::listener::{GrpcHandler, LimitedListener, Peer};
 use super::login::Gate;
-use super::state::{self, SharedState};
+use super::state::{self, NodeState, SharedState};
 use super::web_host::WebHost;
-use super::{commit_log, dev, listener, operations, view, web_host};
-use crate::config::BrokerArgs;
-use crate::node::member::Member;
+use super::{commit_log, dev, group_routes, listener, operations, view, web_host};
+use crate::node::member::{Member, NodeResources};
+use crate::node::member_set::MemberSet;
 
 /// The listening socket of the admin API before its server starts.
 pub(crate) struct BoundListener {
@@ -34,7 +35,6 @@ struct Protection {
     host_names: Arc<[String]>,
     /// The routes that check their callers themselves.
     web: Router,
-    exposure: Option<String>,
     /// 0 for any.
     connections_per_address: usize,
     /// Serves gRPC clients, which are checked like those on the client port.
@@ -59,22 +59,25 @@ impl BoundListener {
         self.addr
     }
 
-    /// Starts the server for a node's members. Paths without a broker name are about the first of them.
+    /// Starts the server for a node's members. Paths without a broker name are about the node's first broker group.
+    /// `released` returns further routes for the members that it gets.
     pub(crate) fn serve(
         self,
-        members: &[Arc<Member>],
-        args: &BrokerArgs,
+        members: &Arc<MemberSet>,
+        resources: &NodeResources,
         admin: Arc<Admin>,
-        released: Router,
+        released: fn(&[Arc<Member>], Arc<Admin>, &World) -> Router,
     ) -> AdminServer {
+        let args = &resources.args;
         let segment_bytes = args.segment_size;
-        let shared = |member: &Arc<Member>| {
+        let shared = move |member: &Arc<Member>| {
             let config = member.config();
             let registrant = member.clone();
             let probed = member.clone();
             let examined = member.clone();
             let waiting = member.clone();
             let archiving = member.clone();
+            let moving = member.clone();
             let (node_id, member) = (config.node_id, member.clone());
             let source = move || match member.running() {
                 Ok(serving) => serving.group.status(),
@@ -88,12 +91,28 @@ impl BoundListener {
                 obstacle: Box::new(move || examined.obstacle()),
                 waits_for_space: Box::new(move || waiting.waits_for_space()),
                 archive_fault: Box::new(move || archiving.server().ok()?.broker().archiver().fault()),
+                is_idle: moving.is_idle(),
+                is_in_transit: Box::new(move || moving.is_in_transit()),
                 source: Box::new(source),
             }
         };
-        let shared = members.iter().map(shared).collect();
-        let operations = operations::routes(members, &self.world);
-        let first = members[0].clone();
+        let node = node_state(members, resources, admin.clone());
+        let of_node = operations::routes(members, &self.world)
+            .merge(args.dev.clone().map(dev::routes).unwrap_or_default());
+        let world = self.world.clone();
+        let operations = admin.clone();
+        let routes = group_routes::following(members.clone(), move |first, placed| {
+            let idle = Some(first).filter(|first| first.is_idle());
+            let members: Vec<_> = idle.into_iter().chain(placed).cloned().collect();
+            let more = commit_log::routes(&members, &world.threads).merge(released(
+                &members,
+                operations.clone(),
+                &world,
+            ));
+            all_routes(members.iter().map(shared).collect(), node.clone(), more.merge(of_node.clone()))
+        });
+        let first = members.first();
+        let logins = members.clone();
         let gate = first.config().access.clone().filter(|access| access.is_enforced).map(|access| Gate {
             access,
             cluster: args.cluster.clone(),
@@ -102,35 +121,24 @@ impl BoundListener {
                 .initial_users
                 .as_ref()
                 .is_some_and(|initial| !initial.accounts.is_empty()),
-            users: Box::new(move || first.login_users()),
+            users: Box::new(move || logins.first().login_users()),
             trusts_loopback: args.security.admin_trust_loopback,
             failures: Default::default(),
         });
         let gate = gate.map(Arc::new);
         let (host_names, clock) = (web_host::host_names(args), self.world.clock.clone());
-        let log = commit_log::routes(members, &self.world.threads);
         let protection = Protection {
             host_names: host_names.as_slice().into(),
             web: raftmq_web::routes(Arc::new(WebHost { admin, gate: gate.clone(), host_names, clock })),
             gate,
-            exposure: args.exposure(),
             connections_per_address: args.security.max_connections_per_address,
-            grpc: Some(grpc_handler(members.into())),
+            grpc: Some(grpc_handler(members.clone())),
         };
-        let dev = args.dev.clone().map(dev::routes).unwrap_or_default();
-        self.serve_sources(shared, operations.merge(log).merge(dev).merge(released), protection)
+        self.serve_routes(routes, protection)
     }
 
-    /// Serves the admin API of `brokers` in a new task. The first broker group is also served without the prefix
-    /// `/brokers/<name>`.
-    fn serve_sources(
-        self,
-        brokers: Vec<SharedState>,
-        more_routes: Router,
-        protection: Protection,
-    ) -> AdminServer {
-        let router = state::routes(brokers, protection.exposure).merge(more_routes);
-        let router = router.fallback(unknown_path).method_not_allowed_fallback(unknown_method);
+    /// Protects the routes, and serves them in a new task.
+    fn serve_routes(self, router: Router, protection: Protection) -> AdminServer {
         let router = match protection.gate {
             Some(gate) => gate.guard(router),
             None => router.layer(from_fn_with_state(protection.host_names, web_host::refuse_foreign_hosts)),
@@ -155,11 +163,37 @@ impl BoundListener {
     }
 }
 
-fn grpc_handler(members: Arc<[Arc<Member>]>) -> GrpcHandler {
+/// Returns the routes of `brokers`, with the answers to unknown paths. The first broker group is also served without the
+/// prefix `/brokers/<name>`.
+fn all_routes(brokers: Vec<SharedState>, node: NodeState, more_routes: Router) -> Router {
+    let router = state::routes(brokers, node).merge(more_routes);
+    router.fallback(unknown_path).method_not_allowed_fallback(unknown_method)
+}
+
+fn node_state(members: &Arc<MemberSet>, resources: &NodeResources, admin: Arc<Admin>) -> NodeState {
+    let members = members.clone();
+    let layout = resources.layout.clone();
+    let broker_list = move || {
+        let Some(layout) = layout.borrow().clone() else { return BrokerList::default() };
+        let http = |node: &u64| Some(layout.nodes.get(node)?.http.clone());
+        let elsewhere = layout.live_groups().filter(|(name, _)| members.get(name).is_none());
+        let elsewhere =
+            elsewhere.map(|(name, group)| (name.clone(), group.nodes.iter().filter_map(http).collect()));
+        BrokerList { home: Some(layout.home.clone()), elsewhere: elsewhere.collect() }
+    };
+    NodeState {
+        exposure: resources.args.exposure(),
+        obstacle: Arc::new(move || admin.obstacle()),
+        broker_list: Arc::new(broker_list),
+    }
+}
+
+fn grpc_handler(members: Arc<MemberSet>) -> GrpcHandler {
     Arc::new(move |stream, peer| {
         let members = members.clone();
-        let brokers =
-            move || members.iter().filter_map(|member| Some(member.running().ok()?.server)).collect();
+        let brokers = move || {
+            members.placed().iter().filter_map(|member| Some(member.running().ok()?.server)).collect()
+        };
         raftmq_world::spawn(raftmq_front::serve_grpc(brokers, stream, peer));
     })
 }

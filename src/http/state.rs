@@ -10,8 +10,10 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use raftmq_api::percent_encoded;
 use raftmq_raft::{GroupStatus, Role};
+use serde::Serialize;
 use serde_json::json;
 
+use super::group_client::BrokerList;
 use super::index::list_paths;
 use super::response::{error_response, ok_response};
 use super::view;
@@ -29,6 +31,10 @@ pub(super) struct SharedState {
     pub(super) waits_for_space: Box<dyn Fn() -> bool + Send + Sync>,
     /// Returns the reason if the member cannot use its archive.
     pub(super) archive_fault: Box<dyn Fn() -> Option<String> + Send + Sync>,
+    /// True if the node has no replica of this broker group, which is its first one.
+    pub(super) is_idle: bool,
+    /// Returns true while the node's readiness does not depend on this member.
+    pub(super) is_in_transit: Box<dyn Fn() -> bool + Send + Sync>,
     /// The status of a stopped member includes the reason.
     pub(super) source: Box<dyn Fn() -> GroupStatus + Send + Sync>,
 }
@@ -55,19 +61,25 @@ type GroupStateArg = State<Arc<SharedState>>;
 /// The axum extractor for the states of all the node's groups.
 type AllGroupStatesArg = State<Arc<[Arc<SharedState>]>>;
 
-/// Describes what the node leaves open to strangers, for `/health`.
+/// The data about the node as a whole.
 #[derive(Clone)]
-struct Exposure(Option<String>);
+pub(super) struct NodeState {
+    /// Describes what the node leaves open to strangers, for `/health`.
+    pub(super) exposure: Option<String>,
+    /// Returns the reason if the node is no part of its cluster.
+    pub(super) obstacle: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+    pub(super) broker_list: Arc<dyn Fn() -> BrokerList + Send + Sync>,
+}
 
-pub(super) fn routes(brokers: Vec<SharedState>, exposure: Option<String>) -> Router {
+pub(super) fn routes(brokers: Vec<SharedState>, node: NodeState) -> Router {
     let brokers: Arc<[Arc<SharedState>]> = brokers.into_iter().map(Arc::new).collect();
     let node_routes = Router::new()
         .route("/brokers", get(list_brokers))
         .route("/health", get(all_health))
         .route("/health/ready", get(all_ready))
         .route("/health/serving", get(any_serving))
-        .layer(Extension(Exposure(exposure)))
-        .with_state(brokers.clone());
+        .layer(Extension(node))
+        .with_state(brokers.iter().filter(|shared| !shared.is_idle).cloned().collect());
     let mut router = node_routes.merge(group_routes().with_state(brokers[0].clone()));
     for shared in brokers.iter() {
         let health = Router::new()
@@ -85,10 +97,25 @@ fn group_routes() -> Router<Arc<SharedState>> {
     Router::new().route("/", get(list_paths)).route("/cluster", get(cluster))
 }
 
-async fn list_brokers(State(brokers): AllGroupStatesArg) -> Json<Page<BrokerView>> {
+/// The answer to `GET /brokers`.
+#[derive(Serialize)]
+struct NodeBrokers {
+    #[serde(flatten)]
+    own: Page<BrokerView>,
+    #[serde(flatten)]
+    of_layout: BrokerList,
+}
+
+async fn list_brokers(
+    State(brokers): AllGroupStatesArg,
+    Extension(node): Extension<NodeState>,
+) -> Json<NodeBrokers> {
     let view =
         |shared: &Arc<SharedState>| BrokerView::new(&shared.broker_name, shared.status_with_obstacle());
-    Json(Page::single_page(brokers.iter().map(view).collect()))
+    Json(NodeBrokers {
+        own: Page::single_page(brokers.iter().map(view).collect()),
+        of_layout: (node.broker_list)(),
+    })
 }
 
 /// Handles `GET /cluster`: describes the broker group as this member sees it.
@@ -114,28 +141,38 @@ async fn ready(State(shared): GroupStateArg, uri: Uri) -> Response {
 }
 
 /// Reports the node as healthy while at least one of its groups runs here, or waits for disk space.
-async fn all_health(
-    State(brokers): AllGroupStatesArg,
-    Extension(Exposure(exposure)): Extension<Exposure>,
-) -> Response {
+async fn all_health(State(brokers): AllGroupStatesArg, Extension(node): Extension<NodeState>) -> Response {
     let stopped = reasons_by_group(&brokers, |shared| shared.status().stopped);
-    if stopped.len() == brokers.len() && !brokers.iter().any(|shared| (shared.waits_for_space)()) {
+    let has_future = |shared: &Arc<SharedState>| (shared.waits_for_space)() || (shared.is_in_transit)();
+    if !stopped.is_empty() && stopped.len() == brokers.len() && !brokers.iter().any(has_future) {
         return health_response(Some(describe_reasons(&brokers, &stopped)), "stopped");
     }
     let mut body = ok_body(&brokers);
     if !stopped.is_empty() {
         body["not_served"] = json!(stopped);
     }
-    if let Some(exposure) = exposure {
+    if let Some(exposure) = node.exposure {
         body["unsecured"] = json!(exposure);
     }
     Json(body).into_response()
 }
 
 /// Answers the node's readiness check, which fails with status 503 unless its members of all broker groups are ready.
-async fn all_ready(State(brokers): AllGroupStatesArg, uri: Uri) -> Response {
+/// A member in transit counts only if the node has nothing else to show: no other member, and no layout.
+async fn all_ready(
+    State(brokers): AllGroupStatesArg,
+    Extension(node): Extension<NodeState>,
+    uri: Uri,
+) -> Response {
+    if let Some(obstacle) = (node.obstacle)() {
+        return health_response(Some(obstacle), "not ready");
+    }
     let ignores_disks = ignores_disks(&brokers, &uri);
-    let not_ready = reasons_by_group(&brokers, |shared| not_ready_reason(shared, ignores_disks));
+    let mut counted: Vec<_> = brokers.iter().filter(|shared| !(shared.is_in_transit)()).cloned().collect();
+    if counted.is_empty() && (node.broker_list)().home.is_none() {
+        counted = brokers.to_vec();
+    }
+    let not_ready = reasons_by_group(&counted, |shared| not_ready_reason(shared, ignores_disks));
     if not_ready.is_empty() {
         return Json(ok_body(&brokers)).into_response();
     }

@@ -8,11 +8,12 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
-use raftmq_admin::{Admin, Caller, NodeMember, NodeParts};
+use raftmq_admin::{Admin, Caller, Layout, NodeMember, NodeParts, NodeRecord};
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind, Service};
 use raftmq_front::BrokerServer;
-use raftmq_world::{Clock, World};
+use raftmq_world::Clock;
+use tokio::sync::watch;
 
 use super::listener::Peer;
 use super::login::{Gate, host_name, logout_cookie};
@@ -20,7 +21,8 @@ use super::paths::is_probe;
 use super::response::error_response;
 use crate::config::BrokerArgs;
 use crate::config::catalog::Catalog;
-use crate::node::member::Member;
+use crate::node::member::{Member, NodeResources};
+use crate::node::member_set::MemberSet;
 use crate::security::Security;
 
 /// Nobody can register a name with one of these endings in the public DNS.
@@ -29,10 +31,6 @@ const PRIVATE_SUFFIXES: [&str; 5] = [".localhost", ".local", ".internal", ".home
 impl NodeMember for Member {
     fn broker_name(&self) -> &str {
         self.name()
-    }
-
-    fn name_servers(&self) -> Vec<String> {
-        self.server().map_or_else(|_| self.config().namesrv.clone(), |server| server.name_servers())
     }
 
     fn server(&self) -> Result<BrokerServer, String> {
@@ -45,20 +43,29 @@ impl NodeMember for Member {
 }
 
 pub(crate) fn new_admin(
-    members: &[Arc<Member>],
-    args: &BrokerArgs,
+    members: &Arc<MemberSet>,
+    resources: &NodeResources,
     security: Security,
-    world: World,
+    record: NodeRecord,
+    layout: watch::Sender<Option<Arc<Layout>>>,
 ) -> Arc<Admin> {
-    let first = members[0].config();
+    let args = &resources.args;
     let addresses = args.certified_addresses();
+    let listed = members.clone();
+    let registering = members.clone();
     Admin::new(NodeParts {
-        world,
+        world: resources.process.world().clone(),
         cluster: args.cluster.clone(),
         node_id: args.id,
-        members: members.iter().map(|member| member.clone() as Arc<dyn NodeMember>).collect(),
+        members: Box::new(move || {
+            listed.placed().iter().map(|member| member.clone() as Arc<dyn NodeMember>).collect()
+        }),
+        name_servers: Box::new(move || registering.first().name_servers()),
+        record,
+        joins_cluster: args.join_cluster.is_some(),
+        layout,
         settings: Box::new(Catalog(args.described.clone())),
-        access: first.access.clone().filter(|access| access.is_enforced),
+        access: members.first().config().access.clone().filter(|access| access.is_enforced),
         exposure: args.exposure(),
         certificate_faults: Box::new(move || security.certificate_faults(&addresses)),
     })

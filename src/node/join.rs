@@ -1,4 +1,5 @@
-//! Joins a group through the admin API of one of its members (`--join`). The node fetches the group's settings once and stores
+//! Joins a group through the admin API of one of its members (`--join`), or a whole cluster
+//! (`--join-cluster`). The node fetches the group's settings once and stores
 //! two copies in its data directory. If one copy is corrupt or lost, the other is used; if both are, the node fetches them again.
 
 use std::net::SocketAddr;
@@ -11,7 +12,7 @@ use raftmq_world::{Disk, World};
 use serde::{Deserialize, Serialize};
 
 use crate::config::BrokerArgs;
-use crate::http::group_client::AdminClient;
+use crate::http::group_client::{AdminClient, BrokerList};
 
 /// The names of the two copies of the settings in the data directory. Earlier releases write only the first.
 const SETTINGS_FILES: [&str; 2] = ["joined", "joined.copy"];
@@ -61,16 +62,22 @@ impl JoinedGroup {
     }
 }
 
-/// Returns `args`, completed with the settings of the joined group if `--join` is set.
+/// Returns `args`, completed with the settings of the joined group if `--join` or `--join-cluster` is set.
 ///
 /// # Errors
 /// The member at the `--join` address does not answer, or this host has no route to the group.
 pub(crate) async fn joined_settings(args: &BrokerArgs, world: &World) -> anyhow::Result<BrokerArgs> {
-    let Some(addr) = &args.join else { return Ok(args.clone()) };
+    let Some(addr) = args.join_address() else { return Ok(args.clone()) };
     let joined = match read_settings(&*world.disk, &args.dir)? {
         Some(joined) => joined,
         None => {
-            let joined = fetch_settings(args, addr, world).await?.with_checksum()?;
+            let fetched = match args.join {
+                Some(_) => fetch_settings(args, addr, world).await?,
+                None => fetch_cluster_settings(addr, world)
+                    .await
+                    .with_context(|| format!("--join-cluster {addr}"))?,
+            };
+            let joined = fetched.with_checksum()?;
             write_settings(&*world.disk, &args.dir, &joined)?;
             joined
         }
@@ -93,7 +100,8 @@ fn own_address(args: &BrokerArgs, joined: &JoinedGroup, world: &World) -> anyhow
     if let Some(address) = &args.raft_advertise {
         return Ok(address.clone());
     }
-    let routed = || joined.nodes.iter().find_map(|(_, address)| world.network.local_ip(address));
+    let mut known = joined.nodes.iter().map(|(_, address)| address).chain(&args.join_cluster);
+    let routed = || known.find_map(|address| world.network.local_ip(address));
     let ip = Some(args.raft.ip()).filter(|ip| !ip.is_unspecified()).or_else(routed);
     let ip = ip.context("this host has no route to the members: check its network, or set raft_advertise")?;
     Ok(SocketAddr::new(ip, args.raft.port()).to_string())
@@ -163,6 +171,21 @@ async fn fetch_settings(args: &BrokerArgs, addr: &str, world: &World) -> anyhow:
         segment_bytes: cluster.segment_bytes,
         name_servers: cluster.name_servers,
         nodes: cluster.members.into_iter().map(|member| (member.id, member.raft)).collect(),
+        checksum: None,
+    })
+}
+
+/// Returns the settings that all nodes of a cluster share. The node enters itself in the layout once it runs.
+async fn fetch_cluster_settings(addr: &str, world: &World) -> anyhow::Result<JoinedGroup> {
+    let client = AdminClient { network: &*world.network, addr: addr.to_owned(), broker: None };
+    let cluster = client.fetch_cluster(addr).await?;
+    let home = client.fetch::<BrokerList>(addr, "/brokers").await?.home;
+    Ok(JoinedGroup {
+        cluster: cluster.cluster,
+        broker_name: home.unwrap_or(cluster.broker_name),
+        segment_bytes: cluster.segment_bytes,
+        name_servers: cluster.name_servers,
+        nodes: Vec::new(),
         checksum: None,
     })
 }

@@ -4,38 +4,51 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
+use raftmq_admin::Admin;
 use raftmq_broker::state::KvConfigTable;
 use raftmq_message::kv::{KvChange, KvConfig, KvLimits};
 use raftmq_namesrv::{ClusterUsers, KvChangeFuture, KvStore};
 
-use crate::node::member::{Member, RunningMember};
+use crate::node::member::RunningMember;
+use crate::node::member_set::MemberSet;
+
+const STARTING: &str = "this broker is starting";
 
 /// The KV configuration in a group's replicated state.
 #[derive(Default)]
 pub(crate) struct GroupKv {
-    /// The group's member on this node. It is set before the member starts.
-    member: OnceLock<Arc<Member>>,
+    /// The members of this node. They are set before they start.
+    members: OnceLock<Arc<MemberSet>>,
+    /// Reaches the first group through other nodes while this node has no replica of it.
+    admin: OnceLock<Arc<Admin>>,
     /// Values that the group cannot replicate yet, because its upgrade from a release that cannot read them is not finished.
     /// They are kept only in memory, which is also where that release keeps its KV configuration.
     unreplicated: RwLock<Arc<KvConfig>>,
 }
 
 impl GroupKv {
-    /// Sets the member of the group that replicates the configuration.
-    pub(crate) fn set_member(&self, member: &Arc<Member>) {
-        self.member.get_or_init(|| member.clone());
+    pub(crate) fn set_members(&self, members: &Arc<MemberSet>) {
+        self.members.get_or_init(|| members.clone());
+    }
+
+    pub(crate) fn set_admin(&self, admin: &Arc<Admin>) {
+        self.admin.get_or_init(|| admin.clone());
     }
 
     /// Returns the users of the same group, with which the name server checks requests.
     pub(crate) fn users(&self) -> Option<ClusterUsers> {
-        let member = self.member.get()?;
+        let member = self.members.get()?.first();
         Some((member.config().cluster.as_str().into(), member.login_users()))
     }
 
     /// Replicates a change, or applies it only in memory if the group cannot replicate it yet. Before the first replicated
     /// change, the values held in memory are replicated too.
     async fn store(&self, change: KvChange) -> Result<(), String> {
-        let member = self.member.get().ok_or("this broker is starting")?;
+        let member = self.members.get().ok_or(STARTING)?.first();
+        if member.is_idle() {
+            let admin = self.admin.get().ok_or(STARTING)?;
+            return admin.change_followed_kv(change).await.map_err(|problem| problem.to_string());
+        }
         let name = member.name();
         let serving = member.running();
         let RunningMember { group, server: front } =
@@ -62,7 +75,11 @@ impl GroupKv {
 
 impl KvStore for GroupKv {
     fn config(&self) -> Option<Arc<KvConfig>> {
-        let replicated = self.member.get()?.kv()?;
+        let member = self.members.get()?.first();
+        if member.is_idle() {
+            return Some(self.admin.get()?.followed_kv());
+        }
+        let replicated = member.kv()?;
         let is_replicated = replicated.version() > 0;
         Some(if is_replicated { replicated.config() } else { self.unreplicated.read().clone() })
     }

@@ -13,9 +13,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use raftmq_access::{AccessControl, Directory};
-use raftmq_front::{ProcessContext, UsersByGroup};
+use raftmq_front::UsersByGroup;
 use raftmq_raft::{DesiredRole, GroupStatus};
 use tokio::time::{Instant, sleep};
 
@@ -28,19 +27,15 @@ const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// After its start, a node looks for a leader for this long before it trusts the users on its own disk.
 const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
 
-/// Keeps the logins of all members current, until the future is dropped. Returns at once if logins are not checked.
-pub(crate) async fn keep_current(members: Vec<Arc<Member>>, process: Arc<ProcessContext>) {
-    let started = Instant::now();
-    let logins = members.iter().filter_map(|member| {
-        Some(MemberLogins { member, access: member.enforced_access()?, process: &process, started })
-    });
-    join_all(logins.map(MemberLogins::keep_current)).await;
+/// Keeps the logins of a member current, until the future is dropped. Returns at once if logins are not checked.
+pub(crate) async fn keep_current(member: Arc<Member>) {
+    let Some(access) = member.enforced_access() else { return };
+    MemberLogins { member: &member, access, started: Instant::now() }.keep_current().await;
 }
 
 struct MemberLogins<'a> {
     member: &'a Member,
     access: &'a AccessControl,
-    process: &'a ProcessContext,
     started: Instant,
 }
 
@@ -86,10 +81,7 @@ impl MemberLogins<'_> {
     /// Replaces the users that stand in for the member's table, and then waits for the next turn.
     async fn refresh(&self) {
         let config = self.member.config();
-        let running = self.member.running();
-        let name_servers =
-            running.map_or_else(|_| config.namesrv.clone(), |running| running.server.name_servers());
-        let found = self.process.user_lookup().look_up(config, &name_servers).await;
+        let found = self.member.process().user_lookup().look_up(config, &self.member.name_servers()).await;
         config.stand_in_users.replace(self.choose_users(&found));
         sleep(REFRESH_INTERVAL).await;
     }
@@ -120,7 +112,7 @@ impl MemberLogins<'_> {
 }
 
 /// Returns true if the member's own log says that its node was removed or replaced.
-fn has_left(status: &GroupStatus) -> bool {
+pub(super) fn has_left(status: &GroupStatus) -> bool {
     let member_of = |node: u64| status.members.iter().find(|member| member.id == node);
     match status.desired_roles.get(&status.node_id) {
         Some(DesiredRole::Removed) => true,

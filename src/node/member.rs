@@ -1,7 +1,7 @@
 //! Starts, restarts and stops a member: this node's replica in one Raft group.
 //!
 //! If a node serves several groups, a member that fails does not affect the others, and is restarted: at once if its directory
-//! was reset or repaired, otherwise after growing pauses. If a node serves a single group, the process ends with its member, and
+//! was reset or repaired, otherwise after growing pauses. The same holds in a cluster with a layout. Otherwise the process ends with its member, and
 //! the service manager or supervisor restarts it.
 //!
 //! A member that stops for lack of disk space never ends the process, because a new process would fare no better. The node goes on
@@ -15,8 +15,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
+use raftmq_admin::Layout;
 use raftmq_broker::state::{KvConfigTable, State, Views};
-use raftmq_front::{BrokerConfig, BrokerLookup, BrokerServer, ProcessContext, vip_address};
+use raftmq_front::{
+    BrokerConfig, BrokerLookup, BrokerServer, ClusterNameServers, ProcessContext, vip_address,
+};
 use raftmq_raft::{Endpoint, Group, Restart, Role, RoleState, Secret, StartError, StopReason};
 use raftmq_store::{OpenFiles, lacks_space};
 use raftmq_world::{Acceptor, ConnectionLimit, LimitPolicy, LogScope, is_inherited};
@@ -40,6 +43,9 @@ const RESTORE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A member that has started checks at this interval whether it knows the group's settings yet.
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A member checks at this interval whether other voters make it the preferred leader.
+const VOTERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The reason why a member is not ready while its node serves the last clients.
 pub(crate) const STOPPING_REASON: &str = "it is stopping";
 
@@ -61,6 +67,18 @@ pub(crate) struct NodeResources {
     pub(crate) secret: Option<Secret>,
     /// Receives an event for each member that ends without being asked to stop.
     pub(crate) member_ends: mpsc::UnboundedSender<MemberEnd>,
+    /// The newest layout of the cluster that this node knows.
+    pub(crate) layout: watch::Receiver<Option<Arc<Layout>>>,
+}
+
+impl NodeResources {
+    /// Returns true if each member restarts by itself after a failure. A node that has only one broker group, and that
+    /// cannot get another from a layout, ends with its member instead.
+    pub(crate) fn restarts_members(&self) -> bool {
+        !self.args.more_groups.is_empty()
+            || self.args.join_cluster.is_some()
+            || self.layout.borrow().is_some()
+    }
 }
 
 /// An event: a member ended without being asked to stop, or failed to start.
@@ -71,7 +89,7 @@ pub struct MemberEnd {
     pub stop_reason: StopReason,
     /// True if the member has run, and false if its start failed.
     pub has_run: bool,
-    /// True if the node serves no other group.
+    /// True if the node serves no other group, and cannot get one from a layout.
     pub is_only: bool,
 }
 
@@ -126,8 +144,7 @@ struct MemberState {
 pub(crate) struct Member {
     config: MemberConfig,
     resources: Arc<NodeResources>,
-    /// True if the member restarts itself after failures, instead of ending the process.
-    restarts_itself: bool,
+    is_idle: bool,
     state: Mutex<MemberState>,
     /// The tables from the member's most recent start. The node's name server and admin API use them while the member restarts.
     tables: Mutex<Option<State>>,
@@ -141,7 +158,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn new(config: MemberConfig, resources: Arc<NodeResources>, restarts_itself: bool) -> Self {
+    pub(crate) fn new(config: MemberConfig, resources: Arc<NodeResources>) -> Self {
         let role = RoleState { role: Role::Stopped, term: 0, leader: None, ready: false };
         // Nobody logs in before the node knows whether the users on its disk are current.
         if config.broker.access.as_ref().is_some_and(|access| access.is_enforced) {
@@ -150,13 +167,68 @@ impl Member {
         Self {
             config,
             resources,
-            restarts_itself,
+            is_idle: false,
             state: Mutex::default(),
             tables: Mutex::default(),
             role: watch::Sender::new(role),
             is_stopping: AtomicBool::default(),
             run_task: Mutex::default(),
             refusal_tasks: Mutex::default(),
+        }
+    }
+
+    /// Returns a member that never runs, for a broker group of which this node has no replica.
+    pub(crate) fn idle(config: MemberConfig, resources: Arc<NodeResources>) -> Self {
+        let reason = format!("this node has no replica of {}", config.broker.broker_name);
+        let state =
+            MemberState { running: None, stop_reason: Some(StopReason { reason, restart: Restart::Never }) };
+        Self { is_idle: true, state: Mutex::new(state), ..Self::new(config, resources) }
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_idle
+    }
+
+    pub(crate) fn member_config(&self) -> &MemberConfig {
+        &self.config
+    }
+
+    pub(crate) fn process(&self) -> &ProcessContext {
+        &self.resources.process
+    }
+
+    /// Returns the name servers at which the member registers, or would register if it ran.
+    pub(crate) fn name_servers(&self) -> Vec<String> {
+        if let Ok(running) = self.running() {
+            return running.server.name_servers();
+        }
+        let ClusterNameServers { present, former } = self.process().name_servers();
+        let configured = &self.config().namesrv;
+        let others = present.iter().filter(|address| !configured.contains(address));
+        configured.iter().filter(|address| !former.contains(*address)).chain(others).cloned().collect()
+    }
+
+    /// Returns true while the node's readiness does not depend on this member: its broker group does not exist yet, or
+    /// a change of the layout is adding or removing it.
+    pub(crate) fn is_in_transit(&self) -> bool {
+        let own = self.config().node_id;
+        let is_moving = self.resources.layout.borrow().as_ref().is_some_and(|layout| {
+            let is_released =
+                layout.groups.get(self.name()).is_some_and(|group| group.released.contains(&own));
+            is_released || layout.is_moving(self.name(), own)
+        });
+        is_moving || self.running().is_ok_and(|running| running.group.awaits_founding())
+    }
+
+    /// Returns true if the member has ended or failed to start, and no restart is known to help.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.pending_restart() == Some(Restart::Never)
+    }
+
+    /// Lets the present users stand in for the member's table, because the next start may begin with older tables.
+    pub(crate) fn keep_logins(&self) {
+        if self.enforced_access().is_some() {
+            self.config().stand_in_users.begin(self.login_users());
         }
     }
 
@@ -283,7 +355,7 @@ impl Member {
                 group.shutdown().await;
                 Err(StartFailure {
                     error: error.context(format!("serve {}", self.name())),
-                    affects_node: true,
+                    affects_node: config.is_in_settings,
                 })
             }
         }
@@ -292,10 +364,7 @@ impl Member {
     /// Records why the member does not serve, and reports it to the node. `has_run` is false if it failed to start. The same
     /// reason is not logged twice in a row.
     fn record_end(&self, mut stop_reason: StopReason, has_run: bool) {
-        // The next start may begin with older tables, so the present users stand in until it has caught up.
-        if self.enforced_access().is_some() {
-            self.config().stand_in_users.begin(self.login_users());
-        }
+        self.keep_logins();
         let waits_for_space = stop_reason.restart == Restart::WhenSpaceIsFree;
         if waits_for_space {
             stop_reason.reason = format!("{}. {WAITING_FOR_SPACE_ADVICE}", stop_reason.reason);
@@ -309,7 +378,7 @@ impl Member {
                 group = self.name(),
                 "this node does not serve the group: {reason}"
             );
-        } else if is_new && self.restarts_itself {
+        } else if is_new && self.resources.restarts_members() {
             tracing::error!(
                 event = "member-stopped",
                 group = self.name(),
@@ -322,13 +391,13 @@ impl Member {
             broker_name: self.name().to_owned(),
             stop_reason,
             has_run,
-            is_only: !self.restarts_itself,
+            is_only: !self.resources.restarts_members(),
         };
         // The channel is closed if the node itself is stopping.
         let _ = self.resources.member_ends.send(member_end);
     }
 
-    /// Starts the member in the background, and restarts it after failures if `restarts_itself` is set. The returned channel gets
+    /// Starts the member in the background, and restarts it after failures if the node does that. The returned channel gets
     /// the result of the first start.
     pub(crate) fn start_and_run(self: &Arc<Self>) -> oneshot::Receiver<Result<(), StartFailure>> {
         let (sender, receiver) = oneshot::channel();
@@ -342,7 +411,7 @@ impl Member {
         receiver
     }
 
-    /// Waits for the member to end. If `restarts_itself` is set or the disk is full, keeps restarting it until the node stops.
+    /// Waits for the member to end. If the node restarts its members or the disk is full, keeps restarting it until the node stops.
     async fn run(&self) {
         let mut restart_backoff = RestartBackoff::default();
         loop {
@@ -352,15 +421,16 @@ impl Member {
                     biased;
                     stop_reason = self.publish_role(&running.group) => stop_reason,
                     never = self.report_ignored_settings(&running) => match never {},
+                    never = self.follow_preference(&running.group) => match never {},
                 };
                 self.record_end(stop_reason, true);
                 restart_backoff.reset_after(began.elapsed());
-                if self.restarts_itself || self.waits_for_space() {
+                if self.resources.restarts_members() || self.waits_for_space() {
                     running.stop().await;
                     self.state.lock().running = None;
                 }
             }
-            if !self.restarts_itself && !self.waits_for_space() {
+            if !self.resources.restarts_members() && !self.waits_for_space() {
                 return;
             }
             let pause = restart_backoff.next_pause(self.pending_restart().unwrap_or(Restart::Never));
@@ -389,6 +459,34 @@ impl Member {
         }
     }
 
+    /// Tells the member whenever it becomes or stops being the preferred leader. A preference that an operator has ended
+    /// therefore stays ended until the choice changes.
+    async fn follow_preference(&self, group: &Group) -> Infallible {
+        let mut layouts = self.resources.layout.clone();
+        let mut was_preferred = self.config.is_preferred;
+        loop {
+            let chosen = layouts
+                .borrow_and_update()
+                .as_ref()
+                .and_then(|layout| layout.groups.get(self.name())?.leader);
+            let is_preferred = match chosen {
+                Some(leader) => leader == self.config().node_id,
+                None => self.config.is_preferred_among(group.voting_nodes()),
+            };
+            if is_preferred != was_preferred && !self.is_stopping.load(Ordering::Relaxed) {
+                group.set_preferred_leader(is_preferred);
+                was_preferred = is_preferred;
+            }
+            let clock = &self.process().world().clock;
+            tokio::select! {
+                biased;
+                Ok(()) = layouts.changed() => {}
+                () = sleep(clock.until_next_tick(VOTERS_POLL_INTERVAL)), if self.config.position.is_some() => {}
+                else => return pending().await,
+            }
+        }
+    }
+
     /// Logs each given setting for which the group has another value, once the member is up to date.
     async fn report_ignored_settings(&self, running: &RunningMember) -> Infallible {
         let given = &self.resources.args.group_values;
@@ -406,7 +504,7 @@ impl Member {
 
     /// Starts tasks that close each new client connection at once, so that clients turn to other brokers. This is only needed for
     /// sockets that the supervisor holds open; on other ports the kernel refuses connections.
-    fn refuse_clients(&self) {
+    pub(crate) fn refuse_clients(&self) {
         let BrokerConfig { listen, vip, .. } = self.config.broker;
         let vip = vip.then(|| vip_address(listen).ok()).flatten();
         let network = &self.resources.process.world().network;

@@ -6,26 +6,68 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use raftmq_admin::reachable_address;
-use raftmq_front::BrokerConfig;
-use raftmq_raft::{GroupConfig, NameLookup, Secret};
+use raftmq_access::{AccessControl, PlainAcl};
+use raftmq_admin::{GroupRecord, Layout, NodeRecord, reachable_address};
+use raftmq_front::{BrokerConfig, ClusterNameServers};
+use raftmq_raft::{GroupConfig, Member, NameLookup, Secret};
 use raftmq_store::ViewSet;
 use raftmq_world::{Disk, World};
 use tokio::time::timeout;
 
-use crate::config::{BrokerArgs, ServedGroup};
+use crate::config::{BrokerArgs, CACHE_SHARE_BYTES_MIN, ServedGroup};
 use crate::http::group_client::is_loopback;
 
 /// The subdirectory for the data of all groups except the first one.
-const GROUPS_DIR: &str = "groups";
+pub(crate) const GROUPS_DIR: &str = "groups";
 /// The time limit for resolving the advertised host name during startup.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings of one group's member.
+#[derive(Clone)]
 pub(crate) struct MemberConfig {
     pub(crate) dir: PathBuf,
-    is_preferred: bool,
+    /// False for a broker group that only the cluster's layout has given to this node.
+    pub(crate) is_in_settings: bool,
+    /// The broker group's position by name, if the node's settings have several.
+    pub(crate) position: Option<usize>,
+    /// True if the settings alone make this node the preferred leader.
+    pub(crate) is_preferred: bool,
+    /// The nodes at which the member looks for its broker group.
+    peers: Vec<Member>,
+    may_found: bool,
     pub(crate) broker: BrokerConfig,
+}
+
+/// The parts of a member's settings that the node has only once it has started.
+pub(crate) struct SharedConfig {
+    pub(crate) access: Option<Arc<AccessControl>>,
+    pub(crate) initial_users: Option<Arc<PlainAcl>>,
+    /// The address on which the node's own name server listens.
+    pub(crate) name_server: Option<SocketAddr>,
+}
+
+impl SharedConfig {
+    pub(crate) fn complete(
+        &self,
+        config: &mut MemberConfig,
+        args: &BrokerArgs,
+        cluster: &ClusterNameServers,
+    ) {
+        let broker = &mut config.broker;
+        broker.access.clone_from(&self.access);
+        broker.initial_users.clone_from(&self.initial_users);
+        if let Some(listen) = self.name_server {
+            broker.own_name_server = name_server_address(args, listen);
+            if args.namesrv.is_none() {
+                broker.namesrv = vec![broker.own_name_server.clone().unwrap_or_else(|| listen.to_string())];
+            }
+        }
+        // A new broker group waits for all these name servers, so those of decommissioned nodes have to go.
+        broker.namesrv.retain(|address| !cluster.former.contains(address));
+        if broker.namesrv.is_empty() {
+            broker.namesrv = cluster.present.iter().cloned().collect();
+        }
+    }
 }
 
 impl MemberConfig {
@@ -35,7 +77,7 @@ impl MemberConfig {
     /// The settings contradict each other.
     pub(crate) fn of_all_groups(args: &BrokerArgs) -> anyhow::Result<Vec<Self>> {
         let groups = args.groups();
-        let configs: anyhow::Result<_> = groups.iter().map(|group| Self::new(args, group, &groups)).collect();
+        let configs: anyhow::Result<_> = groups.iter().map(|group| Self::new(args, group)).collect();
         if configs.is_ok() && args.namesrv.as_ref().map_or(args.namesrv_listen.is_none(), Vec::is_empty) {
             bail!(
                 "no name server is given: set namesrv (--namesrv), or namesrv_listen to run one in this process"
@@ -44,7 +86,8 @@ impl MemberConfig {
         configs
     }
 
-    fn new(args: &BrokerArgs, group: &ServedGroup, groups: &[ServedGroup]) -> anyhow::Result<Self> {
+    pub(crate) fn new(args: &BrokerArgs, group: &ServedGroup) -> anyhow::Result<Self> {
+        let groups = args.groups();
         if args.peers.iter().all(|member| member.id != args.id) {
             bail!(
                 "peers has no member {}, the id of this node: add it to peers (--peers), or correct id",
@@ -55,7 +98,6 @@ impl MemberConfig {
         if groups.iter().filter(|other| other.name == *name).count() > 1 {
             bail!("the group {name} is given twice: give each group a name of its own");
         }
-        let is_first = *name == args.broker_name;
         let advertise = advertised_address(args, group)?;
         let has_same_address =
             |other: &&ServedGroup| advertised_address(args, other).is_ok_and(|address| address == advertise);
@@ -91,8 +133,47 @@ impl MemberConfig {
             initial_users: None,
             stand_in_users: Arc::default(),
         };
-        let dir = if is_first { args.dir.clone() } else { args.dir.join(GROUPS_DIR).join(name) };
-        Ok(Self { dir, is_preferred: is_preferred_leader(args, name, groups), broker })
+        let is_in_settings = groups.contains(group) && args.join_cluster.is_none();
+        let position = groups.iter().filter(|other| other.name < *name).count();
+        let mut config = Self {
+            dir: member_dir(args, name),
+            is_in_settings,
+            position: (is_in_settings && groups.len() > 1).then_some(position),
+            is_preferred: args.preferred && *name == args.broker_name,
+            peers: args.peers.clone(),
+            may_found: args.found,
+            broker,
+        };
+        config.is_preferred = config.is_preferred_among(args.peers.iter().map(|peer| peer.id).collect());
+        Ok(config)
+    }
+
+    /// Returns true if this node is the preferred leader among these voters, as far as its settings decide that. Several
+    /// broker groups take turns by their names. With a single broker group, the flag `--preferred` decides.
+    pub(crate) fn is_preferred_among(&self, mut voters: Vec<u64>) -> bool {
+        voters.sort_unstable();
+        let chosen = self.position.and_then(|position| voters.get(position.checked_rem(voters.len())?));
+        chosen.map_or(self.is_preferred, |node| *node == self.broker.node_id)
+    }
+
+    /// Adapts the settings to the broker group's place in the layout. `groups` is the number of the node's members.
+    pub(crate) fn place(&mut self, args: &BrokerArgs, layout: &Layout, group: &GroupRecord, groups: usize) {
+        self.may_found = group.founders.contains(&args.id);
+        // All founders need the same list.
+        if !self.is_in_settings || self.may_found {
+            self.peers.retain(|peer| peer.id == args.id);
+            self.broker.initial_settings.clear();
+        }
+        for id in &group.nodes {
+            if let Some(node) = layout.nodes.get(id).filter(|_| self.peers.iter().all(|peer| peer.id != *id))
+            {
+                self.peers.push(Member { id: *id, raft: node.raft.clone() });
+            }
+        }
+        self.peers.sort_by_key(|peer| peer.id);
+        if let Some(archive) = &mut self.broker.archive {
+            archive.cache_bytes = (args.archive_cache_bytes / groups.max(1)).max(CACHE_SHARE_BYTES_MIN);
+        }
     }
 
     /// Sets `store_host`, the IP address and port in message ids and records, by resolving the advertised host name. Falls back
@@ -137,8 +218,8 @@ impl MemberConfig {
             node_id: args.id,
             dir: self.dir.clone(),
             views: derived,
-            members: args.peers.to_vec(),
-            bootstrap: args.found,
+            members: self.peers.clone(),
+            bootstrap: self.may_found,
             secret,
             name_lookup: Some(name_lookup),
             is_preferred: self.is_preferred,
@@ -182,13 +263,30 @@ pub(crate) fn read_secret(args: &BrokerArgs, disk: &dyn Disk) -> anyhow::Result<
         .map_err(|e| anyhow!("the secret_file {} cannot be used: {e}", path.display()))
 }
 
-/// Returns true if this node is the preferred leader of the group `name`. If there are several groups, they are sorted by name
-/// and assigned to the nodes round-robin. With a single group, the flag `--preferred` decides.
-fn is_preferred_leader(args: &BrokerArgs, name: &str, groups: &[ServedGroup]) -> bool {
-    let position = groups.iter().filter(|group| group.name.as_str() < name).count();
-    let mut nodes: Vec<_> = args.peers.iter().map(|member| member.id).collect();
-    nodes.sort_unstable();
-    if groups.len() > 1 { nodes[position % nodes.len()] == args.id } else { args.preferred }
+/// Returns the directory of the node's member of a broker group.
+pub(crate) fn member_dir(args: &BrokerArgs, name: &str) -> PathBuf {
+    if name == args.broker_name { args.dir.clone() } else { args.dir.join(GROUPS_DIR).join(name) }
+}
+
+/// Returns the node's entry for the layout of the cluster. Its servers listen on `admin` and `name_server`.
+pub(crate) fn node_record(
+    args: &BrokerArgs,
+    admin: SocketAddr,
+    name_server: Option<SocketAddr>,
+) -> NodeRecord {
+    let raft = args.member_address().unwrap_or_default();
+    NodeRecord {
+        raft: raft.to_owned(),
+        http: reachable_address(&admin.to_string(), raft),
+        name_server: name_server.and_then(|listen| name_server_address(args, listen)),
+        advertised: args.advertise.clone(),
+        zone: args.zone.clone(),
+        first_group: args.broker_name.clone(),
+        fixed_ports: args.groups().into_iter().map(|group| (group.name, group.listen.port())).collect(),
+        port_range: args.group_ports(),
+        can_lead: !args.never_lead,
+        drain_seconds: args.drain,
+    }
 }
 
 /// Returns the address that routes give to the group's clients: `--advertise`, or else the listen address. Groups other than the

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `process` | members of one or more groups, the HTTP port and a name server |
 //! | `member_config`, `member` | the settings of one group's member; its start and its restarts |
+//! | `member_set` | the members that the node has now |
+//! | `placement`, `placement_file` | starts and stops members as the cluster's layout says; the node's copy of that layout |
 //! | `archive_check` | tries the archive after the start |
 //! | `kv` | the KV configuration of the node's name server |
 //! | `logins` | the users that may log in while a member's own table may be outdated |
-//! | `join` | fetches the settings of a group that this node joins |
+//! | `join` | fetches the settings of a group or a cluster that this node joins |
 //! | `occupied` | waits until an earlier process has released addresses and directories |
 //! | `private_data` | closes data on disk to the other users of the host |
 //! | `dev_addresses` | the addresses of `raftmq dev` in a container |
@@ -19,6 +21,9 @@ pub(crate) mod kv;
 mod logins;
 pub(crate) mod member;
 pub(crate) mod member_config;
+pub(crate) mod member_set;
 pub(crate) mod occupied;
+mod placement;
+mod placement_file;
 pub(crate) mod private_data;
 pub(crate) mod process;

@@ -13,9 +13,9 @@ use raftmq_namesrv::Namesrv;
 use raftmq_raft::{Endpoint, Restart, RoleState, StopReason};
 use raftmq_store::OpenFiles;
 use raftmq_tls::PeerKind;
-use raftmq_world::World;
+use raftmq_world::{World, in_current_scope};
 use tokio::sync::{Mutex, mpsc, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 use crate::config::{BrokerArgs, ConfigError};
@@ -23,10 +23,12 @@ use crate::http::{self, AdminServer};
 use crate::node::archive_check;
 use crate::node::join;
 use crate::node::kv::GroupKv;
-use crate::node::logins;
 use crate::node::member::{Member, MemberEnd, NodeResources, StartFailure, restart_after};
-use crate::node::member_config::{MemberConfig, name_server_address, read_secret};
+use crate::node::member_config::{MemberConfig, SharedConfig, node_record, read_secret};
+use crate::node::member_set::MemberSet;
 use crate::node::occupied;
+use crate::node::placement::Placement;
+use crate::node::placement_file::PlacementFile;
 use crate::released;
 use crate::security::{Security, read_initial_users};
 use crate::storage::archive_bucket;
@@ -37,12 +39,12 @@ const OTHER_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// A running broker process.
 pub struct Node {
     namesrv: Option<Namesrv>,
-    members: Vec<Arc<Member>>,
+    members: Arc<MemberSet>,
     admin: AdminServer,
-    /// Records lag and throughput.
-    history: JoinHandle<()>,
-    /// Keeps the logins current while the users of a member may be outdated. Dropping the set ends the task.
-    logins: JoinSet<()>,
+    /// Records lag and throughput, and follows the cluster's layout. Dropping the set ends the tasks.
+    tasks: JoinSet<()>,
+    /// Ends the task that starts and stops members.
+    placement: AbortHandle,
     member_ends: Mutex<mpsc::UnboundedReceiver<MemberEnd>>,
 }
 
@@ -66,31 +68,26 @@ impl Node {
         let mut args = join::joined_settings(args, &world).await?;
         args.archive_bucket = args.archive_bucket.take().or(bucket);
         let args = &args;
-        let mut configs = MemberConfig::of_all_groups(args)?;
+        MemberConfig::of_all_groups(args)?;
         let secret = read_secret(args, &*world.disk)?;
         let kv = Arc::new(GroupKv::default());
         let mut namesrv = args
             .namesrv_listen
             .map(|listen| start_namesrv(listen, args, &security, &kv, &world))
             .transpose()?;
-        for config in &mut configs {
-            (config.broker.access, config.broker.initial_users) =
-                (security.access.clone(), initial_users.clone());
-            if let Some(listen) = namesrv.as_ref().map(Namesrv::local_addr) {
-                let address = name_server_address(args, listen);
-                if args.namesrv.is_none() {
-                    config.broker.namesrv = vec![address.clone().unwrap_or_else(|| listen.to_string())];
-                }
-                config.broker.own_name_server = address;
-            }
-            config.resolve(&world).await;
-        }
+        let shared = SharedConfig {
+            access: security.access.clone(),
+            initial_users,
+            name_server: namesrv.as_ref().map(Namesrv::local_addr),
+        };
         let world = security.for_client_ports(&world);
         let bound = http::bind(args.admin, world.clone())?;
         let (connections, connections_per_address) =
             (args.security.max_connections, args.security.max_connections_per_address);
         let limits = Limits { connections, connections_per_address, ..Limits::default() };
         let (sender, member_ends) = mpsc::unbounded_channel();
+        let file = PlacementFile::read(&*world.disk, &args.dir);
+        let layout = watch::Sender::new(file.shared_layout());
         let resources = Arc::new(NodeResources {
             args: args.clone(),
             endpoint: Endpoint::new(args.raft, members_world),
@@ -98,31 +95,31 @@ impl Node {
             process: Arc::new(ProcessContext::new(limits, world)),
             secret,
             member_ends: sender,
+            layout: layout.subscribe(),
         });
-        // With several groups, each member restarts by itself. With a single group, the process exits when its member ends.
-        let restarts_itself = configs.len() > 1;
-        let member = |config| Arc::new(Member::new(config, resources.clone(), restarts_itself));
-        let members: Vec<_> = configs.into_iter().map(member).collect();
-        kv.set_member(&members[0]);
-        for member in &members {
-            resources.process.user_lookup().expect_local_group(member.name());
-        }
-        let mut logins = JoinSet::new();
-        logins.spawn(logins::keep_current(members.clone(), resources.process.clone()));
-        if let Some(error) = start_error(start_members(&members).await, restarts_itself) {
-            join_all(members.iter().map(|member| member.stop())).await;
+        let admin_addr = bound.local_addr();
+        let record = node_record(args, admin_addr, shared.name_server);
+        let mut placement = Placement::new(resources.clone(), shared, record.clone(), file);
+        let members = Arc::new(placement.first_members().await?);
+        kv.set_members(&members);
+        let mut started = start_members(&members.placed()).await;
+        // A node of a layout has work even if none of its members starts: a change may have to move them.
+        started.extend(layout.borrow().is_some().then_some(Ok(())));
+        if let Some(error) = start_error(started, resources.restarts_members()) {
+            stop_members(&members).await;
             if let Some(namesrv) = &mut namesrv {
                 namesrv.shutdown().await;
             }
             return Err(error);
         }
-        let admin_addr = bound.local_addr();
-        let operations =
-            http::web_host::new_admin(&members, args, security, resources.process.world().clone());
+        let operations = http::web_host::new_admin(&members, &resources, security, record, layout);
         resources.process.set_admin_handler(operations.handler());
-        let history = raftmq_world::spawn(operations.clone().record_history());
-        let released = released::routes(&members, operations.clone(), resources.process.world());
-        let admin = bound.serve(&members, args, operations, released);
+        kv.set_admin(&operations);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(in_current_scope(operations.clone().record_history()));
+        tasks.spawn(in_current_scope(operations.clone().follow_layout()));
+        let placement = tasks.spawn(in_current_scope(placement.run(members.clone())));
+        let admin = bound.serve(&members, &resources, operations, released::routes);
         if let Some(exposure) = args.exposure() {
             tracing::warn!(event = "unsecured", "{exposure}");
         }
@@ -131,22 +128,22 @@ impl Node {
             clients = %args.listen,
             members = %args.raft,
             admin = %admin_addr,
-            groups = members.len(),
+            groups = members.placed().len(),
             version = env!("CARGO_PKG_VERSION"),
             "the node has started"
         );
-        Ok(Self { namesrv, members, admin, history, logins, member_ends: Mutex::new(member_ends) })
+        Ok(Self { namesrv, members, admin, tasks, placement, member_ends: Mutex::new(member_ends) })
     }
 
     /// Returns the name of each group, with a receiver for this node's role in it.
     pub fn watch_roles(&self) -> Vec<(String, watch::Receiver<RoleState>)> {
-        self.members.iter().map(|member| (member.name().to_owned(), member.watch_role())).collect()
+        self.members.placed().iter().map(|member| (member.name().to_owned(), member.watch_role())).collect()
     }
 
     /// Returns the current term if this node is able to serve clients as the group's leader right now, otherwise `None`. Unlike
     /// [`watch_roles`](Self::watch_roles), this checks that the leader's lease is still valid.
     pub fn serving_term(&self, broker_name: &str) -> Option<u64> {
-        let member = self.members.iter().find(|member| member.name() == broker_name)?;
+        let member = self.members.get(broker_name)?;
         let role = member.running().ok()?.group.role();
         role.ready.then_some(role.term)
     }
@@ -164,7 +161,9 @@ impl Node {
 
     /// Tries the archive, and returns an error if the node must not go on with it.
     pub(crate) async fn check_archive(&self, world: World) -> Result<(), ConfigError> {
-        archive_check::refusal(&self.members, &world).await.map_or(Ok(()), |reason| Err(reason.into()))
+        archive_check::refusal(&self.members.placed(), &world)
+            .await
+            .map_or(Ok(()), |reason| Err(reason.into()))
     }
 
     /// Waits for the next member that ends by itself or fails to start.
@@ -179,18 +178,19 @@ impl Node {
     /// Transfers leadership away from this node if possible, and then serves the clients that still connect to it, for `timeout`
     /// at most. Call [`stop`](Self::stop) afterwards.
     pub async fn drain(&self, timeout: Duration) {
-        join_all(self.members.iter().map(|member| member.transfer_leadership())).await;
-        join_all(self.members.iter().map(|member| member.drain(timeout))).await;
+        self.placement.abort();
+        let members = self.members.placed();
+        join_all(members.iter().map(|member| member.transfer_leadership())).await;
+        join_all(members.iter().map(|member| member.drain(timeout))).await;
         // Transfer again: during the drain, this node may have been re-elected because no other member could lead.
-        join_all(self.members.iter().map(|member| member.transfer_leadership())).await;
+        join_all(members.iter().map(|member| member.transfer_leadership())).await;
     }
 
     /// Stops all parts of the node. The name server stops last, so that clients can still ask it for other brokers. All addresses
     /// are free on return, so the node can be started again at once.
     pub async fn stop(&mut self) {
-        self.history.abort();
-        self.logins.shutdown().await;
-        join_all(self.members.iter().map(|member| member.stop())).await;
+        self.tasks.shutdown().await;
+        stop_members(&self.members).await;
         self.admin.shutdown().await;
         if let Some(namesrv) = &mut self.namesrv {
             namesrv.shutdown().await;
@@ -198,10 +198,9 @@ impl Node {
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.history.abort();
-    }
+async fn stop_members(members: &MemberSet) {
+    members.end_tasks().await;
+    join_all(members.placed().iter().map(|member| member.stop())).await;
 }
 
 /// Starts the name server of a node, which has the KV configuration and the users of the node's first group.

@@ -24,6 +24,7 @@
 //! | `partitions` | members that cannot reach each other |
 //! | `permission_matrix` | every request code, from every kind of caller, on every port with access control |
 //! | `recover` | a group that has lost a majority for good |
+//! | `scaling` | nodes and broker groups that are added, moved and removed while the cluster runs |
 //! | `second_site` | a learner that continues after the loss of all voters |
 //! | `security` | TLS, users, revocation, logins and the audit log |
 //! | `send_receive` | the commands `raftmq send` and `raftmq receive` |
@@ -67,6 +68,7 @@ mod output;
 mod partitions;
 mod permission_matrix;
 mod recover;
+mod scaling;
 mod second_site;
 mod security;
 mod send_receive;

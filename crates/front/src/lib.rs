@@ -53,7 +53,7 @@ mod tests;
 pub use broker_server::{BrokerServer, serve_grpc, start, vip_address};
 pub use group::config::BrokerConfig;
 pub use group::other_groups::query_route;
-pub use group::process_context::{AdminHandler, ProcessContext};
+pub use group::process_context::{AdminHandler, ClusterNameServers, ProcessContext};
 pub use group::stand_in_users::StandInUsers;
 pub use group::stats::BrokerStats;
 pub use group::transaction_checks::TransactionReport;

@@ -1,6 +1,7 @@
 //! The handle to a running member, and the components that the member consists of.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use raftmq_store::Store;
@@ -58,6 +59,8 @@ pub(super) struct GroupInner {
     pub(super) snapshot_installer: Arc<SnapshotInstaller>,
     /// The reason why this member has not joined a group yet.
     pub(super) pending_reason: Arc<Mutex<Option<String>>>,
+    /// True while this directory may found the group, and has found no trace of an existing one.
+    pub(super) awaits_founding: Arc<AtomicBool>,
     /// Describes the outage while the group cannot store anything because it has no leader.
     pub(super) outage: Arc<Mutex<Option<String>>>,
     pub(super) tasks: Mutex<JoinSet<()>>,

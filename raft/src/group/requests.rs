@@ -64,6 +64,11 @@ impl Group {
         self.inner.member_identity.is_member()
     }
 
+    /// Returns true while the group does not exist yet, and this directory waits for the other founders.
+    pub fn awaits_founding(&self) -> bool {
+        !self.has_joined() && self.inner.awaits_founding.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// The feature level (format version of table changes) that the group uses. Changes of a higher level are refused.
     pub fn feature_level(&self) -> FeatureLevel {
         self.inner.members.level()

@@ -142,7 +142,12 @@ impl Group {
 
     /// Stops advertising this node as the preferred leader. Called when the node is about to stop.
     pub fn clear_preferred_leader(&self) {
-        self.inner.followers.clear_preferred_leader();
+        self.set_preferred_leader(false);
+    }
+
+    /// Replaces [`GroupConfig::is_preferred`](crate::GroupConfig::is_preferred) while this member runs.
+    pub fn set_preferred_leader(&self, is_preferred: bool) {
+        self.inner.followers.set_preferred_leader(is_preferred);
     }
 }
 

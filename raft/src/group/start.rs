@@ -158,6 +158,7 @@ fn new_member(
         snapshot_installer,
         stop_reason,
         pending_reason: Arc::default(),
+        awaits_founding: Arc::default(),
         outage: Arc::default(),
         tasks: Mutex::new(tasks),
         closed: OnceCell::new(),

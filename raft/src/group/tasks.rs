@@ -250,6 +250,7 @@ impl GroupInner {
             membership_reconciler,
             foreign_hellos,
             pending_reason: self.pending_reason.clone(),
+            awaits_founding: self.awaits_founding.clone(),
         }
     }
 }

@@ -84,9 +84,9 @@ impl Followers {
         self.is_preferred.load(Ordering::Relaxed) && self.write_latency.typical_latency() < SLOW_WRITE_LATENCY
     }
 
-    /// Stops treating this node as the preferred leader, so that another preferred node can get the leadership.
-    pub(crate) fn clear_preferred_leader(&self) {
-        self.is_preferred.store(false, Ordering::Relaxed);
+    /// Says whether this node is the preferred leader. If it is not, another preferred node can get the leadership.
+    pub(crate) fn set_preferred_leader(&self, is_preferred: bool) {
+        self.is_preferred.store(is_preferred, Ordering::Relaxed);
     }
 
     /// Stores a follower's reply.
@@ -315,7 +315,7 @@ mod tests {
             leader.record_report(2, true, MS);
         }
         assert_eq!(transfer_target(&leader), None);
-        leader.clear_preferred_leader();
+        leader.set_preferred_leader(false);
         assert_eq!(transfer_target(&leader), Some(2));
     }
 }

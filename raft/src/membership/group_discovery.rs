@@ -27,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, maybe_done};
@@ -106,6 +107,8 @@ pub(crate) struct GroupDiscovery {
     pub(crate) foreign_hellos: Arc<ForeignHellos>,
     /// The reason why this directory is not in a group or has no leader, for operators.
     pub(crate) pending_reason: Arc<Mutex<Option<String>>>,
+    /// True while this directory may found the group, and has found no trace of an existing one.
+    pub(crate) awaits_founding: Arc<AtomicBool>,
 }
 
 /// A node's hello and its reply to a membership query.
@@ -389,6 +392,7 @@ impl GroupDiscovery {
                 }
                 DiscoveryStep::ChangeRaftId(reason) => return Ok(Some(reason)),
                 DiscoveryStep::Wait(reason) => {
+                    self.awaits_founding.store(self.is_group_new(&answers), Ordering::Relaxed);
                     self.set_pending_reason(reason);
                     sleep(QUERY_INTERVAL).await;
                     continue;
@@ -403,6 +407,14 @@ impl GroupDiscovery {
             }
             return Ok(None);
         }
+    }
+
+    /// Returns true if this node may found the group, and neither a node nor a name server knows of an existing one.
+    fn is_group_new(&self, answers: &BTreeMap<u64, Result<MembershipAnswer, String>>) -> bool {
+        !self.bootstrap_members.is_empty()
+            && self.member_identity.group().is_none()
+            && self.discovered_members.lock().is_empty()
+            && answers.values().flatten().all(|(theirs, _)| theirs.group.is_none())
     }
 
     /// Asks the name servers which brokers serve the group's name, except those with `excluded_addresses`. Later membership

@@ -61,7 +61,7 @@ pub(crate) async fn run(args: &BackupArgs, world: &World) -> anyhow::Result<()> 
     );
     let target = args.target.resolve(world)?;
     let node = target.node(args.broker.clone()).await?;
-    let groups = node.groups().await?;
+    let groups = node.groups_of_cluster().await?;
     let root = Location::open(&args.place, true)?;
     // The failure of one group does not keep the others from being backed up.
     let mut failures = Vec::new();

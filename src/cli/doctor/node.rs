@@ -155,7 +155,7 @@ async fn reachability(
     world: &World,
 ) -> Vec<Finding> {
     // A node that has joined no longer needs this address.
-    let join = args.join.clone().filter(|_| members.is_empty());
+    let join = args.join_address().cloned().filter(|_| members.is_empty());
     let members = members.into_iter().filter(|(id, _)| *id != args.id);
     let targets = members.map(|(id, address)| ("member", format!("node {id} at {address}"), address));
     let targets =

@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use raftmq_api::percent_encoded;
+
 use super::plan::{Plan, SharedAddress};
 use crate::security::setup::node_settings;
 
@@ -17,8 +19,16 @@ pub(super) fn socket_unit(host: &str) -> String {
     SOCKET_UNIT.replace("0.0.0.0", wildcard(host))
 }
 
+/// The way in which a new node finds the others.
+#[derive(Clone, Copy)]
+pub(super) struct Join<'a> {
+    /// The key of the setting that names `host`.
+    pub(super) setting: &'static str,
+    pub(super) host: &'a str,
+}
+
 /// Returns the `raftmq.toml` of a node, which founds the group unless it joins at another host.
-pub(super) fn settings(plan: &Plan, id: u64, join: Option<&str>) -> String {
+pub(super) fn settings(plan: &Plan, id: u64, join: Option<Join<'_>>) -> String {
     let Plan { cluster, broker_name, hosts, .. } = plan;
     let host = &hosts[&id];
     let any = wildcard(host);
@@ -33,10 +43,10 @@ pub(super) fn settings(plan: &Plan, id: u64, join: Option<&str>) -> String {
         }
     };
     let group = match join {
-        Some(member) => format!(
+        Some(Join { setting, host: member }) => format!(
             "raft_advertise = \"{host}:10912\"\n\n\
              # The first start asks this node for the group's settings. Any running node will do.\n\
-             join = \"{member}:8081\"\n"
+             {setting} = \"{member}:8081\"\n"
         ),
         None => format!(
             "\n# The rest is the same on all nodes.\n\
@@ -117,15 +127,24 @@ pub(super) fn keepalived(plan: &Plan, id: u64, address: IpAddr, interface: &str)
 pub(super) fn haproxy(plan: &Plan, balancer: &str, sends_proxy_header: bool) -> String {
     let checked: Vec<_> =
         plan.hosts.iter().map(|(id, host)| format!("    server node-{id} {host}:8081")).collect();
-    let forward = |port: u16| {
-        let server = |(id, host)| format!("\n    server node-{id} {host}:{port} track nodes/node-{id}");
-        format!("    bind {}:{port}{}", wildcard(balancer), plan.hosts.iter().map(server).collect::<String>())
+    // A server without a port gets each connection on the port at which it has arrived.
+    let forward_to = |ports: &str, server_port: &str, backend: &str| {
+        let server =
+            |(id, host)| format!("\n    server node-{id} {host}{server_port} track {backend}/node-{id}");
+        format!(
+            "    bind {}:{ports}{}",
+            wildcard(balancer),
+            plan.hosts.iter().map(server).collect::<String>()
+        )
     };
+    let forward = |port: u16| forward_to(&port.to_string(), &format!(":{port}"), "nodes");
     let text = include_str!("haproxy.cfg")
         .replace("@PROXY@", if sends_proxy_header { " send-proxy-v2 check-send-proxy" } else { "" })
         .replace("@CHECK@", if plan.secure { " check-ssl ca-file /etc/haproxy/raftmq-ca.pem" } else { "" })
         .replace("@CHECKED_NODES@", &checked.join("\n"))
-        .replace("@BROKERS@", &forward(10911))
+        .replace("@BROKER_NAME@", &percent_encoded(&plan.broker_name))
+        .replace("@BROKERS@", &forward_to("10911", ":10911", "first-broker-group"))
+        .replace("@BROKER_GROUPS@", &forward_to("10919-11010", "", "nodes"))
         .replace("@NAME_SERVERS@", &forward(9876));
     // Without access control, the HTTP port would let every client change the group.
     if plan.secure { format!("{text}\nlisten http\n{}\n", forward(8081)) } else { text }

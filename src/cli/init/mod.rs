@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
+use self::files::Join;
 use self::plan::{Plan, SharedAddress, host_of, ip_of};
 use crate::config::values::{client_address, is_plain_name};
 use crate::output::print_line;
@@ -70,6 +71,9 @@ pub(crate) struct InitArgs {
     /// The added host takes the place of this one
     #[arg(long, value_name = "HOST", value_parser = parse_host, requires = "add", conflicts_with = "hosts")]
     replace: Option<String>,
+    /// The added host joins the cluster without a replica, instead of becoming a voter of the first broker group
+    #[arg(long, requires = "add", conflicts_with_all = ["hosts", "replace"])]
+    join_cluster: bool,
     /// The number of the added node. Default: the next one that `init` has not used
     #[arg(long, value_name = "NUMBER", requires = "add", conflicts_with = "hosts")]
     id: Option<NonZeroU16>,
@@ -174,14 +178,19 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
     let last_id = plan.hosts.keys().copied().max().unwrap_or(0);
     let id = args.id.map_or(last_id.saturating_add(1), |id| id.get().into());
     ensure!(last_id < id && id <= u16::MAX.into(), "--id needs a number above {last_id}, and up to 65535");
-    let mut change = format!("add {id}");
+    ensure!(
+        !args.join_cluster || !matches!(plan.address, Some(SharedAddress::Floating { .. })),
+        "a floating address leads to one node, which needs a replica of every broker group: leave out --join-cluster"
+    );
+    let mut change =
+        if args.join_cluster { "cluster rebalance".to_owned() } else { format!("member add {id}") };
     let mut cleanup = String::new();
     if let Some(lost) = &args.replace {
         let lost_id = plan.node_at(lost).with_context(|| {
             format!("{lost} is not in the group: give --replace one of {:?}", plan.hosts.values())
         })?;
         plan.hosts.remove(&lost_id);
-        change = format!("replace {lost_id} {id}");
+        change = format!("member replace {lost_id} {id}");
         if lost != host {
             cleanup = format!(
                 "\nThe other nodes warn of {lost}:9876 until they restart without it in `namesrv`.\n"
@@ -209,12 +218,14 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
         folder.write_certificate(&dir, &format!("node-{id}"), &plan.certified_hosts(host), now_ms)?;
         write_private(&dir.join("acl.key"), &acl_key)?;
     }
-    write_node(&dir, host, &files::settings(&plan, id, Some(member)), &secret)?;
+    let join = Join { setting: if args.join_cluster { "join_cluster" } else { "join" }, host: member };
+    let result = if args.join_cluster { "the replicas are spread evenly" } else { "it votes" };
+    write_node(&dir, host, &files::settings(&plan, id, Some(join)), &secret)?;
     write_group(&plan, out)?;
     Ok(format!(
         "Copy {} to {host}, {}\nThe node joins at {member}, which must run. \
-         Then run this here, which returns once it votes:\n\n  \
-         {login}raftmq member {change} --addr {member}:8081\n{cleanup}{}\n{}",
+         Then run this here, which returns once {result}:\n\n  \
+         {login}raftmq {change} --addr {member}:8081\n{cleanup}{}\n{}",
         dir.display(),
         steps::start_node(&plan, &dir),
         steps::start_address(&plan, out, true),

@@ -155,6 +155,23 @@ fn balancer_gets_neither_an_open_http_port_nor_headers_that_nodes_refuse() {
 }
 
 #[test]
+fn host_joins_the_cluster_unless_the_address_floats() {
+    let out = TempDir::new().unwrap();
+    init(&out, &format!("{HOSTS} --balancer 10.0.0.99")).unwrap();
+    let text = init(&out, "--add 10.0.0.4 --join-cluster").unwrap();
+    assert!(text.contains("raftmq cluster rebalance --addr 10.0.0.1:8081"), "{text}");
+    assert_eq!(checked_settings(&out, 4).join_cluster.as_deref(), Some("10.0.0.1:8081"));
+    let file = read(&out, "balancer/haproxy.cfg");
+    let (first, last) = checked_settings(&out, 4).group_ports().unwrap();
+    assert!(file.contains(&format!("bind 0.0.0.0:{}-{last}\n", first - 2)), "{file}");
+    assert!(file.contains("server node-4 10.0.0.4 track nodes/node-4"), "{file}");
+
+    let out = TempDir::new().unwrap();
+    init(&out, &format!("{HOSTS} --floating 10.0.0.99 --interface ens3")).unwrap();
+    assert!(init(&out, "--add 10.0.0.4 --join-cluster").unwrap_err().to_string().contains("floating"));
+}
+
+#[test]
 fn directory_of_an_earlier_release_takes_a_host() {
     let out = TempDir::new().unwrap();
     assert!(init(&out, HOSTS).unwrap().contains("sends can fail for"));

@@ -7,6 +7,7 @@
 //! | `operator` | the flags that all share; executes an operation and prints its result |
 //! | `remote`, `remote_error` | the HTTP client for operations, and the causes of its failures |
 //! | `earlier_nodes` | makes changes on nodes that lack an operation |
+//! | `layout` | shows the plan and the progress of a change of the layout |
 //! | `details` | prints the results that are no lists |
 //! | `terminal` | tables, colour, progress and questions |
 //! | `examples` | the examples in the help, each with its `mqadmin` command |
@@ -14,6 +15,7 @@
 mod details;
 mod earlier_nodes;
 pub(crate) mod examples;
+mod layout;
 pub(crate) mod nouns;
 pub(crate) mod operator;
 pub(crate) mod remote;

@@ -9,9 +9,9 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_world::World;
 use serde_json::json;
 
-use super::details;
 use super::operator::{CommonArgs, Operator, print_json};
 use super::terminal::{local_to_utc_ms, note};
+use super::{details, layout};
 use crate::cli::receive::{self, ReceiveArgs};
 use crate::cli::send::{self, SendArgs};
 use crate::cli::target::TargetArgs;
@@ -257,13 +257,55 @@ pub(crate) enum ClusterVerb {
     Brokers(Flags<ListBrokers>),
     /// Move the leadership of all brokers off a node, as before maintenance
     StepDown(Flags<StepDown>),
+    /// Show the nodes, the places of the broker groups, and the progress of a change
+    Layout {
+        /// Wait until the running change has ended
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        flags: Flags<GetLayout>,
+    },
+    /// Add a broker group on the nodes that have the fewest replicas
+    AddBroker(LayoutFlags<AddBroker>),
+    /// Spread the replicas and the leaders of all broker groups evenly over the nodes
+    Rebalance(LayoutFlags<Rebalance>),
+    /// Move all replicas of a node to the other nodes, and remove the node from the cluster
+    Decommission(LayoutFlags<DecommissionNode>),
+    /// Delete a broker group that has been drained, with all its data
+    RetireBroker(LayoutFlags<RetireBroker>),
+    /// Stop the running change of the layout. Replicas that have moved already stay in their new places
+    Cancel(Flags<CancelLayoutChange>),
+}
+
+// A change of the layout with its flags.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LayoutFlags<T: Args> {
+    /// Return as soon as the change has begun
+    #[arg(long)]
+    detach: bool,
+    #[command(flatten)]
+    flags: Flags<T>,
+}
+
+impl<T: Args + Operation> LayoutFlags<T> {
+    async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
+        let Flags { operation, common } = &self.flags;
+        let operator = self.flags.operator(addresses, world)?;
+        Box::pin(layout::change(&operator, common, operation.clone().into(), self.detach)).await
+    }
 }
 
 impl ClusterVerb {
     pub(crate) fn target(&self) -> &TargetArgs {
         let (Self::Overview { flags: Flags { common, .. }, .. }
         | Self::Brokers(Flags { common, .. })
-        | Self::StepDown(Flags { common, .. })) = self;
+        | Self::StepDown(Flags { common, .. })
+        | Self::Layout { flags: Flags { common, .. }, .. }
+        | Self::AddBroker(LayoutFlags { flags: Flags { common, .. }, .. })
+        | Self::Rebalance(LayoutFlags { flags: Flags { common, .. }, .. })
+        | Self::Decommission(LayoutFlags { flags: Flags { common, .. }, .. })
+        | Self::RetireBroker(LayoutFlags { flags: Flags { common, .. }, .. })
+        | Self::Cancel(Flags { common, .. })) = self;
         &common.target
     }
 
@@ -276,6 +318,14 @@ impl ClusterVerb {
             }
             Self::Brokers(flags) => flags.run(addresses, world).await,
             Self::StepDown(flags) => flags.run(addresses, world).await,
+            Self::Layout { wait, flags } => {
+                Box::pin(layout::show(&flags.operator(addresses, world)?, &flags.common, *wait)).await
+            }
+            Self::AddBroker(flags) => flags.run(addresses, world).await,
+            Self::Rebalance(flags) => flags.run(addresses, world).await,
+            Self::Decommission(flags) => flags.run(addresses, world).await,
+            Self::RetireBroker(flags) => flags.run(addresses, world).await,
+            Self::Cancel(flags) => flags.run(addresses, world).await,
         }
     }
 }

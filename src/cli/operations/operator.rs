@@ -110,7 +110,7 @@ impl Operator {
         Ok(AdminClient { network: &*self.target.world.network, addr, broker })
     }
 
-    async fn name_cluster(&self) -> anyhow::Result<()> {
+    pub(super) async fn name_cluster(&self) -> anyhow::Result<()> {
         let node = self.node(None).await?;
         let cluster = node.fetch_cluster(&node.addr).await?.cluster;
         note(&format!("This changes the cluster {cluster} at {}, from {}.", node.addr, self.target.origin));
@@ -176,6 +176,11 @@ impl Operator {
             with_progress(Box::pin(self.service.send(request.into())), || WAITING.to_owned()).await?;
         report_warnings(&answer).map_err(RemoteError::Other)?;
         Ok(answer)
+    }
+
+    /// Executes a query that is repeated, without a sign of progress and without its warnings.
+    pub(super) async fn fetch_quietly(&self, request: impl Into<Request>) -> Result<Value, Problem> {
+        self.service.execute(request.into()).await
     }
 
     /// Executes an operation with all its pages, and reports its warnings.

@@ -102,7 +102,7 @@ enum ClusterAction {
         /// Do not ask at a terminal
         #[arg(long, short)]
         yes: bool,
-        /// Only this broker group. Default: those of the node that answers
+        /// Only this broker group. Default: those of the node that answers, and of the cluster's layout
         #[arg(long, value_name = "NAME")]
         broker: Option<String>,
     },
@@ -527,7 +527,7 @@ impl Cluster<'_> {
             target.world = self.dir.as_node(self.world);
         }
         let operator = Operator::of_target(target, common);
-        for (name, _) in operator.node(broker).await?.groups().await? {
+        for (name, _) in operator.node(broker).await?.groups_of_cluster().await? {
             let request = Request::from(FinishUpgrade { broker: name.clone() });
             operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
             operator.change(&request).await?;

@@ -99,14 +99,21 @@ impl TestServer {
                 obstacle: Box::new(move || crate::node::member::serving_obstacle(is_serving)),
                 waits_for_space: Box::new(|| false),
                 archive_fault: Box::new(move || archive_fault.clone()),
+                is_idle: false,
+                is_in_transit: Box::new(|| false),
                 source: Box::new(source),
             }
         };
         let bound = bind("127.0.0.1:0".parse().unwrap(), World::system()).unwrap();
         let addr = bound.local_addr().to_string();
-        let admin = bound.serve_sources(
-            names.iter().copied().map(shared).collect(),
-            Router::new().route("/leader", axum::routing::post(async |body: String| body)),
+        let node = NodeState {
+            exposure: None,
+            obstacle: Arc::new(|| None),
+            broker_list: Arc::new(BrokerList::default),
+        };
+        let more = Router::new().route("/leader", axum::routing::post(async |body: String| body));
+        let admin = bound.serve_routes(
+            all_routes(names.iter().copied().map(shared).collect(), node, more),
             Protection { host_names: ["mq.example.com".to_owned()].into(), ..Protection::default() },
         );
         Self { addr, status, down_reason: down, _admin: admin }

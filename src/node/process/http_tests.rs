@@ -136,7 +136,7 @@ async fn changes_are_checked_and_need_a_running_member() {
         assert_eq!(ask(stream, of_page.unwrap()).await.unwrap().0, 403, "{path}");
     }
     assert_eq!(admin.get("/cluster").await.1["seats"], json!({ "1": { "until": 4 }, "4": "voter" }));
-    admin.node.members[0].stop().await;
+    admin.node.members.first().stop().await;
     for path in ["members", "topics", "groups", "groups/g", "delay", "transactions", "retention", "stats"] {
         let (status, body) = admin.get(&format!("/brokers/broker-a/{path}")).await;
         assert_eq!((status, &body["status"]), (503, &json!("not served")), "{path}");

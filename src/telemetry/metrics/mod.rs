@@ -23,9 +23,9 @@ use samples::{MemberFigures, NodeFigures, Samples};
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Returns the metrics of a node with these members. This may block, and takes time in proportion to the number of active topics.
-pub(crate) fn scrape(members: &[Arc<Member>], world: &World) -> Result<String, fmt::Error> {
+pub(crate) fn scrape(node_id: u64, members: &[Arc<Member>], world: &World) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(NodeFigures::collect(members, world)));
+    registry.register_collector(Box::new(NodeFigures::collect(node_id, members, world)));
     let mut output = String::new();
     text::encode(&mut output, &registry)?;
     Ok(output)

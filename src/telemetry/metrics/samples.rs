@@ -37,7 +37,7 @@ pub(super) struct MemberFigures {
 }
 
 impl NodeFigures {
-    pub(super) fn collect(members: &[Arc<Member>], world: &World) -> Self {
+    pub(super) fn collect(node_id: u64, members: &[Arc<Member>], world: &World) -> Self {
         let of_member = |member: &Arc<Member>| {
             let (cluster, broker_name) = (member.config().cluster.clone(), member.name().to_owned());
             let names = [cluster.clone(), broker_name.clone()];
@@ -57,7 +57,7 @@ impl NodeFigures {
             (names, figures)
         };
         Self {
-            node_id: members.first().map_or(0, |member| member.config().node_id),
+            node_id,
             usage: ProcessUsage::measure(&*world.disk),
             log_events: logging::event_counts(),
             members: members.iter().map(of_member).collect(),

@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
+use raftmq_raft::Purpose;
+
 use super::Broker;
 use crate::clients::Connection;
 use crate::error::Error;
+use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::DynamicConfig;
 use crate::metadata::{GroupDeletion, RequestModeChange, TopicDeletion};
+use crate::state::{LayoutCommand, LayoutTable};
 
 impl<C: Connection> Broker<C> {
     /// Deletes a topic or a light queue. Succeeds if there is none of this name.
@@ -52,6 +56,17 @@ impl<C: Connection> Broker<C> {
             self.retries.expect_pulls(change.group, change.topic);
         }
         Ok(())
+    }
+
+    /// Stores the layout of the cluster. Returns false if another change has come first. Full disks accept the change,
+    /// because moving broker groups to other nodes is a way to free them.
+    ///
+    /// # Errors
+    /// This member is not the leader, or an upgrade is not finished.
+    pub async fn store_layout(&self, command: &LayoutCommand) -> Result<bool, Error> {
+        let leadership = Leadership::current(&self.replica)?;
+        let entry = Entry::command::<LayoutTable>(Purpose::FreeingSpace, command)?;
+        leadership.write(entry).result_in_time::<LayoutTable>().await
     }
 
     /// Returns the settings that are in force now.

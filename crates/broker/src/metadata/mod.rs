@@ -10,6 +10,7 @@
 //! | `request_modes` | whether a consumer group pulls or pops a topic |
 //! | `system_topics` | what a new leader creates |
 //! | `deletion` | deletes topics and consumer groups with all that belongs to them |
+//! | `inheritance` | what a new broker group takes from an existing one |
 //! | `entries` | adds entries to a table that has a limit |
 //! | `error` | the reasons why a change breaks a rule |
 //! | [`dynamic_config`], [`setting_format`] | settings that operators change at run time; their notations |
@@ -23,6 +24,7 @@ pub mod dynamic_config;
 mod entries;
 mod error;
 mod group_change;
+mod inheritance;
 pub mod names;
 pub mod perm;
 mod request_modes;
@@ -38,6 +40,7 @@ pub(crate) use deletion::Deletions;
 pub use deletion::{GroupDeletion, TopicDeletion};
 pub use error::{AttributeError, MetadataError};
 pub use group_change::GroupChange;
+pub use inheritance::Definition;
 pub use request_modes::RequestModeChange;
 pub(crate) use system_topics::SystemTopics;
 pub use topic_change::{PermissionChange, TopicChange};

@@ -294,6 +294,13 @@ fn changes() -> Vec<(&'static str, Change)> {
                 )],
             }),
         ),
+        (
+            "layout",
+            change::<LayoutTable>(LayoutCommand {
+                expected: 0,
+                layout: LayoutText { revision: 7, text: "{}".into() },
+            }),
+        ),
     ]
 }
 

@@ -26,6 +26,7 @@
 //! | [`Archived`] | 20 | the objects of the archive, and where each topic begins in them |
 //! | [`Rescues`] | 21 | the deleted topics whose archived messages are kept |
 //! | [`RecentDeletions`] | 22 | the topics and light queues that were deleted last, with their consumer offsets |
+//! | [`LayoutTable`] | 23 | the nodes and the broker groups of the cluster, if this broker group keeps them |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -45,6 +46,7 @@ mod extractors;
 mod golden;
 mod groups;
 mod kv;
+mod layout;
 mod leases;
 pub mod lite_attributes;
 mod lite_subscriptions;
@@ -85,6 +87,7 @@ pub(crate) use extractors::{child_flags, may_enter_children};
 pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use kv::{KvCommand, KvConfigTable};
+pub use layout::{LayoutCommand, LayoutTable, LayoutText};
 pub(crate) use leases::POP_FEATURE_LEVEL;
 pub use leases::{Lease, LeaseTerms, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id};
 pub use lite_attributes::LiteGroup;
@@ -145,6 +148,7 @@ pub struct State {
     pub carried: Arc<Carried>,
     pub archived: Arc<Archived>,
     pub lite_subscriptions: Arc<LiteSubscriptions>,
+    pub layout: Arc<LayoutTable>,
 }
 
 impl Default for State {
@@ -182,6 +186,7 @@ impl Default for State {
             unused_groups: Arc::default(),
             users: Arc::default(),
             lite_subscriptions: Arc::default(),
+            layout: Arc::default(),
         }
     }
 }
@@ -220,6 +225,7 @@ impl State {
             .with(self.archived.clone())
             .with(Arc::new(Rescues(self.archived.catalog.clone())))
             .with(self.removals.recent.clone())
+            .with(self.layout.clone())
     }
 }
 

@@ -1,12 +1,14 @@
 //! Resources that all groups of a process share: limits, permits for expensive operations and connections to other
 //! servers.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use raftmq_remoting::{Command, ConnectionPool, OtherProtocolLog};
 use raftmq_world::{ConnectionLimit, LimitPolicy, Stream, World, WriteHalf};
 use tokio::sync::Semaphore;
@@ -27,6 +29,15 @@ use crate::reply::Refusal;
 /// that broker does not run.
 pub type AdminHandler =
     Box<dyn Fn(&str, Command) -> Option<BoxFuture<'static, Result<Vec<u8>, Refusal>>> + Send + Sync>;
+
+/// The name servers in the nodes of the cluster, as far as its layout has them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterNameServers {
+    /// Every member registers at these, also if its broker group has no member on their nodes.
+    pub present: BTreeSet<String>,
+    /// The nodes of these name servers have left the cluster. No member registers there, whatever its settings say.
+    pub former: BTreeSet<String>,
+}
 
 /// Resources that all Raft groups of a process share.
 pub struct ProcessContext {
@@ -49,6 +60,7 @@ pub struct ProcessContext {
     pub(crate) other_protocols: OtherProtocolLog,
     pub(crate) admin_handler: OnceLock<AdminHandler>,
     user_lookup: UserLookup,
+    name_servers: Mutex<ClusterNameServers>,
     next_connection: AtomicU64,
     next_call: AtomicU64,
     started: Instant,
@@ -72,6 +84,7 @@ impl ProcessContext {
             other_protocols: OtherProtocolLog::default(),
             admin_handler: OnceLock::new(),
             user_lookup: UserLookup::new(world.network.clone()),
+            name_servers: Mutex::default(),
             // Ids start at 1 because 0 is reserved. A forwarded client's id includes the id of the member connection that it came
             // over, and 0 in that place means that the client is connected directly.
             next_connection: AtomicU64::new(1),
@@ -89,6 +102,14 @@ impl ProcessContext {
 
     pub fn user_lookup(&self) -> &UserLookup {
         &self.user_lookup
+    }
+
+    pub fn name_servers(&self) -> ClusterNameServers {
+        self.name_servers.lock().clone()
+    }
+
+    pub fn set_name_servers(&self, name_servers: ClusterNameServers) {
+        *self.name_servers.lock() = name_servers;
     }
 
     /// Sets the handler of other nodes' queries and actions. Only the first call has an effect.

@@ -86,6 +86,11 @@ impl UserLookup {
         self.set_local_route(broker_name, Arc::new(|_| Box::pin(async { GroupAnswer::Silent })));
     }
 
+    /// Records that this node no longer has a member of a broker group.
+    pub fn forget_local_group(&self, broker_name: &str) {
+        self.local_routes.lock().remove(broker_name);
+    }
+
     pub(crate) fn set_local_route(&self, broker_name: &str, route: LocalRoute) {
         self.local_routes.lock().insert(broker_name.to_owned(), route);
     }

@@ -1,5 +1,5 @@
-//! Decides at which name servers this member registers: those of its settings, and those of all members. So
-//! the name server of a new host gets routes although no other host's settings name it.
+//! Decides at which name servers this member registers: those of its settings, of all members, and of all nodes in the
+//! cluster's layout. So the name server of a new host gets routes although no other host's settings name it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,6 +11,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use crate::group::group_context::GroupContext;
+use crate::group::process_context::ClusterNameServers;
 use crate::group::registration_status::KnownNameServer;
 use crate::limits::{MEMBER_CHECK_INTERVAL, NAME_SERVER_TIMEOUT};
 use crate::name_servers::registration::maintain_registration;
@@ -24,15 +25,18 @@ pub(crate) async fn maintain_registrations(context: Arc<GroupContext>) {
         tasks.spawn(in_current_scope(async move { maintain_registration(&context, &known).await }))
     };
     let configured = status.name_servers.lock().clone();
-    for known in &configured {
-        register(known.clone());
-    }
+    let mut configured: Vec<_> =
+        configured.into_iter().map(|known| (known.clone(), register(known))).collect();
     let follow_members = async {
         let mut of_members = status.of_members.subscribe();
         let mut learned: Vec<(Arc<KnownNameServer>, AbortHandle)> = Vec::new();
         loop {
             let announced = of_present_members(&context);
-            let mut wanted = without_configured(&context, announced.clone()).await;
+            configured
+                .extract_if(.., |(known, _)| announced.former.contains(&known.address))
+                .for_each(|(_, task)| task.abort());
+            let addresses: Vec<_> = configured.iter().map(|(known, _)| known.address.clone()).collect();
+            let mut wanted = without_configured(&context, &addresses, announced.present.clone()).await;
             learned
                 .extract_if(.., |(known, _)| !wanted.remove(&known.address))
                 .for_each(|(_, task)| task.abort());
@@ -40,7 +44,7 @@ pub(crate) async fn maintain_registrations(context: Arc<GroupContext>) {
                 tracing::info!(name_server = known.address, "registering at the name server of a member too");
                 learned.push((known.clone(), register(known)));
             }
-            let all = configured.iter().chain(learned.iter().map(|(known, _)| known));
+            let all = configured.iter().chain(&learned).map(|(known, _)| known);
             *status.name_servers.lock() = all.cloned().collect();
             while of_present_members(&context) == announced {
                 tokio::select! {
@@ -61,20 +65,26 @@ pub(crate) async fn maintain_registrations(context: Arc<GroupContext>) {
 }
 
 /// A node may announce its name server before this member knows of it, and after its removal.
-fn of_present_members(context: &GroupContext) -> BTreeSet<String> {
+fn of_present_members(context: &GroupContext) -> ClusterNameServers {
+    let mut name_servers = context.process.name_servers();
     let members = context.replica.group().other_nodes();
     let announced = context.registration_status.of_members.borrow();
     let of_others = members.iter().filter_map(|member| announced.get(member));
-    of_others.chain(&context.config.own_name_server).cloned().collect()
+    name_servers.present.extend(of_others.chain(&context.config.own_name_server).cloned());
+    name_servers
 }
 
 /// Leaves out the name servers that the settings list, also under another name.
-async fn without_configured(context: &GroupContext, mut announced: BTreeSet<String>) -> BTreeSet<String> {
-    announced.retain(|address| !context.config.namesrv.contains(address));
+async fn without_configured(
+    context: &GroupContext,
+    configured: &[String],
+    mut announced: BTreeSet<String>,
+) -> BTreeSet<String> {
+    announced.retain(|address| !configured.contains(address));
     if announced.is_empty() {
         return announced;
     }
-    let configured = join_all(context.config.namesrv.iter().map(|address| resolve(context, address))).await;
+    let configured = join_all(configured.iter().map(|address| resolve(context, address))).await;
     let resolved = join_all(announced.iter().map(|address| resolve(context, address))).await;
     let others =
         announced.into_iter().zip(resolved).filter(|(_, at)| at.is_none() || !configured.contains(at));

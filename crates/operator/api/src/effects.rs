@@ -2,6 +2,7 @@
 
 use crate::cluster::{MemberRole, SetMember};
 use crate::groups::Reset;
+use crate::layout::{AddBroker, DecommissionNode, Rebalance, RetireBroker};
 use crate::leases::{EndLease, LeaseEnd};
 use crate::messages::Resent;
 use crate::operations::Request;
@@ -29,6 +30,26 @@ impl Request {
                 from.broker.as_deref().unwrap_or("all brokers"),
                 from.node
             ),
+            Self::AddBroker(new) if !new.preview => format!(
+                "Add the broker group {} to the cluster. It gets the users, the settings and the consumer groups of the \
+                 cluster, but none of the existing topics.",
+                new.broker
+            ),
+            Self::RetireBroker(old) if !old.preview => format!(
+                "Stop the broker group {} and delete its data on all nodes. This cannot be undone.",
+                old.broker
+            ),
+            Self::Rebalance(rebalance) if !rebalance.preview => {
+                "Spread the replicas and the leaders evenly over the nodes. Clients keep working.".to_owned()
+            }
+            Self::DecommissionNode(old) if !old.preview => format!(
+                "Move all replicas off node {}, and remove that node from the cluster. Clients keep working.",
+                old.node
+            ),
+            Self::CancelLayoutChange(_) => {
+                "Cancel the running change of the layout. Replicas that have moved already stay in their new places."
+                    .to_owned()
+            }
             Self::CreateTopic(new) => format!(
                 "Create the topic {} with {} on {}{}.",
                 new.topic,
@@ -226,6 +247,10 @@ impl Request {
             Self::CopyUsers(copy) => format!("The users of {} are stored on {brokers}.", copy.from),
             Self::FinishUpgrade(_) => format!("The upgrade of {brokers} is finished."),
             Self::TakeOverArchive(_) => format!("The archive is taken over on {brokers}."),
+            Self::AddBroker(_) | Self::RetireBroker(_) | Self::Rebalance(_) | Self::DecommissionNode(_) => {
+                "The change has begun, and runs inside the cluster.".to_owned()
+            }
+            Self::CancelLayoutChange(_) => "The change is being cancelled.".to_owned(),
             _ => format!("Done on {brokers}."),
         }
     }
@@ -256,6 +281,17 @@ impl Request {
         }
     }
 
+    /// Returns the query for the plan of an action, if the action changes the layout.
+    pub fn plan_preview(&self) -> Option<Self> {
+        Some(match self.clone() {
+            Self::AddBroker(new) => AddBroker { preview: true, ..new }.into(),
+            Self::RetireBroker(old) => RetireBroker { preview: true, ..old }.into(),
+            Self::Rebalance(_) => Rebalance { preview: true }.into(),
+            Self::DecommissionNode(old) => DecommissionNode { preview: true, ..old }.into(),
+            _ => return None,
+        })
+    }
+
     /// Returns true if a person should confirm the action, although scripts need not.
     pub fn is_risky(&self) -> bool {
         match self {
@@ -279,7 +315,7 @@ impl Request {
             Self::ResetOffsets(_) | Self::CopyOffsets(_) | Self::EndTransaction(_) | Self::EndLease(_) => {
                 true
             }
-            Self::CancelDelayed(_) | Self::TakeOverArchive(_) => true,
+            Self::CancelDelayed(_) | Self::TakeOverArchive(_) | Self::RetireBroker(_) => true,
             Self::ChangeSetting(change) => gives_up_unarchived(change),
             Self::ResendDeadLetters(resend) => resend.all,
             Self::ChangeTopic(change) => change.read_queues.is_some(),

@@ -9,6 +9,7 @@
 //! | `operations` | the table of all operations: method, path, permission and result |
 //! | `cluster`, `topics`, `messages`, `groups`, `leases`, `pending`, `clients`, `settings`, `users` | parameters and results |
 //! | `lite_topics`, `archive` | the same for lite topics and light queues, and for the archive |
+//! | `layout` | the same for the nodes and the places of the broker groups |
 //! | `timeline` | the messages of one timeline |
 //! | `effects` | the sentence that says what an action does |
 //! | `fields` | conversions between operations and paths, query strings and forms |
@@ -23,6 +24,7 @@ mod cluster;
 mod effects;
 mod fields;
 mod groups;
+mod layout;
 mod leases;
 mod listing;
 mod lite_topics;
@@ -47,6 +49,7 @@ pub use clients::*;
 pub use cluster::*;
 pub use fields::{HttpRequest, percent_encoded};
 pub use groups::*;
+pub use layout::*;
 pub use leases::*;
 pub use lite_topics::*;
 pub use messages::*;

@@ -14,6 +14,7 @@ use crate::archive::*;
 use crate::clients::*;
 use crate::cluster::*;
 use crate::groups::*;
+use crate::layout::*;
 use crate::leases::*;
 use crate::lite_topics::*;
 use crate::messages::*;
@@ -176,6 +177,12 @@ operations! {
     PutUser: PUT "/users/{name}", OWN => Done;
     DeleteUser: DELETE "/users/{name}", OWN => Done;
     ListAudit: GET "/audit", OWN => Page<AuditEntry>;
+    GetLayout: GET "/layout", VIEW => ClusterLayout;
+    AddBroker: POST "/brokers", OWN => LayoutPlan;
+    RetireBroker: POST "/brokers/{broker}/retire", OWN => LayoutPlan;
+    Rebalance: POST "/layout/rebalance", OWN => LayoutPlan;
+    DecommissionNode: POST "/nodes/{node}/decommission", OWN => LayoutPlan;
+    CancelLayoutChange: POST "/layout/cancel", OWN => Done;
 }
 
 /// Executes operations for one caller.

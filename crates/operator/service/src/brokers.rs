@@ -114,8 +114,9 @@ impl Brokers {
             polled = ask_all(FIRST_ANSWER_PATIENCE).await;
         }
         let answers: Vec<_> = polled.into_iter().filter_map(Polled::answer).collect();
+        let members = node.members();
         let mut registered: BTreeMap<_, BTreeSet<_>> =
-            node.members.iter().map(|member| (member.broker_name(), BTreeSet::new())).collect();
+            members.iter().map(|member| (member.broker_name(), BTreeSet::new())).collect();
         let brokers = answers.iter().flat_map(|answer| answer.broker_addr_table.values());
         for broker in brokers.filter(|broker| broker.cluster == node.cluster) {
             // A name server may still list this node's member for a while after its removal.

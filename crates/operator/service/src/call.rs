@@ -4,12 +4,16 @@ use bytes::Bytes;
 use raftmq_api::{
     Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
 };
+use raftmq_broker::metadata::Definition;
 use raftmq_broker::observe::tasks::Stall;
 use raftmq_front::{Refusal, RefusalReason};
+use raftmq_message::kv::Namespaces;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+use crate::layout::Layout;
 
 /// The header field that names an action for the audit log of the leader, which does not quote the body.
 const NAME_FIELD: &str = "operation";
@@ -27,6 +31,29 @@ pub(crate) enum Call {
     Traces {
         id: String,
     },
+    /// Asks for a [`LayoutAnswer`]. It has the KV configuration if `known_kv` is another version than the present one.
+    Layout {
+        needs_leader: bool,
+        known_kv: Option<u64>,
+    },
+    /// Asks the leader for the [`Membership`](crate::layout::Membership) of its broker group.
+    Membership,
+    /// Asks for the number of the member's node and its [`NodeRecord`](crate::layout::NodeRecord).
+    NodeRecord,
+    /// Asks the leader for the [`Remains`] of its broker group.
+    Remains,
+    /// Replaces the revision `expected` of the layout. The answer is false if another change has come first.
+    StoreLayout {
+        expected: u64,
+        layout: Box<Layout>,
+    },
+    /// Adds the definitions that a new broker group lacks.
+    Inherit(Vec<Definition>),
+    ChangeKv {
+        namespace: String,
+        key: String,
+        value: Option<String>,
+    },
 }
 
 impl Call {
@@ -36,8 +63,13 @@ impl Call {
 
     /// Returns the name of the operation if it is an action.
     fn action_name(&self) -> Option<&'static str> {
-        let Self::Operation(request) = self else { return None };
-        request.effect().map(|_| request.spec().name)
+        match self {
+            Self::Operation(request) => request.effect().map(|_| request.spec().name),
+            Self::StoreLayout { .. } => Some("StoreLayout"),
+            Self::Inherit(_) => Some("Inherit"),
+            Self::ChangeKv { .. } => Some("ChangeKv"),
+            _ => None,
+        }
     }
 
     pub(crate) fn is_action(&self) -> bool {
@@ -54,9 +86,14 @@ impl Call {
         }
     }
 
-    /// Returns true for a query that a follower cannot answer. Only the leader knows what it would delete.
+    /// Returns true for a query that a follower cannot answer. For example, only the leader knows what it would delete.
     pub(crate) fn needs_leader(&self) -> bool {
-        matches!(self, Self::Operation(request) if matches!(**request, Request::PreviewSetting(_)))
+        match self {
+            Self::Operation(request) => matches!(**request, Request::PreviewSetting(_)),
+            Self::Layout { needs_leader, .. } => *needs_leader,
+            Self::Membership | Self::Remains => true,
+            _ => false,
+        }
     }
 
     pub(crate) fn to_command(&self) -> Command {
@@ -115,6 +152,25 @@ impl Answer {
             _ => ProblemKind::Unavailable.with(remark),
         })
     }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct LayoutAnswer {
+    pub(crate) layout: Option<Layout>,
+    /// The version and the content of the KV configuration.
+    pub(crate) kv: Option<(u64, Namespaces)>,
+}
+
+/// The things that would be lost with a broker group.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Remains {
+    pub(crate) takes_sends: bool,
+    /// One of the consumer groups that have a lag.
+    pub(crate) lagging_group: Option<String>,
+    pub(crate) has_transactions: bool,
+    pub(crate) has_delayed: bool,
+    pub(crate) dead_letters: u64,
+    pub(crate) messages: u64,
 }
 
 /// One broker's result of a search.

@@ -11,6 +11,7 @@ use futures_util::future::{join_all, join3};
 use raftmq_api::*;
 use raftmq_front::{AdminHandler, Refusal};
 use raftmq_message::child::is_light_queue;
+use raftmq_message::kv::{KvChange, KvConfig};
 use raftmq_message::properties::names;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,11 +24,13 @@ use crate::call::{Call, Found, ResentPart};
 use crate::cursor::{Cursor, Direction, compare_brokers};
 use crate::fan_out::FanOut;
 use crate::history::SAMPLE_INTERVAL;
+use crate::layout::Intention;
 use crate::member::{Members, direction_of, traced_event};
 use crate::merge::{Listed, Merge, combined, merge_pages, message_key};
 use crate::node::NodeParts;
 use crate::overview::Reports;
 use crate::permissions::Caller;
+use crate::scaling::{Follower, Home, control};
 use crate::sender::Sender;
 use crate::turns::Turns;
 use crate::vanished::{KnownBrokers, LOOKUP_INTERVAL};
@@ -41,6 +44,7 @@ pub struct Admin {
     sender: Sender,
     known: KnownBrokers,
     user_comparison: UserComparison,
+    follower: Follower,
     pub(crate) turns: Turns,
 }
 
@@ -52,6 +56,7 @@ impl Admin {
             sender: Sender::default(),
             known: KnownBrokers::default(),
             user_comparison: UserComparison::new(),
+            follower: Follower::default(),
             turns: Turns::default(),
         })
     }
@@ -65,19 +70,53 @@ impl Admin {
         tokio::join!(biased; self.sample_members(), Box::pin(self.remember_brokers()));
     }
 
+    /// Follows the layout of the cluster until the future is dropped, and changes it while this node leads its home.
+    pub async fn follow_layout(self: Arc<Self>) {
+        tokio::join!(biased; self.follower.run(&self.brokers), control(&self.brokers));
+    }
+
+    /// Returns the reason if this node has not joined the cluster yet, or has left it.
+    pub fn obstacle(&self) -> Option<String> {
+        self.follower.obstacle(&self.brokers)
+    }
+
+    /// Returns the KV configuration for the name server of a node that has no member of its first broker group.
+    pub fn followed_kv(&self) -> Arc<KvConfig> {
+        self.follower.kv()
+    }
+
+    /// Changes the configuration that [`Self::followed_kv`] returns.
+    ///
+    /// # Errors
+    /// The change exceeds a limit, or no leader answers.
+    pub async fn change_followed_kv(&self, change: KvChange) -> Result<(), Problem> {
+        self.follower.change_kv(&self.brokers, change).await
+    }
+
+    /// Returns a finding for each broker group that name servers have listed before, unless it was retired.
+    fn vanished_brokers(&self, listed: &[&str]) -> Vec<Finding> {
+        let layout = self.node().layout();
+        let retired = layout.iter().flat_map(|layout| &layout.groups).filter(|(_, group)| group.is_retired);
+        retired.for_each(|(name, _)| self.known.forget(name));
+        self.known.vanished(listed, self.node().world.clock.now_ms())
+    }
+
+    async fn change_layout(&self, intention: Intention, request: &Request) -> Result<Value, Problem> {
+        Ok(json!(Home::find(&self.brokers).await.begin(&intention, request).await?))
+    }
+
     async fn remember_brokers(&self) {
         loop {
             tokio::time::sleep(LOOKUP_INTERVAL).await;
             let directory = self.brokers.directory(false).await;
-            self.known
-                .vanished(&directory.select(None).unwrap_or_default(), self.node().world.clock.now_ms());
+            self.vanished_brokers(&directory.select(None).unwrap_or_default());
         }
     }
 
     async fn sample_members(&self) {
         loop {
             tokio::time::sleep(self.node().world.clock.until_next_tick(SAMPLE_INTERVAL)).await;
-            for member in &self.node().members {
+            for member in self.node().members() {
                 if let Some(member) = self.brokers.members.running(member.broker_name()) {
                     member.sample().await;
                 }
@@ -111,8 +150,7 @@ impl Admin {
     pub(crate) async fn execute(&self, mut request: Request, caller: &Caller) -> Result<Value, Problem> {
         let fan_out = FanOut::new(&self.brokers, request.effect().is_some()).await;
         let broker = request.parameters().get("broker").and_then(Value::as_str).map(str::to_owned);
-        let vanished =
-            self.known.vanished(&fan_out.directory.select(None)?, self.node().world.clock.now_ms());
+        let vanished = self.vanished_brokers(&fan_out.directory.select(None)?);
         if broker.is_none() && !matches!(request, Request::GetOverview(_)) {
             vanished.iter().for_each(|finding| fan_out.warn(finding.text.clone()));
         }
@@ -134,6 +172,20 @@ impl Admin {
                 findings.sort_by_key(|finding| finding.severity);
                 json!(Overview { findings, ..overview })
             }
+            Request::GetLayout(_) => json!(Box::pin(Home::find(&self.brokers).await.show(&fan_out)).await?),
+            Request::AddBroker(AddBroker { broker, replicas, .. }) => {
+                let replicas = replicas.unwrap_or(DEFAULT_REPLICAS);
+                self.change_layout(Intention::AddBroker { broker: broker.clone(), replicas }, &request)
+                    .await?
+            }
+            Request::RetireBroker(old) => {
+                self.change_layout(Intention::RetireBroker(old.broker.clone()), &request).await?
+            }
+            Request::Rebalance(_) => self.change_layout(Intention::Rebalance, &request).await?,
+            Request::DecommissionNode(old) => {
+                self.change_layout(Intention::Decommission(old.node), &request).await?
+            }
+            Request::CancelLayoutChange(_) => json!(Home::find(&self.brokers).await.cancel(&request).await?),
             Request::ListBrokers(_) => json!(Page::whole(self.reports.brokers(&fan_out, None).await?)),
             Request::GetBroker(get) => json!(self.reports.brokers(&fan_out, Some(&get.broker)).await?.pop()),
             Request::ListArchives(_) => {

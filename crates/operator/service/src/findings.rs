@@ -27,7 +27,11 @@ const CLOCK_WARNING_MS: u64 = 1000;
 const MEMBER_LAG_MIN: u64 = 1000;
 
 pub(crate) fn of_node(node: &NodeParts) -> Vec<Finding> {
-    let stopped = node.members.iter().filter_map(|member| {
+    let layout = node.layout();
+    let is_moving =
+        |broker: &str| layout.as_ref().is_some_and(|layout| layout.is_moving(broker, node.node_id));
+    let members = node.members().into_iter().filter(|member| !is_moving(member.broker_name()));
+    let stopped = members.filter_map(|member| {
         let text = format!("This node does not serve {}: {}", member.broker_name(), member.server().err()?);
         Some(Finding::new(
             Critical,

@@ -19,6 +19,7 @@
 //! | `definitions` | the settings, consumer groups and topics that differ between broker groups |
 //! | `consumption` | the consumers and the pace of a consumer group |
 //! | `member` | one member's part of each operation |
+//! | `layout`, `scaling` | the nodes and the places of the broker groups; the changes of these |
 //! | `attributes` | the attributes that an operation sets |
 //! | `history` | lag and throughput of the last hour |
 
@@ -34,6 +35,7 @@ mod disks;
 mod fan_out;
 mod findings;
 mod history;
+mod layout;
 mod member;
 mod merge;
 mod node;
@@ -42,12 +44,14 @@ mod overview;
 mod permissions;
 mod polling;
 mod routes;
+mod scaling;
 mod sender;
 mod session;
 mod turns;
 mod vanished;
 
 pub use cluster::Admin;
+pub use layout::{GroupRecord, Layout, NodeRecord, PORT_STRIDE};
 pub use node::{NodeMember, NodeParts, SettingCatalog, reachable_address};
 pub use permissions::Caller;
 pub use routes::routed_brokers;

@@ -7,13 +7,24 @@ use raftmq_access::AccessControl;
 use raftmq_api::Setting;
 use raftmq_front::BrokerServer;
 use raftmq_world::World;
+use tokio::sync::watch;
+
+use crate::layout::{Layout, NodeRecord};
 
 pub struct NodeParts {
     /// Its network signs requests as a node.
     pub world: World,
     pub cluster: String,
     pub node_id: u64,
-    pub members: Vec<Arc<dyn NodeMember>>,
+    /// Returns the members that the node has now.
+    pub members: Box<dyn Fn() -> Vec<Arc<dyn NodeMember>> + Send + Sync>,
+    pub name_servers: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// This node's entry for the layout of the cluster.
+    pub record: NodeRecord,
+    /// True if the node gets all its broker groups from the layout.
+    pub joins_cluster: bool,
+    /// The newest layout that this node knows. The node starts and stops its members accordingly.
+    pub layout: watch::Sender<Option<Arc<Layout>>>,
     pub settings: Box<dyn SettingCatalog>,
     /// `None` unless access control is enforced.
     pub access: Option<Arc<AccessControl>>,
@@ -25,7 +36,26 @@ pub struct NodeParts {
 
 impl NodeParts {
     pub(crate) fn name_servers(&self) -> Vec<String> {
-        self.members.first().map(|member| member.name_servers()).unwrap_or_default()
+        (self.name_servers)()
+    }
+
+    pub(crate) fn members(&self) -> Vec<Arc<dyn NodeMember>> {
+        (self.members)()
+    }
+
+    pub(crate) fn layout(&self) -> Option<Arc<Layout>> {
+        self.layout.borrow().clone()
+    }
+
+    /// Replaces this node's copy of the layout, unless that is newer.
+    pub(crate) fn publish_layout(&self, layout: Layout) {
+        self.layout.send_if_modified(|known| {
+            let is_newer = known.as_ref().is_none_or(|known| known.revision < layout.revision);
+            if is_newer {
+                *known = Some(Arc::new(layout));
+            }
+            is_newer
+        });
     }
 }
 
@@ -40,8 +70,6 @@ pub fn reachable_address(listen: &str, raft: &str) -> String {
 /// This node's member of one broker, which may stop and start again.
 pub trait NodeMember: Send + Sync {
     fn broker_name(&self) -> &str;
-
-    fn name_servers(&self) -> Vec<String>;
 
     /// # Errors
     /// The member does not run, for this reason.

@@ -157,7 +157,7 @@ impl Reports {
                 .with("there is no audit log, as access control is off: see docs/operate/security.md"));
         }
         let own =
-            node.members.iter().find_map(|member| fan_out.brokers.members.running(member.broker_name()));
+            node.members().iter().find_map(|member| fan_out.brokers.members.running(member.broker_name()));
         let own = join_all(own.map(|member| member.execute(call.clone())));
         let ask = async |member: RemoteMember| {
             let answer = timeout(PATIENCE, fan_out.brokers.query_member(&member, &call))

@@ -97,7 +97,7 @@ impl Caller {
         let require = |need: Need<'_>| principal.require(need, self.address.ip());
         require_children(request, require)?;
         let require_named_topic = |name: &str, actions| {
-            let members = node.members.iter().filter(|_| is_retry_queue(name));
+            let members = node.members().into_iter().filter(|_| is_retry_queue(name));
             let mut servers: Vec<_> = members.filter_map(|member| member.server().ok()).collect();
             servers.retain(|server| server.state().topics.has(name));
             if servers.is_empty() {

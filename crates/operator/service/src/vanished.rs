@@ -16,6 +16,10 @@ const REMEMBERED_MS: i64 = 24 * 3_600_000;
 pub(crate) struct KnownBrokers(Mutex<BTreeMap<String, Option<i64>>>);
 
 impl KnownBrokers {
+    pub(crate) fn forget(&self, name: &str) {
+        self.0.lock().remove(name);
+    }
+
     /// Records the brokers that are listed now, and returns a finding for each other one.
     pub(crate) fn vanished(&self, listed: &[&str], now_ms: i64) -> Vec<Finding> {
         let mut known = self.0.lock();

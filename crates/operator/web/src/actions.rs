@@ -81,6 +81,19 @@ async fn confirm_or_execute(
             return Err(ProblemKind::Invalid.with("no dead letter is selected: tick at least one"));
         }
         Request::ResendDeadLetters(resend) if !resend.all => Box::pin(dead_letters(visit, resend)).await,
+        Request::AddBroker(_)
+        | Request::RetireBroker(_)
+        | Request::Rebalance(_)
+        | Request::DecommissionNode(_) => {
+            let preview =
+                action.plan_preview().ok_or_else(|| ProblemKind::Failed.with("this action has no plan"))?;
+            let plan: LayoutPlan = split_answer(&visit.execute(preview).await?)?.0;
+            html! {
+                @if plan.steps.is_empty() { p.notice.info { (one_line(&plan.message)) } }
+                ol { @for step in &plan.steps { li { (one_line(step)) } } }
+                @for note in &plan.notes { p.notice.warning { (one_line(note)) } }
+            }
+        }
         _ => {
             // The change itself reports an invalid value.
             let expiry = match action.expiry_preview() {

@@ -32,7 +32,7 @@ impl UserComparison {
     pub(super) async fn findings(&self, fan_out: &FanOut<'_>, caller: &Caller) -> Vec<Finding> {
         let node = &fan_out.brokers.members.node;
         let access = node.access.as_ref().filter(|_| fan_out.directory.addresses.len() > 1);
-        let server = node.members.iter().find_map(|member| member.server().ok());
+        let server = node.members().iter().find_map(|member| member.server().ok());
         let Some((access, server)) = access.zip(server) else { return Vec::new() };
         let lookup = async move { Some(server.look_up_users().await) };
         let Some(found) = self.0.poll("users", LOOKUP_PATIENCE, lookup).await.answer() else {

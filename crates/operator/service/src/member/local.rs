@@ -32,21 +32,21 @@ type LastingParts = (Arc<Mutex<History>>, Arc<AsyncMutex<()>>);
 pub(crate) struct Members {
     pub(crate) node: Arc<NodeParts>,
     /// By broker name.
-    lasting: BTreeMap<String, LastingParts>,
+    lasting: Mutex<BTreeMap<String, LastingParts>>,
     queries: Arc<Semaphore>,
 }
 
 impl Members {
     pub(crate) fn new(node: NodeParts) -> Self {
-        let lasting =
-            node.members.iter().map(|member| (member.broker_name().to_owned(), Default::default())).collect();
+        let lasting = Mutex::default();
         Self { node: Arc::new(node), lasting, queries: Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX)) }
     }
 
     /// Returns this node's member of a broker, if it has one that runs.
     pub(crate) fn running(&self, broker: &str) -> Option<LocalMember> {
-        let server = self.node.members.iter().find(|member| member.broker_name() == broker)?.server().ok()?;
-        let (history, resend_lock) = self.lasting.get(broker)?.clone();
+        let server =
+            self.node.members().iter().find(|member| member.broker_name() == broker)?.server().ok()?;
+        let (history, resend_lock) = self.lasting.lock().entry(broker.to_owned()).or_default().clone();
         Some(LocalMember {
             node: self.node.clone(),
             server,

@@ -11,6 +11,7 @@
 //! | `pending` | delayed messages and transactions |
 //! | `retention` | the consequences of a retention time |
 //! | `archive` | the state of the archive; its predecessors |
+//! | `layout` | the stored layout of the cluster, and the facts that its changes need |
 //! | `report` | the member's state |
 //! | `settings`, `membership` | replicated settings; changes of members and leadership |
 
@@ -19,6 +20,7 @@ mod backlog;
 mod clients;
 mod dead_letters;
 mod groups;
+mod layout;
 mod leases;
 mod lite_topics;
 mod local;
@@ -36,6 +38,7 @@ mod traces;
 mod users;
 
 use raftmq_api::{Problem, ProblemKind, Request};
+use raftmq_message::kv::KvChange;
 use raftmq_remoting::Command;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -54,6 +57,13 @@ impl LocalMember {
     pub(crate) async fn execute(self, call: Call) -> Answer {
         let result = match call {
             Call::Operation(request) if request.effect().is_some() => Box::pin(self.act(*request)).await,
+            Call::StoreLayout { expected, layout } => {
+                json_of(Box::pin(self.store_layout(expected, &layout)).await)
+            }
+            Call::Inherit(definitions) => json_of(Box::pin(self.inherit(definitions)).await),
+            Call::ChangeKv { namespace, key, value } => {
+                json_of(Box::pin(self.change_kv(KvChange { namespace, key, value })).await)
+            }
             // A report reads only memory, and must not wait for slow queries.
             Call::Report => Ok(json!(self.report())),
             query => match self.broker().replica().other_leader().filter(|_| query.needs_leader()) {
@@ -80,6 +90,15 @@ impl LocalMember {
             Call::TroubledGroups => return json_of(self.troubled_groups()),
             Call::Definitions => return Ok(json!(self.definitions())),
             Call::Traces { id } => return json_of(self.traced_consumptions(&id)),
+            Call::Layout { needs_leader, known_kv } => {
+                return json_of(self.layout_answer(needs_leader, known_kv));
+            }
+            Call::Membership => return json_of(self.membership()),
+            Call::NodeRecord => return Ok(json!((self.node.node_id, &self.node.record))),
+            Call::Remains => return json_of(self.remains()),
+            Call::StoreLayout { .. } | Call::Inherit(_) | Call::ChangeKv { .. } => {
+                return Err(ProblemKind::Invalid.with("an action is no query"));
+            }
             Call::Operation(request) => *request,
         };
         match request {

@@ -36,7 +36,7 @@ impl LocalMember {
         };
         let rejections = rejections.into_iter().filter(|(_, sends)| *sends > 0);
         let losses = retention.unconsumed_losses().into_iter().take(REPORTED_LOSSES_MAX);
-        let member = self.node.members.iter().find(|member| member.broker_name() == self.name());
+        let member = self.node.members().into_iter().find(|member| member.broker_name() == self.name());
         let obstacle = member.and_then(|member| member.obstacle());
         let disk_full = self.broker().replica().store().check_disk_space().err();
         MemberReport {

@@ -101,6 +101,7 @@ pub(super) async fn brokers(visit: &mut Visit) -> Result<View, Problem> {
             (visit.table("brokers", &list.table)) (list.pager())
             h2 { "Nodes" } (nodes(visit, &list.page.items))
         }
+        p { a href=(url_of(GetLayout {})) { "Add, move or remove nodes and broker groups" } }
     };
     Ok(View::new("Brokers", "Brokers", content))
 }

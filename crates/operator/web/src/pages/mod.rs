@@ -2,6 +2,7 @@
 
 mod cluster;
 mod groups;
+mod layout;
 mod list;
 mod messages;
 mod operations;
@@ -18,6 +19,7 @@ pub(crate) async fn view(visit: &mut Visit, query: Request) -> Result<View, Prob
         Request::GetOverview(_) => cluster::overview(visit).await,
         Request::ListBrokers(_) => cluster::brokers(visit).await,
         Request::GetBroker(get) => cluster::broker(visit, get).await,
+        Request::GetLayout(_) => layout::layout(visit).await,
         Request::ListArchives(list) => cluster::archives(visit, list).await,
         Request::ListTopics(list) => topics::topics(visit, list).await,
         Request::GetTopic(get) => topics::topic(visit, get).await,

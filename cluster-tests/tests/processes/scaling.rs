@@ -1,0 +1,274 @@
+//! A cluster that grows and shrinks while it runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::process::CommandExt;
+use std::process::Child;
+
+use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
+use raftmq_cluster_tests::readback::read_back;
+use raftmq_cluster_tests::workload::Workload;
+use serde_json::{Value, json};
+
+use crate::folder::{Folder, stop, wait_until};
+use crate::{SERVING_ACKS_MIN, TIMEOUT, light_workload};
+
+const FOUNDERS: [u64; 3] = [1, 2, 3];
+
+/// Nodes 1 to 3 found the cluster, and the others join it. Each node has a loopback address of its own for clients, so the
+/// ports of its broker groups are free.
+struct Cluster {
+    folder: Folder,
+    guard: ProcessGroupGuard,
+    ports: BTreeMap<u64, PortBlock>,
+    processes: BTreeMap<u64, Child>,
+    /// Further flags for all nodes.
+    flags: &'static str,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let ports = (1..=6).map(|node| (node, PortBlock::reserve().unwrap())).collect();
+        let guard = ProcessGroupGuard::new().unwrap();
+        Self { folder: Folder::new(), guard, ports, processes: BTreeMap::new(), flags: "" }
+    }
+
+    fn address(&self, node: u64, kind: PortKind) -> SocketAddr {
+        self.ports[&node].addr(kind)
+    }
+
+    fn client_address(&self, node: u64, port: u16) -> SocketAddr {
+        let [high, low] = self.address(node, PortKind::Client).port().to_be_bytes();
+        ([127, high, low, 1], port).into()
+    }
+
+    fn name_servers(&self) -> String {
+        FOUNDERS.map(|node| self.address(node, PortKind::NameServer).to_string()).join(";")
+    }
+
+    fn peers(&self, nodes: [u64; 3]) -> String {
+        let peers = nodes.map(|node| format!("{node}={}", self.address(node, PortKind::Raft)));
+        format!("--peers {} --namesrv {} --segment-size 1MiB", peers.join(","), self.name_servers())
+    }
+
+    fn spawn(&mut self, node: u64, flags: &str) {
+        let [raft, admin, name_server] =
+            [PortKind::Raft, PortKind::Admin, PortKind::NameServer].map(|kind| self.address(node, kind));
+        let command = format!(
+            "broker --id {node} --dir n{node} --listen {} --raft {raft} --admin {admin} --namesrv-listen {name_server} \
+             --drain 0 --election-ms 1000-1500 {} {flags}",
+            self.client_address(node, 10_911),
+            self.flags
+        );
+        let log =
+            fs::File::options().create(true).append(true).open(self.folder.path(&format!("n{node}.log")));
+        let mut command = self.folder.command(&command);
+        command.stderr(log.unwrap()).process_group(self.guard.process_group());
+        self.processes.insert(node, command.spawn().unwrap());
+    }
+
+    fn start(&mut self, nodes: &[u64]) {
+        for node in nodes {
+            let flags = match FOUNDERS.contains(node) {
+                true => format!("--found {}", self.peers(FOUNDERS)),
+                false => format!("--join-cluster {}", self.address(1, PortKind::Admin)),
+            };
+            self.spawn(*node, &flags);
+        }
+        nodes.iter().for_each(|node| self.wait_until_ready(*node));
+    }
+
+    fn kill(&mut self, node: u64) {
+        let mut process = self.processes.remove(&node).unwrap();
+        process.kill().unwrap();
+        process.wait().unwrap();
+    }
+
+    fn run(&self, node: u64, command: &str) -> (i32, String) {
+        self.folder.run(&format!("{command} --addr {}", self.address(node, PortKind::Admin)))
+    }
+
+    /// Runs a command that has to succeed. It is repeated after the status 5, with which an election refuses it.
+    #[track_caller]
+    fn succeed(&self, node: u64, command: &str) -> String {
+        let mut result = (0, String::new());
+        wait_until(command, || {
+            result = self.run(node, command);
+            result.0 != 5
+        });
+        assert_eq!(result.0, 0, "{command}: {}", result.1);
+        result.1
+    }
+
+    fn wait_until_ready(&self, node: u64) {
+        let command = format!("admin --addr {} ready", self.address(node, PortKind::Admin));
+        wait_until(&format!("node {node}"), || self.folder.run(&command).0 == 0);
+    }
+
+    /// Returns the answer of a query, without the warnings that follow it.
+    fn json(&self, node: u64, command: &str) -> Value {
+        let output = self.succeed(node, &format!("{command} --json"));
+        serde_json::Deserializer::from_str(&output).into_iter().next().unwrap().unwrap()
+    }
+
+    /// Returns one figure of each node of the layout, sorted.
+    fn figures(&self, node: u64, field: &str) -> Vec<u64> {
+        let layout = self.json(node, "cluster layout");
+        let mut figures: Vec<_> =
+            layout["nodes"].as_array().unwrap().iter().map(|node| node[field].as_u64().unwrap()).collect();
+        figures.sort_unstable();
+        figures
+    }
+
+    /// Returns the entries of a node's directory that belong to broker groups.
+    fn data_of(&self, node: u64) -> BTreeSet<String> {
+        let dirs =
+            [format!("n{node}"), format!("n{node}/groups")].map(|dir| fs::read_dir(self.folder.path(&dir)));
+        let names = dirs
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let of_node = ["audit", "groups", "joined", "joined.copy", "layout", "lock"];
+        names.filter(|name| !of_node.contains(&name.as_str())).collect()
+    }
+}
+
+#[test]
+fn cluster_grows_to_six_nodes_and_four_broker_groups_and_shrinks_again() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "settings set retention_hours 720 --yes");
+    cluster.succeed(1, "group create shipping --orderly true --max-retries 3");
+    let workload = Workload::start(light_workload(cluster.name_servers(), 1)).unwrap();
+    let further = ["broker-b", "broker-c", "broker-d"];
+    for broker in further {
+        cluster.succeed(2, &format!("cluster add-broker {broker} --yes"));
+    }
+    let settings = cluster.json(3, "settings list --search retention_hours --changed");
+    assert_eq!(settings["items"][0]["brokers"], json!(["broker-a", "broker-b", "broker-c", "broker-d"]));
+    assert_eq!(cluster.json(3, "group show shipping")["brokers"], settings["items"][0]["brokers"]);
+
+    cluster.start(&[4, 5, 6]);
+    let plan = cluster.succeed(6, "cluster rebalance --preview");
+    assert_eq!(plan.matches(". Copy ").count(), 6, "{plan}");
+    assert_eq!(cluster.figures(6, "replicas"), [0, 0, 0, 4, 4, 4]);
+    // The change outlives its command, and the node that has begun to take its steps.
+    let leader = cluster.json(6, "cluster layout")["brokers"][0]["leader"].as_u64().unwrap_or(1);
+    cluster.succeed(6, "cluster rebalance --yes --detach");
+    cluster.kill(leader);
+    cluster.start(&[leader]);
+    assert_eq!(cluster.json(6, "cluster layout --wait")["change"]["state"], "done");
+    assert_eq!(cluster.figures(6, "replicas"), [2; 6]);
+    wait_until("even leaders", || cluster.figures(6, "leaders") == [0, 0, 1, 1, 1, 1]);
+
+    for broker in further {
+        let (status, output) = cluster.run(4, &format!("cluster retire-broker {broker} --yes"));
+        assert!(status == 6 && output.contains("still takes sends"), "{output}");
+        cluster.succeed(4, &format!("settings set permission read --broker {broker}"));
+        cluster.succeed(4, &format!("cluster retire-broker {broker} --yes"));
+    }
+    for node in [4, 5, 6] {
+        cluster.succeed(1, &format!("cluster decommission {node} --yes"));
+    }
+    for node in [4, 5, 6] {
+        wait_until("the deletion of the data", || cluster.data_of(node).is_empty());
+        stop(cluster.processes.remove(&node).unwrap());
+    }
+    assert_eq!(cluster.figures(1, "replicas"), [1; 3]);
+
+    workload.wait_for_acks(SERVING_ACKS_MIN, TIMEOUT).unwrap();
+    let options = workload.options().clone();
+    let history = workload.stop().unwrap();
+    assert_eq!(history.unacknowledged_count(), 0);
+    let verdict = read_back(&options, &history).unwrap();
+    assert!(verdict.is_clean(), "{verdict}");
+}
+
+#[test]
+fn other_broker_groups_restart_while_the_layout_has_no_majority() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.start(&[4, 5, 6]);
+    cluster.succeed(4, "cluster add-broker broker-b --yes");
+    cluster.succeed(4, "topic create Orders --broker broker-b --queues 1");
+    cluster.succeed(4, "send Orders before");
+    (1..=6).for_each(|node| cluster.kill(node));
+    cluster.start(&[4, 5, 6]);
+    wait_until("a send", || cluster.run(4, "send Orders after").0 == 0);
+    assert!(cluster.succeed(5, "message list Orders").contains("before"));
+    assert_eq!(cluster.run(5, "cluster rebalance --yes").0, 5);
+}
+
+#[test]
+fn move_to_a_node_that_cannot_start_its_member_can_be_cancelled() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.start(&[4]);
+    let _taken = TcpListener::bind(cluster.client_address(4, 10_911)).unwrap();
+    cluster.succeed(1, "cluster decommission 3 --yes --detach");
+    wait_until("the first step", || {
+        cluster.succeed(1, "cluster layout").contains("node 4 to start its member")
+    });
+    assert_eq!(cluster.run(1, "cluster add-broker broker-b --yes").0, 6);
+    cluster.succeed(2, "cluster cancel");
+    let layout = cluster.json(2, "cluster layout --wait");
+    assert_eq!(layout["change"]["state"], "cancelled");
+    assert_eq!(layout["brokers"][0]["nodes"], json!(FOUNDERS));
+    assert_eq!(cluster.figures(2, "node"), [1, 2, 3, 4]);
+}
+
+#[test]
+fn node_without_a_replica_follows_the_users_of_the_cluster() {
+    let mut cluster = Cluster { flags: "--acl --acl-key-file acl.key", ..Cluster::new() };
+    fs::write(cluster.folder.path("acl.key"), "the key of this cluster").unwrap();
+    cluster.folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "acl.key");
+    cluster.start(&FOUNDERS);
+    let secret_of = |output: String| output.lines().next().unwrap().rsplit(' ').next().unwrap().to_owned();
+    let first = secret_of(cluster.succeed(1, "user add alice --role view"));
+    cluster.start(&[4]);
+    let may_log_in = |cluster: &Cluster, node, token: &str| {
+        let mut command =
+            cluster.folder.command(&format!("topic list --addr {}", cluster.address(node, PortKind::Admin)));
+        command
+            .env_remove("RAFTMQ_CLIENT_ACL_KEY_FILE")
+            .env("RAFTMQ_CLIENT_TOKEN", token)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    wait_until("the first login", || may_log_in(&cluster, 4, &first));
+    cluster.succeed(4, "cluster decommission 1 --yes");
+    wait_until("the deletion of the data", || cluster.data_of(1).is_empty());
+    let second = secret_of(cluster.succeed(2, "user set alice --new-secret"));
+    for node in [1, 4] {
+        wait_until("the new secret", || may_log_in(&cluster, node, &second));
+        assert!(!may_log_in(&cluster, node, &first));
+    }
+}
+
+#[test]
+fn broker_groups_from_flags_hold_up_no_restart_and_spread_their_leaders_over_new_voters() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    let group_flag =
+        |cluster: &Cluster, node| format!("--group broker-b={}", cluster.client_address(node, 10_921));
+    for node in FOUNDERS {
+        stop(cluster.processes.remove(&node).unwrap());
+        cluster.spawn(node, &format!("--found {} {}", cluster.peers(FOUNDERS), group_flag(&cluster, node)));
+        cluster.wait_until_ready(node);
+    }
+    cluster.spawn(4, &format!("{} {}", cluster.peers([2, 3, 4]), group_flag(&cluster, 4)));
+    for broker in ["broker-a", "broker-b"] {
+        wait_until("the replacement", || {
+            cluster.run(2, &format!("member replace 1 4 --broker {broker}")).0 == 0
+        });
+    }
+    let leaders = || {
+        let brokers = cluster.json(2, "cluster brokers");
+        [0, 1].map(|index| brokers["items"][index]["leader"].as_u64())
+    };
+    wait_until("a leader on each of the first two voters", || leaders() == [Some(2), Some(3)]);
+}

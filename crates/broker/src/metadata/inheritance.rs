@@ -1,0 +1,60 @@
+//! The definitions that a new broker group takes from an existing one: settings, consumer groups and request modes.
+
+use std::sync::Arc;
+
+use raftmq_raft::Purpose;
+use serde::{Deserialize, Serialize};
+
+use super::consumer_groups::ConsumerGroupRegistry;
+use super::entries::add_entry;
+use crate::error::{Error, LimitReached};
+use crate::state::{ConfigOverride, RequestMode, State, SubscriptionGroup};
+
+/// These settings describe the condition of one broker group: that it is drained, or that it was restored.
+const OWN_SETTINGS: [&str; 2] = ["brokerPermission", "expiryPaused"];
+
+/// One definition that applies to a whole cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Definition {
+    Setting(ConfigOverride),
+    Group(SubscriptionGroup),
+    RequestMode(RequestMode),
+}
+
+impl Definition {
+    /// Returns all definitions of a broker group. The settings come first, because they limit the other tables.
+    pub fn all_of(state: &State) -> Vec<Self> {
+        let settings = state.config_overrides.all().into_iter();
+        let settings = settings.filter(|setting| !OWN_SETTINGS.contains(&setting.name.as_str()));
+        let settings = settings.map(Arc::unwrap_or_clone).map(Self::Setting);
+        let groups = state.groups.all().into_iter().map(Arc::unwrap_or_clone).map(Self::Group);
+        let modes = state.request_modes.all().into_iter().map(Arc::unwrap_or_clone).map(Self::RequestMode);
+        settings.chain(groups).chain(modes).collect()
+    }
+}
+
+impl ConsumerGroupRegistry {
+    /// Adds a definition, unless this broker group has one with its name. An operator's change that has reached this
+    /// broker group in the meantime is newer, and stays.
+    ///
+    /// # Errors
+    /// The definition breaks a rule or a limit, or this member is not the leader.
+    pub async fn inherit(&self, definition: Definition) -> Result<(), Error> {
+        let replica = &self.replica;
+        let state = replica.state();
+        let max = self.groups_max();
+        match definition {
+            Definition::Setting(setting) if state.config_overrides.has(&setting.name) => Ok(()),
+            Definition::Setting(setting) => {
+                self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
+            }
+            Definition::Group(group) => {
+                add_entry(replica, &state.groups, Purpose::Ordinary, group, max, LimitReached::Groups).await
+            }
+            Definition::RequestMode(mode) => {
+                let modes = &state.request_modes;
+                add_entry(replica, modes, Purpose::Ordinary, mode, max, LimitReached::RequestModes).await
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The members of one broker group as its leader reports them, and how the layout follows these reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftmq_raft::{DesiredRole, FeatureLevel, GroupStatus};
+use serde::{Deserialize, Serialize};
+
+use super::record::{GroupRecord, Layout};
+
+/// The broker groups whose leaders have answered, by name.
+pub(crate) type Memberships = BTreeMap<String, Membership>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Membership {
+    pub(crate) group_id: String,
+    pub(crate) leader: u64,
+    pub(crate) feature_level: FeatureLevel,
+    pub(crate) seats: BTreeMap<u64, Seat>,
+    pub(crate) desired_roles: BTreeMap<u64, DesiredRole>,
+}
+
+/// One node's place in a broker group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Seat {
+    pub(crate) raft: String,
+    pub(crate) client: Option<String>,
+    pub(crate) votes: bool,
+    pub(crate) is_online: bool,
+}
+
+impl Membership {
+    pub(crate) fn of_leader(status: GroupStatus) -> Self {
+        let mut members = status.members;
+        // A node has two members while its directory is being replaced. The one that votes comes last, and stays.
+        members.sort_by_key(|member| member.voter);
+        let seats = members.into_iter().map(|member| {
+            let is_online = member.id == status.node_id || member.online == Some(true);
+            (member.id, Seat { raft: member.raft, client: member.client, votes: member.voter, is_online })
+        });
+        Self {
+            group_id: status.group_id.unwrap_or_default(),
+            leader: status.node_id,
+            feature_level: status.feature_level,
+            seats: seats.collect(),
+            desired_roles: status.desired_roles,
+        }
+    }
+
+    pub(crate) fn voters(&self) -> BTreeSet<u64> {
+        self.seats.iter().filter(|(_, seat)| seat.votes).map(|(node, _)| *node).collect()
+    }
+
+    pub(super) fn votes(&self, node: u64) -> bool {
+        self.seats.get(&node).is_some_and(|seat| seat.votes)
+    }
+
+    pub(crate) fn is_online(&self, node: u64) -> bool {
+        self.seats.get(&node).is_some_and(|seat| seat.is_online)
+    }
+
+    /// Returns the members, and the nodes that an operator has added and that have not joined yet.
+    pub(super) fn wanted_nodes(&self) -> BTreeSet<u64> {
+        let added = self.desired_roles.iter();
+        let added = added.filter(|(_, role)| matches!(role, DesiredRole::Voter | DesiredRole::Learner));
+        added.map(|(node, _)| node).chain(self.seats.keys()).copied().collect()
+    }
+}
+
+impl Layout {
+    /// Records the members that the broker groups have now, and adds the broker groups that only the nodes' settings name.
+    pub(crate) fn follow(&mut self, memberships: &Memberships) {
+        for (broker, membership) in memberships {
+            if !self.groups.contains_key(broker) && (*broker == self.home || self.has_nodes_of(membership)) {
+                let slot = self.free_slot(broker).filter(|_| *broker != self.home);
+                self.groups.insert(broker.clone(), GroupRecord { slot, ..GroupRecord::default() });
+            }
+            if let Some(group) = self.groups.get_mut(broker).filter(|group| !group.is_retired) {
+                group.nodes = membership.wanted_nodes();
+                group.released.retain(|node| !group.nodes.contains(node));
+                group.leader = group.leader.filter(|node| membership.votes(*node));
+            }
+        }
+    }
+
+    /// Returns true if a broker group runs on nodes of this layout. Broker groups on separate hosts may use the same
+    /// numbers for their nodes, so the addresses decide.
+    fn has_nodes_of(&self, membership: &Membership) -> bool {
+        let same_addresses: Vec<_> = membership
+            .seats
+            .iter()
+            .filter_map(|(node, seat)| Some(self.nodes.get(node)?.raft == seat.raft))
+            .collect();
+        same_addresses.contains(&true) && !same_addresses.contains(&false)
+    }
+}

@@ -1,0 +1,291 @@
+//! Turns an operator's intention into the steps of a change, or refuses it.
+
+use std::collections::BTreeSet;
+
+use raftmq_api::text::{counted, quoted};
+use raftmq_api::{Problem, ProblemKind, StepState};
+use raftmq_raft::DesiredRole;
+
+use super::balance::{Balance, Replicas};
+use super::membership::{Membership, Memberships};
+use super::record::{Change, GroupRecord, GroupTask, Layout, Step, Task};
+
+/// The name of a broker group is also that of a directory.
+const NAME_BYTES_MAX: usize = 127;
+const REPLICAS_MAX: u32 = 9;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Intention {
+    AddBroker { broker: String, replicas: u32 },
+    RetireBroker(String),
+    Rebalance,
+    Decommission(u64),
+}
+
+/// The state of the cluster, from which a plan is made.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Survey {
+    pub(crate) layout: Layout,
+    pub(crate) memberships: Memberships,
+    /// The nodes of the layout that answer.
+    pub(crate) up: BTreeSet<u64>,
+    /// The names of all brokers that a name server lists, which includes those of other systems.
+    pub(crate) listed: BTreeSet<String>,
+}
+
+/// A change that has not begun yet.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    /// The layout with which the change begins.
+    pub(crate) layout: Layout,
+    pub(crate) tasks: Vec<Task>,
+    pub(crate) notes: Vec<String>,
+    title: String,
+}
+
+impl Plan {
+    /// Returns the layout in which the change runs. A plan without steps only records the leaders.
+    pub(crate) fn begin(self, id: u64) -> Layout {
+        let step = |task| Step { task, state: StepState::Planned, waits_for: None };
+        let steps: Vec<_> = self.tasks.into_iter().map(step).collect();
+        let change =
+            (!steps.is_empty()).then_some(Change { id, title: self.title, steps, is_cancelled: false });
+        Layout { change: change.or(self.layout.change), ..self.layout }
+    }
+}
+
+fn refused(reason: impl ToString) -> Problem {
+    ProblemKind::Refused.with(reason)
+}
+
+impl Survey {
+    /// A new broker group gets the generation `now_ms`.
+    pub(crate) fn plan(&self, intention: &Intention, now_ms: u64) -> Result<Plan, Problem> {
+        if let Some(change) = self.layout.running_change() {
+            return Err(refused(format!(
+                "another change is running ({}): wait for it with `raftmq cluster layout --wait`, or stop it with \
+                 `raftmq cluster cancel`",
+                change.title
+            )));
+        }
+        let mut planner = Planner { survey: self, layout: self.layout.clone(), balance: self.balance()? };
+        let mut notes = Vec::new();
+        let mut last_tasks = Vec::new();
+        let title = match intention {
+            Intention::AddBroker { broker, replicas } => {
+                planner.add_broker(broker, *replicas, now_ms)?;
+                format!("Add the broker group {broker}")
+            }
+            Intention::RetireBroker(broker) => {
+                planner.retire_broker(broker)?;
+                last_tasks.push(Task::OfGroup(broker.clone(), GroupTask::Retire));
+                format!("Retire the broker group {broker}")
+            }
+            Intention::Rebalance => {
+                planner.balance.spread_replicas();
+                let down = self.layout.nodes.keys().filter(|node| !self.up.contains(node));
+                notes.extend(
+                    down.map(|node| format!("Node {node} is down, so its replicas stay as they are.")),
+                );
+                "Rebalance the cluster".to_owned()
+            }
+            Intention::Decommission(node) => {
+                last_tasks = planner.decommission(*node)?;
+                let name_server = self.layout.nodes.get(node).and_then(|record| record.name_server.as_ref());
+                notes.extend(name_server.map(|address| {
+                    format!("Remove the name server {address} from the settings of your clients.")
+                }));
+                format!("Decommission node {node}")
+            }
+        };
+        let tasks = [planner.tasks(), last_tasks].concat();
+        notes.extend(planner.forwarding_notes());
+        Ok(Plan { layout: planner.layout, tasks, notes, title })
+    }
+
+    /// Returns the nodes that are learners of the home, as those of a second site are. They get a learner of every new
+    /// broker group, and never a voter.
+    fn standby_nodes(&self) -> BTreeSet<u64> {
+        let roles = self.memberships.get(&self.layout.home).into_iter().flat_map(|home| &home.desired_roles);
+        roles.filter(|(_, role)| **role == DesiredRole::Learner).map(|(node, _)| *node).collect()
+    }
+
+    fn nodes_with_port(&self, broker: &str, slot: Option<u16>) -> BTreeSet<u64> {
+        let nodes = self.layout.nodes.iter().filter(|(_, record)| record.port_of(broker, slot).is_some());
+        nodes.map(|(node, _)| *node).collect()
+    }
+
+    fn membership(&self, broker: &str) -> Result<&Membership, Problem> {
+        self.memberships.get(broker).ok_or_else(|| {
+            ProblemKind::Unavailable
+                .with(format!("no leader of {broker} answers: start the nodes that are down, and try again"))
+        })
+    }
+
+    fn balance(&self) -> Result<Balance, Problem> {
+        let zones = self.layout.nodes.iter().filter_map(|(node, record)| Some((*node, record.zone.clone()?)));
+        let mut balance = Balance {
+            zones: zones.collect(),
+            available: &self.up - &self.standby_nodes(),
+            groups: [].into(),
+        };
+        for (broker, group) in self.layout.live_groups() {
+            let membership = self.membership(broker)?;
+            let voters = membership.voters();
+            let learners = &membership.wanted_nodes() - &voters;
+            let replicas = Replicas {
+                before: voters.clone(),
+                nodes: voters,
+                allowed: &self.nodes_with_port(broker, group.slot) - &learners,
+                leader: Some(membership.leader),
+            };
+            balance.groups.insert(broker.clone(), replicas);
+        }
+        Ok(balance)
+    }
+}
+
+struct Planner<'a> {
+    survey: &'a Survey,
+    layout: Layout,
+    balance: Balance,
+}
+
+impl Planner<'_> {
+    fn add_broker(&mut self, broker: &str, replicas: u32, now_ms: u64) -> Result<(), Problem> {
+        let is_plain = broker.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        if !is_plain || broker.starts_with('.') || !(1..=NAME_BYTES_MAX).contains(&broker.len()) {
+            return Err(ProblemKind::Invalid.with(format!(
+                "{} cannot name a broker group: use up to {NAME_BYTES_MAX} letters, digits, -, _ and ., as in broker-b",
+                quoted(broker)
+            )));
+        }
+        if !(1..=REPLICAS_MAX).contains(&replicas) {
+            return Err(ProblemKind::Invalid.with(format!("choose from 1 to {REPLICAS_MAX} replicas")));
+        }
+        if self.balance.groups.contains_key(broker) || self.survey.listed.contains(broker) {
+            return Err(ProblemKind::Exists.with(format!("the name {broker} is in use: choose another one")));
+        }
+        let slot = self.layout.free_slot(broker);
+        let allowed = self.survey.nodes_with_port(broker, slot);
+        let nodes = BTreeSet::new();
+        self.balance
+            .groups
+            .insert(broker.to_owned(), Replicas { before: nodes.clone(), nodes, allowed, leader: None });
+        for placed in 0..replicas {
+            self.balance.add_replica(broker).ok_or_else(|| {
+                refused(format!(
+                    "{broker} needs {}, but {placed} can take a replica. Such a node is up, is no learner, and has a \
+                     free port in its setting group_ports. Add nodes, or ask for fewer replicas",
+                    counted(replicas.into(), "node")
+                ))
+            })?;
+        }
+        let earlier = self.layout.groups.get(broker).map_or(0, |retired| retired.generation);
+        let group = GroupRecord { generation: now_ms.max(earlier + 1), slot, ..GroupRecord::default() };
+        self.layout.groups.insert(broker.to_owned(), group);
+        Ok(())
+    }
+
+    fn retire_broker(&mut self, broker: &str) -> Result<(), Problem> {
+        if self.balance.groups.remove(broker).is_none() {
+            return Err(ProblemKind::NotFound.with(format!(
+                "the layout has no broker group {}: `raftmq cluster layout` lists them",
+                quoted(broker)
+            )));
+        }
+        if broker == self.layout.home || self.layout.nodes.values().any(|node| node.first_group == broker) {
+            return Err(refused(format!(
+                "{broker} keeps the layout and the users of the cluster, so it has to stay: retire another broker group"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Moves the node's voters. Returns the tasks that remove its learners and the node itself.
+    fn decommission(&mut self, node: u64) -> Result<Vec<Task>, Problem> {
+        let has_node = |(_, group): &(&String, &GroupRecord)| group.nodes.contains(&node);
+        let brokers: Vec<_> =
+            self.layout.live_groups().filter(has_node).map(|(name, _)| name.clone()).collect();
+        if brokers.is_empty() && !self.layout.nodes.contains_key(&node) {
+            return Err(ProblemKind::NotFound
+                .with(format!("the cluster has no node {node}: `raftmq cluster layout` lists its nodes")));
+        }
+        self.balance.available.remove(&node);
+        let mut tasks = Vec::new();
+        for broker in brokers {
+            if !self.balance.groups.get_mut(&broker).is_some_and(|group| group.nodes.remove(&node)) {
+                tasks.push(Task::OfGroup(broker, GroupTask::Remove { node, successor: None }));
+            } else if self.balance.add_replica(&broker).is_none() {
+                return Err(refused(format!(
+                    "no other node can take the replica of {broker} from node {node}. Add a node first, or give {broker} \
+                     fewer replicas with `raftmq member remove {node} --broker {broker}`"
+                )));
+            }
+        }
+        tasks.push(Task::Forget(node));
+        Ok(tasks)
+    }
+
+    /// Chooses the leaders, and returns the tasks that lead from the present places to the planned ones.
+    fn tasks(&mut self) -> Vec<Task> {
+        let can_lead = |node: &&u64| self.layout.nodes.get(node).is_some_and(|record| record.can_lead);
+        let able = self.balance.available.iter().filter(can_lead).copied().collect();
+        self.balance.spread_leaders(&able);
+        let mut tasks = Vec::new();
+        for (broker, replicas) in &self.balance.groups {
+            let of_group = match self.survey.memberships.get(broker).filter(|_| !replicas.before.is_empty()) {
+                Some(membership) => moves(replicas, membership.leader),
+                None => self.founding(broker, replicas),
+            };
+            tasks.extend(of_group.into_iter().map(|task| Task::OfGroup(broker.clone(), task)));
+            if let Some(group) = self.layout.groups.get_mut(broker) {
+                group.leader = replicas.leader;
+            }
+        }
+        tasks
+    }
+
+    /// Names the port of each broker group that gets other nodes, if clients reach these nodes through one address.
+    fn forwarding_notes(&self) -> Vec<String> {
+        let nodes = &self.layout.nodes;
+        let note = |(broker, replicas): (&String, &Replicas)| {
+            let node = nodes.get(replicas.nodes.difference(&replicas.before).next()?)?;
+            let advertised = node.advertised.as_ref()?;
+            let sharing = nodes.values().filter(|other| other.advertised.as_ref() == Some(advertised));
+            let (host, _) = advertised.rsplit_once(':').filter(|_| sharing.count() > 1)?;
+            let port = node.port_of(broker, self.layout.groups.get(broker)?.slot)?;
+            let targets: Vec<_> = replicas.nodes.iter().map(|node| format!("node {node}")).collect();
+            Some(format!(
+                "Clients reach {broker} at {host}:{port}, which has to lead to {}.",
+                targets.join(", ")
+            ))
+        };
+        self.balance.groups.iter().filter_map(note).collect()
+    }
+
+    fn founding(&self, broker: &str, replicas: &Replicas) -> Vec<GroupTask> {
+        let slot = self.layout.groups.get(broker).and_then(|group| group.slot);
+        let standby = &self.survey.standby_nodes() & &self.survey.nodes_with_port(broker, slot);
+        let mut tasks = vec![GroupTask::Found { nodes: replicas.nodes.clone() }, GroupTask::Inherit];
+        tasks.extend(replicas.leader.map(|node| GroupTask::Lead { node }));
+        tasks.extend(standby.into_iter().map(|node| GroupTask::Add { node, votes: false }));
+        tasks
+    }
+}
+
+/// Returns the tasks of an existing broker group. It gets each new replica before it loses an old one, and its new
+/// leader as early as possible.
+fn moves(replicas: &Replicas, present_leader: u64) -> Vec<GroupTask> {
+    let mut added: Vec<_> = replicas.nodes.difference(&replicas.before).copied().collect();
+    added.sort_by_key(|node| replicas.leader != Some(*node));
+    let mut tasks = Vec::new();
+    for (node, successor) in replicas.before.difference(&replicas.nodes).copied().zip(added) {
+        tasks.push(GroupTask::Add { node: successor, votes: true });
+        tasks.push(GroupTask::Remove { node, successor: Some(successor) });
+    }
+    if let Some(node) = replicas.leader.filter(|node| *node != present_leader) {
+        tasks.insert(usize::from(!replicas.before.contains(&node)), GroupTask::Lead { node });
+    }
+    tasks
+}

@@ -1,0 +1,273 @@
+//! Takes the steps of the running change, one round at a time.
+//!
+//! A round derives everything from the layout and from the leaders' reports, so any node can take the next round. The
+//! caller stores the changed layout before it executes the round's actions, and each action can be repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use raftmq_api::{MemberRole, StepState};
+use raftmq_broker::state::LayoutTable;
+use raftmq_raft::DesiredRole;
+
+use super::membership::{Membership, Memberships};
+use super::record::{Change, GroupRecord, GroupTask, Layout, Task};
+
+/// A request to the leader of a broker group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    SetRole(u64, MemberRole),
+    TransferTo(u64),
+    StepDown(u64),
+    Inherit,
+}
+
+/// This node's knowledge from its earlier rounds of one change. Losing it only makes steps take longer.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    /// The last time at which each node may have led, by broker group.
+    led_at: BTreeMap<(String, u64), Duration>,
+    /// The broker groups whose action [`Action::Inherit`] has succeeded.
+    pub(crate) inherited: BTreeSet<String>,
+    /// The reason why the last action has failed, by broker group.
+    pub(crate) failures: BTreeMap<String, String>,
+}
+
+impl Memory {
+    fn observe(&mut self, memberships: &Memberships, now: Duration) {
+        for (broker, membership) in memberships {
+            for node in membership.seats.keys() {
+                self.led_at.entry((broker.clone(), *node)).or_insert(now);
+            }
+            self.led_at.insert((broker.clone(), membership.leader), now);
+        }
+    }
+}
+
+/// The result of one round for one step.
+enum Verdict {
+    Ends(StepState),
+    Waits(String),
+    Acts(Action, String),
+}
+
+use Verdict::{Acts, Ends, Waits};
+
+impl Layout {
+    /// Returns the broker groups whose reports the next round needs.
+    pub(crate) fn changing_groups(&self) -> BTreeSet<&str> {
+        let steps = self.running_change().into_iter().flat_map(|change| &change.steps);
+        steps.filter(|step| !step.state.has_ended()).filter_map(|step| step.task.broker()).collect()
+    }
+
+    /// Takes one round, and returns its actions by broker group. `now` is the age of `memory`.
+    pub(crate) fn advance(
+        &mut self,
+        memberships: &Memberships,
+        memory: &mut Memory,
+        now: Duration,
+    ) -> Vec<(String, Action)> {
+        let Some(mut change) = self.change.take() else { return Vec::new() };
+        memory.observe(memberships, now);
+        let mut actions = Vec::new();
+        for index in 0..change.steps.len() {
+            if change.steps[index].state.has_ended() || !is_due(&change, index) {
+                continue;
+            }
+            let step = &change.steps[index];
+            let verdict = match &step.task {
+                Task::Forget(_) if change.is_cancelled => Ends(StepState::Cancelled),
+                Task::Forget(node) => {
+                    self.former_nodes.extend(self.nodes.remove_entry(node));
+                    Ends(StepState::Done)
+                }
+                Task::OfGroup(broker, task) => Round {
+                    broker,
+                    membership: memberships.get(broker),
+                    drain_seconds: &|node| self.nodes.get(&node).map_or(0, |node| node.drain_seconds),
+                    group: self.groups.entry(broker.clone()).or_default(),
+                    has_begun: step.state == StepState::Running,
+                    is_cancelled: change.is_cancelled,
+                    memory,
+                    now,
+                }
+                .take(task),
+            };
+            let step = &mut change.steps[index];
+            let broker = step.task.broker().unwrap_or_default().to_owned();
+            (step.state, step.waits_for) = match verdict {
+                Ends(state) => (state, None),
+                Waits(reason) => (StepState::Running, Some(reason)),
+                Acts(action, reason) => {
+                    let reason = memory.failures.get(&broker).cloned().unwrap_or(reason);
+                    actions.push((broker, action));
+                    (StepState::Running, Some(reason))
+                }
+            };
+        }
+        self.change = Some(change);
+        actions
+    }
+}
+
+/// Returns true if a step may run now. A node copies only one replica at a time, which leaves it time for its clients.
+fn is_due(change: &Change, index: usize) -> bool {
+    let step = &change.steps[index];
+    let broker = step.task.broker();
+    let mut earlier = change.steps[..index].iter();
+    if earlier.any(|other| !other.state.has_ended() && (broker.is_none() || other.task.broker() == broker)) {
+        return false;
+    }
+    let copying_node = |task: &Task| match task {
+        Task::OfGroup(_, GroupTask::Add { node, .. }) => Some(*node),
+        _ => None,
+    };
+    let Some(node) = copying_node(&step.task) else { return true };
+    let mut running = change.steps.iter().filter(|other| other.state == StepState::Running);
+    step.state == StepState::Running
+        || change.is_cancelled
+        || running.all(|other| copying_node(&other.task) != Some(node))
+}
+
+/// One round of one step.
+struct Round<'a> {
+    broker: &'a str,
+    group: &'a mut GroupRecord,
+    /// `None` if no leader answers.
+    membership: Option<&'a Membership>,
+    drain_seconds: &'a dyn Fn(u64) -> u64,
+    has_begun: bool,
+    is_cancelled: bool,
+    memory: &'a Memory,
+    now: Duration,
+}
+
+impl Round<'_> {
+    fn take(mut self, task: &GroupTask) -> Verdict {
+        match (task, self.membership) {
+            (GroupTask::Found { nodes }, _) => self.found(nodes),
+            _ if self.group.is_retired => Ends(StepState::Cancelled),
+            (GroupTask::Retire | GroupTask::Lead { .. }, _) if self.is_cancelled => {
+                Ends(StepState::Cancelled)
+            }
+            (GroupTask::Add { .. }, _) if self.is_cancelled && !self.has_begun => Ends(StepState::Cancelled),
+            (GroupTask::Retire, _) => {
+                self.group.retire();
+                Ends(StepState::Done)
+            }
+            // Without a leader, a cancelled change could never end. The layout follows the broker group afterwards.
+            (_, None) if self.is_cancelled && self.is_leaderless() => Ends(StepState::Cancelled),
+            (_, None) => Waits(format!("a leader of {}", self.broker)),
+            (GroupTask::Inherit, _) if self.memory.inherited.contains(self.broker) => Ends(StepState::Done),
+            (GroupTask::Inherit, _) => Acts(Action::Inherit, "the copy".to_owned()),
+            (GroupTask::Add { node, votes }, Some(membership)) => self.add(membership, *node, *votes),
+            (GroupTask::Lead { node }, Some(membership)) => lead(membership, *node),
+            (GroupTask::Remove { node, successor }, Some(membership)) => {
+                self.remove(membership, *node, *successor)
+            }
+        }
+    }
+
+    /// Returns true if the broker group has had no leader for much longer than an election takes.
+    fn is_leaderless(&self) -> bool {
+        const PATIENCE: Duration = Duration::from_secs(15);
+        let of_group = self.memory.led_at.iter().filter(|((broker, _), _)| broker == self.broker);
+        self.now.saturating_sub(of_group.map(|(_, at)| *at).max().unwrap_or_default()) > PATIENCE
+    }
+
+    fn found(&mut self, nodes: &BTreeSet<u64>) -> Verdict {
+        match self.membership.filter(|_| self.has_begun) {
+            // A new broker group raises its feature level a moment after its first election.
+            Some(membership) if membership.feature_level >= LayoutTable::FEATURE_LEVEL => {
+                self.group.founders.clear();
+                Ends(StepState::Done)
+            }
+            _ if self.is_cancelled && (!self.has_begun || self.is_leaderless()) => {
+                self.group.founders.clear();
+                // A broker group that has had a leader may have messages.
+                if self.memory.led_at.keys().all(|(broker, _)| broker != self.broker) {
+                    self.group.retire();
+                }
+                Ends(StepState::Cancelled)
+            }
+            _ => {
+                self.group.nodes.clone_from(nodes);
+                self.group.founders.clone_from(nodes);
+                Waits("the start of all these members; the logs of their nodes name any obstacle".to_owned())
+            }
+        }
+    }
+
+    fn add(&mut self, membership: &Membership, node: u64, votes: bool) -> Verdict {
+        let role = membership.desired_roles.get(&node).copied();
+        let is_added = if votes { membership.votes(node) } else { membership.is_online(node) };
+        if is_added && role != Some(DesiredRole::Removed) {
+            self.group.nodes.insert(node);
+            self.group.released.remove(&node);
+            return Ends(StepState::Done);
+        }
+        if self.is_cancelled {
+            return self.release(membership, node, StepState::Cancelled);
+        }
+        self.group.nodes.insert(node);
+        self.group.released.remove(&node);
+        let reason = match membership.is_online(node) {
+            true => format!("node {node} to copy the log"),
+            false => format!("node {node} to start its member"),
+        };
+        match (votes, role) {
+            (true, Some(DesiredRole::Voter)) | (false, Some(DesiredRole::Learner)) => Waits(reason),
+            (true, _) => Acts(Action::SetRole(node, MemberRole::Voter), reason),
+            (false, _) => Acts(Action::SetRole(node, MemberRole::Learner), reason),
+        }
+    }
+
+    fn remove(&mut self, membership: &Membership, node: u64, successor: Option<u64>) -> Verdict {
+        if membership.desired_roles.get(&node) == Some(&DesiredRole::Removed) {
+            return self.release(membership, node, StepState::Done);
+        }
+        // A cancelled change completes a move whose new replica votes, so that the number of voters stays the same.
+        let is_replaced = successor.is_some_and(|successor| {
+            membership.votes(successor)
+                && membership.desired_roles.get(&successor) == Some(&DesiredRole::Voter)
+        });
+        match successor {
+            _ if is_replaced => {}
+            _ if self.is_cancelled => return Ends(StepState::Cancelled),
+            Some(successor) => return Waits(format!("node {successor} to vote")),
+            None => {}
+        }
+        if membership.leader == node {
+            return Acts(Action::StepDown(node), "another leader".to_owned());
+        }
+        // A follower forwards the requests of clients that still take it for the leader.
+        let led_at = self.memory.led_at.get(&(self.broker.to_owned(), node)).copied().unwrap_or_default();
+        let drain = Duration::from_secs((self.drain_seconds)(node));
+        if membership.votes(node) && membership.is_online(node) && self.now < led_at.saturating_add(drain) {
+            return Waits(format!("clients to renew their routes, for up to {} s", drain.as_secs()));
+        }
+        self.release(membership, node, StepState::Done)
+    }
+
+    /// Removes a node from the broker group. The node may delete its data once the broker group has let it go.
+    fn release(&mut self, membership: &Membership, node: u64, end: StepState) -> Verdict {
+        let reason = format!("the removal of node {node}");
+        if membership.desired_roles.get(&node) != Some(&DesiredRole::Removed) {
+            return Acts(Action::SetRole(node, MemberRole::Removed), reason);
+        }
+        if membership.seats.contains_key(&node) {
+            return Waits(reason);
+        }
+        self.group.nodes.remove(&node);
+        self.group.released.insert(node);
+        Ends(end)
+    }
+}
+
+/// A node that is down gets the leadership when it returns, because the layout prefers it.
+fn lead(membership: &Membership, node: u64) -> Verdict {
+    if membership.leader == node || !membership.votes(node) || !membership.is_online(node) {
+        return Ends(StepState::Done);
+    }
+    Acts(Action::TransferTo(node), format!("node {node} to take over"))
+}

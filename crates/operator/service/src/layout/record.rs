@@ -1,0 +1,238 @@
+//! The stored layout. It is one JSON text in the log of one broker group, its *home*, and every node keeps a copy.
+//!
+//! Each broker group alone decides who its members are. The layout says on which nodes a member has to run, and it
+//! follows the broker groups while no change is running.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftmq_api::StepState;
+use serde::{Deserialize, Serialize};
+
+/// The client ports of broker groups are this far apart, which leaves room for each one's VIP port.
+pub const PORT_STRIDE: u16 = 5;
+/// A VIP port is this much lower than its client port.
+const VIP_DISTANCE: u16 = 2;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Layout {
+    /// The time of the last change, in ms. A change after a restore is therefore newer than the nodes' copies.
+    pub revision: u64,
+    pub home: String,
+    /// The Raft group's id of `home`. A restore or a recovery changes that id.
+    pub(crate) home_id: String,
+    pub nodes: BTreeMap<u64, NodeRecord>,
+    /// The nodes that were decommissioned.
+    pub former_nodes: BTreeMap<u64, NodeRecord>,
+    pub groups: BTreeMap<String, GroupRecord>,
+    /// The change that is running, or else the last one.
+    pub(crate) change: Option<Change>,
+}
+
+/// A node's description of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct NodeRecord {
+    pub raft: String,
+    pub http: String,
+    pub name_server: Option<String>,
+    /// The setting `advertise`. Nodes behind one address have the same.
+    pub advertised: Option<String>,
+    pub zone: Option<String>,
+    /// The broker group whose users decide who may log in at this node.
+    pub first_group: String,
+    /// The client ports of the broker groups that the node's settings name.
+    pub fixed_ports: BTreeMap<String, u16>,
+    /// The first and the last client port for other broker groups; `None` if the node has no such ports.
+    pub port_range: Option<(u16, u16)>,
+    pub can_lead: bool,
+    /// The time for which clients with old routes may still come to this node.
+    pub drain_seconds: u64,
+}
+
+impl NodeRecord {
+    /// Returns the port on which this node would serve a broker group, or `None` if it has none.
+    pub fn port_of(&self, broker: &str, slot: Option<u16>) -> Option<u16> {
+        let of_slot = || self.port_of_slot(slot?).filter(|port| !self.is_taken(*port, broker));
+        self.fixed_ports.get(broker).copied().or_else(of_slot)
+    }
+
+    fn port_of_slot(&self, slot: u16) -> Option<u16> {
+        let (first, last) = self.port_range?;
+        first.checked_add(slot.checked_mul(PORT_STRIDE)?).filter(|port| *port <= last)
+    }
+
+    /// Returns true if this port or its VIP port belongs to another broker group in the node's settings.
+    fn is_taken(&self, port: u16, broker: &str) -> bool {
+        let mut others = self.fixed_ports.iter().filter(|(name, _)| *name != broker);
+        others.any(|(_, fixed)| [0, VIP_DISTANCE].contains(&fixed.abs_diff(port)))
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct GroupRecord {
+    /// A broker group that gets the name of a retired one has a higher generation.
+    pub generation: u64,
+    /// The index of the broker group's port in each node's range of ports. The home has none.
+    pub slot: Option<u16>,
+    /// The nodes that have to run a member.
+    pub nodes: BTreeSet<u64>,
+    /// The nodes that create the broker group. This is empty once it exists.
+    pub founders: BTreeSet<u64>,
+    /// The nodes whose replica a change has removed. Only these delete their data.
+    pub released: BTreeSet<u64>,
+    /// The node that leads whenever it can.
+    pub leader: Option<u64>,
+    /// True if all nodes have to stop their members and delete their data.
+    pub is_retired: bool,
+}
+
+impl GroupRecord {
+    pub(super) fn retire(&mut self) {
+        *self = Self { generation: self.generation, is_retired: true, ..Self::default() };
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Change {
+    pub(crate) id: u64,
+    pub(crate) title: String,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) is_cancelled: bool,
+}
+
+impl Change {
+    pub(crate) fn state(&self) -> StepState {
+        if self.steps.iter().any(|step| !step.state.has_ended()) {
+            StepState::Running
+        } else if self.steps.iter().any(|step| step.state == StepState::Cancelled) {
+            StepState::Cancelled
+        } else {
+            StepState::Done
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Step {
+    pub(crate) task: Task,
+    pub(crate) state: StepState,
+    pub(crate) waits_for: Option<String>,
+}
+
+/// The steps of one broker group run in their order, and those of different broker groups run at the same time.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) enum Task {
+    OfGroup(String, GroupTask),
+    /// Removes a node from the layout, after all other steps.
+    Forget(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) enum GroupTask {
+    Found {
+        nodes: BTreeSet<u64>,
+    },
+    /// Copies the settings and the consumer groups of the home.
+    Inherit,
+    Add {
+        node: u64,
+        votes: bool,
+    },
+    Lead {
+        node: u64,
+    },
+    Remove {
+        node: u64,
+        successor: Option<u64>,
+    },
+    Retire,
+}
+
+impl Task {
+    pub(crate) fn broker(&self) -> Option<&str> {
+        match self {
+            Self::OfGroup(broker, _) => Some(broker),
+            Self::Forget(_) => None,
+        }
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        let (broker, task) = match self {
+            Self::OfGroup(broker, task) => (broker, task),
+            Self::Forget(node) => return format!("Remove node {node} from the cluster"),
+        };
+        match task {
+            GroupTask::Found { nodes } => {
+                let nodes: Vec<_> = nodes.iter().map(|node| format!("node {node}")).collect();
+                format!("Create {broker} on {}", nodes.join(", "))
+            }
+            GroupTask::Inherit => format!("Copy the settings and the consumer groups to {broker}"),
+            GroupTask::Add { node, votes: true } => format!("Copy {broker} to node {node}"),
+            GroupTask::Add { node, votes: false } => format!("Add node {node} to {broker} as a learner"),
+            GroupTask::Lead { node } => format!("Make node {node} the leader of {broker}"),
+            GroupTask::Remove { node, .. } => format!("Delete the replica of {broker} on node {node}"),
+            GroupTask::Retire => format!("Stop {broker} and delete its data on all nodes"),
+        }
+    }
+}
+
+impl Layout {
+    pub(crate) fn running_change(&self) -> Option<&Change> {
+        self.change.as_ref().filter(|change| !change.state().has_ended())
+    }
+
+    /// Returns the broker groups that are not retired.
+    pub fn live_groups(&self) -> impl Iterator<Item = (&String, &GroupRecord)> {
+        self.groups.iter().filter(|(_, group)| !group.is_retired)
+    }
+
+    /// Returns true while the running change creates, copies or removes this node's member of a broker group.
+    pub fn is_moving(&self, broker: &str, own: u64) -> bool {
+        let steps = self.running_change().into_iter().flat_map(|change| &change.steps);
+        steps.filter(|step| step.state == StepState::Running).any(|step| match &step.task {
+            Task::OfGroup(name, GroupTask::Found { .. }) => name == broker,
+            Task::OfGroup(name, GroupTask::Add { node, .. } | GroupTask::Remove { node, .. }) => {
+                name == broker && *node == own
+            }
+            _ => false,
+        })
+    }
+
+    /// Returns the layout as it holds for the home with this id. A restored home has the layout of other nodes, which may
+    /// still be running. Its members must not register at the name servers of those nodes, so it keeps only the names
+    /// and ports of the broker groups.
+    pub(crate) fn for_home(self, home_id: &str) -> Self {
+        if self.home_id == home_id {
+            return self;
+        }
+        let without_nodes = |(name, group): (String, GroupRecord)| {
+            let GroupRecord { generation, slot, is_retired, .. } = group;
+            (name, GroupRecord { generation, slot, is_retired, ..GroupRecord::default() })
+        };
+        Self {
+            revision: self.revision,
+            home: self.home,
+            home_id: home_id.to_owned(),
+            groups: self.groups.into_iter().map(without_nodes).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Chooses the slot for a broker group. If the settings of a node give it the port of a free slot, it gets that slot,
+    /// so that it has the same port on all nodes.
+    pub(super) fn free_slot(&self, broker: &str) -> Option<u16> {
+        let used: BTreeSet<_> = self.live_groups().filter_map(|(_, group)| group.slot).collect();
+        let is_free = |slot: &u16| {
+            let is_taken =
+                |node: &NodeRecord| node.port_of_slot(*slot).is_some_and(|port| node.is_taken(port, broker));
+            !used.contains(slot) && !self.nodes.values().any(is_taken)
+        };
+        let of_fixed_port = self.nodes.values().filter_map(|node| {
+            let distance = node.fixed_ports.get(broker)?.checked_sub(node.port_range?.0)?;
+            (distance % PORT_STRIDE == 0).then_some(distance / PORT_STRIDE)
+        });
+        of_fixed_port.chain(0..u16::MAX / PORT_STRIDE).find(is_free)
+    }
+}

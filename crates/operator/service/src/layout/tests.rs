@@ -1,0 +1,325 @@
+//! Plans changes for a model of a cluster, and takes their steps while the model draws faults from a seed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use raftmq_api::{MemberRole, ProblemKind, StepState};
+use raftmq_raft::DesiredRole;
+
+use super::record::{GroupTask, Task};
+use super::*;
+
+const HOME: &str = "broker-0";
+
+struct Cluster {
+    layout: Layout,
+    groups: Memberships,
+    down: BTreeSet<u64>,
+    random: u64,
+    /// The chance in percent of each kind of fault in each round.
+    faults: u64,
+    clock: u64,
+}
+
+fn seat(node: u64, votes: bool) -> Seat {
+    Seat { raft: format!("node-{node}:1"), client: None, votes, is_online: true }
+}
+
+fn founded(nodes: &BTreeSet<u64>) -> Membership {
+    Membership {
+        leader: *nodes.first().unwrap(),
+        feature_level: 9,
+        seats: nodes.iter().map(|node| (*node, seat(*node, true))).collect(),
+        ..Membership::default()
+    }
+}
+
+impl Cluster {
+    /// Returns three nodes with one broker group. Node N is in the zone N modulo `zones`.
+    fn new(zones: u64) -> Self {
+        let layout = Layout { home: HOME.into(), ..Layout::default() };
+        let groups = [(HOME.to_owned(), founded(&[1, 2, 3].into()))].into();
+        let mut cluster = Self { layout, groups, down: [].into(), random: 1, faults: 0, clock: 0 };
+        (1..=3).for_each(|node| cluster.join(node, zones));
+        cluster
+    }
+
+    fn join(&mut self, node: u64, zones: u64) {
+        let record = NodeRecord {
+            raft: seat(node, true).raft,
+            zone: node.checked_rem(zones).map(|zone| format!("zone-{zone}")),
+            first_group: HOME.into(),
+            fixed_ports: [(HOME.into(), 10_911)].into(),
+            port_range: Some((11_000, 12_000)),
+            can_lead: true,
+            drain_seconds: 3,
+            ..NodeRecord::default()
+        };
+        self.layout.nodes.insert(node, record);
+    }
+
+    fn draw(&mut self, below: u64) -> u64 {
+        self.random =
+            self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.random >> 33) % below
+    }
+
+    fn has_fault(&mut self) -> bool {
+        self.draw(100) < self.faults
+    }
+
+    fn begin(&mut self, intention: Intention) -> Result<Vec<Task>, ProblemKind> {
+        self.clock += 1;
+        self.layout.follow(&self.groups);
+        let up = self.layout.nodes.keys().filter(|node| !self.down.contains(node)).copied().collect();
+        let survey =
+            Survey { layout: self.layout.clone(), memberships: self.groups.clone(), up, listed: [].into() };
+        let plan = survey.plan(&intention, self.clock).map_err(|problem| problem.kind)?;
+        let tasks = plan.tasks.clone();
+        self.layout = plan.begin(self.clock);
+        Ok(tasks)
+    }
+
+    /// Runs a change to its end, and cancels it in the given round.
+    fn finish(&mut self, cancel_at: Option<u64>) {
+        let mut memory = Memory::default();
+        let mut age = Duration::ZERO;
+        for round in 0..10_000 {
+            if self.layout.running_change().is_none() {
+                return;
+            }
+            self.layout.change.as_mut().unwrap().is_cancelled |= cancel_at == Some(round);
+            age += Duration::from_secs(1);
+            if self.has_fault() {
+                memory = Memory::default();
+                age = Duration::ZERO;
+            }
+            let mut reports = self.groups.clone();
+            reports.retain(|_, _| !self.has_fault());
+            let mut layout = self.layout.clone();
+            let actions = layout.advance(&reports, &mut memory, age);
+            // The layout may not get stored, and the node may fail before it acts.
+            if !self.has_fault() {
+                self.layout = layout;
+                for (broker, action) in actions {
+                    if !self.has_fault() {
+                        self.act(&broker, action, &mut memory);
+                    }
+                }
+            }
+            self.check_safety();
+            self.let_groups_work();
+        }
+        panic!("the change does not end: {:?}", self.layout.change);
+    }
+
+    fn act(&mut self, broker: &str, action: Action, memory: &mut Memory) {
+        let group = self.groups.get_mut(broker).unwrap();
+        match action {
+            Action::SetRole(node, role) => {
+                let role = match role {
+                    MemberRole::Voter => DesiredRole::Voter,
+                    MemberRole::Learner => DesiredRole::Learner,
+                    MemberRole::Removed => DesiredRole::Removed,
+                };
+                group.desired_roles.insert(node, role);
+            }
+            Action::TransferTo(node) => group.leader = node,
+            Action::StepDown(node) => {
+                group.leader = *group.voters().iter().find(|other| **other != node).unwrap()
+            }
+            Action::Inherit => drop(memory.inherited.insert(broker.to_owned())),
+        }
+    }
+
+    /// Lets each broker group take one step towards its desired roles. A node joins only if the layout starts its member.
+    fn let_groups_work(&mut self) {
+        for (broker, record) in self.layout.groups.clone() {
+            if record.is_retired {
+                self.groups.remove(&broker);
+            } else if !record.founders.is_empty() && !self.has_fault() {
+                self.groups.entry(broker.clone()).or_insert_with(|| founded(&record.founders));
+            }
+            let has_election = self.has_fault();
+            let choice = self.draw(9) as usize;
+            let Some(group) = self.groups.get_mut(&broker) else { continue };
+            for (node, role) in group.desired_roles.clone() {
+                if role == DesiredRole::Removed {
+                    group.seats.remove(&node);
+                } else if record.nodes.contains(&node) {
+                    let votes = role == DesiredRole::Voter && group.seats.contains_key(&node);
+                    group.seats.insert(node, seat(node, votes));
+                }
+            }
+            if has_election || !group.votes(group.leader) {
+                group.leader = *group.voters().iter().cycle().nth(choice).unwrap();
+            }
+        }
+    }
+
+    fn check_safety(&self) {
+        for (broker, record) in self.layout.live_groups() {
+            let Some(group) = self.groups.get(broker) else { continue };
+            assert!(group.voters().len() >= 3, "{broker} has lost a voter before it got another: {group:?}");
+            assert!(
+                record.released.iter().all(|node| !group.seats.contains_key(node)),
+                "{broker}: {record:?}"
+            );
+            assert!(group.seats.keys().all(|node| record.nodes.contains(node)), "{broker}: {record:?}");
+        }
+    }
+
+    fn run(&mut self, intention: Intention) -> Vec<Task> {
+        let tasks = self.begin(intention).unwrap();
+        self.finish(None);
+        tasks
+    }
+
+    fn add_brokers(&mut self, numbers: impl Iterator<Item = u64>) {
+        for number in numbers {
+            self.run(add_broker(number));
+        }
+    }
+
+    /// Counts the broker groups for which `has` is true, by node.
+    fn count(&self, has: impl Fn(&Membership, u64) -> bool) -> BTreeMap<u64, usize> {
+        let of_node = |node: &u64| (*node, self.groups.values().filter(|group| has(group, *node)).count());
+        self.layout.nodes.keys().map(of_node).collect()
+    }
+
+    fn assert_even(&self) {
+        for counts in [self.count(Membership::votes), self.count(|group, node| group.leader == node)] {
+            assert!(counts.values().max().unwrap() - counts.values().min().unwrap() <= 1, "{counts:?}");
+        }
+    }
+}
+
+fn add_broker(number: u64) -> Intention {
+    Intention::AddBroker { broker: format!("broker-{number}"), replicas: 3 }
+}
+
+fn copies(tasks: &[Task]) -> usize {
+    tasks.iter().filter(|task| matches!(task, Task::OfGroup(_, GroupTask::Add { .. }))).count()
+}
+
+#[test]
+fn thirty_nodes_with_a_hundred_broker_groups_rebalance_with_the_fewest_copies() {
+    for (first_nodes, zones) in [(3, 0), (20, 0), (29, 0), (12, 3), (27, 3)] {
+        let mut cluster = Cluster::new(zones);
+        (4..=first_nodes).for_each(|node| cluster.join(node, zones));
+        cluster.add_brokers(1..100);
+        cluster.assert_even();
+        (first_nodes + 1..=30).for_each(|node| cluster.join(node, zones));
+        // Every node ends with ten replicas.
+        let needed: usize =
+            cluster.count(Membership::votes).values().map(|has| 10_usize.saturating_sub(*has)).sum();
+        assert_eq!(copies(&cluster.run(Intention::Rebalance)), needed, "{first_nodes} nodes, {zones} zones");
+        cluster.assert_even();
+        assert_eq!(cluster.run(Intention::Rebalance), []);
+    }
+}
+
+#[test]
+fn replicas_of_a_broker_group_end_up_in_different_zones() {
+    let mut cluster = Cluster::new(3);
+    [4, 7, 10].into_iter().for_each(|node| cluster.join(node, 3));
+    cluster.down.insert(2);
+    cluster.add_brokers(1..4);
+    cluster.down.clear();
+    cluster.run(Intention::Rebalance);
+    for group in cluster.groups.values() {
+        assert_eq!(group.voters().iter().map(|node| node % 3).collect::<BTreeSet<_>>().len(), 3, "{group:?}");
+    }
+}
+
+#[test]
+fn changes_end_with_whole_broker_groups_despite_faults_and_cancellations() {
+    for seed in 0..200 {
+        let mut cluster = Cluster { random: seed, faults: 15, ..Cluster::new(seed % 4) };
+        for _ in 0..25 {
+            let node = 1 + cluster.draw(8);
+            let intention = match cluster.draw(6) {
+                0 | 1 => {
+                    cluster.join(node, seed % 4);
+                    Intention::Rebalance
+                }
+                2 | 3 => add_broker(cluster.draw(6)),
+                4 => Intention::RetireBroker(format!("broker-{}", cluster.draw(6))),
+                _ => Intention::Decommission(node),
+            };
+            if cluster.begin(intention).is_ok() {
+                let cancel_at = Some(cluster.draw(40));
+                cluster.finish(cancel_at);
+            }
+            assert!(
+                cluster.groups.keys().eq(cluster.layout.live_groups().map(|(name, _)| name)),
+                "seed {seed}"
+            );
+            for (broker, group) in &cluster.groups {
+                assert_eq!(group.wanted_nodes(), cluster.layout.groups[broker].nodes, "seed {seed}");
+                assert_eq!((group.voters().len(), group.seats.len()), (3, 3), "seed {seed}: {broker}");
+                assert!(
+                    group.seats.keys().all(|node| cluster.layout.nodes.contains_key(node)),
+                    "seed {seed}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn impossible_changes_are_refused() {
+    let mut cluster = Cluster::new(0);
+    let named = |broker: &str, replicas| Intention::AddBroker { broker: broker.into(), replicas };
+    for (intention, kind) in [
+        (named("../b", 3), ProblemKind::Invalid),
+        (named("b", 0), ProblemKind::Invalid),
+        (named("b", 4), ProblemKind::Refused),
+        (named(HOME, 3), ProblemKind::Exists),
+        (Intention::Decommission(1), ProblemKind::Refused),
+        (Intention::Decommission(9), ProblemKind::NotFound),
+        (Intention::RetireBroker(HOME.into()), ProblemKind::Refused),
+        (Intention::RetireBroker("b".into()), ProblemKind::NotFound),
+    ] {
+        assert_eq!(cluster.begin(intention.clone()), Err(kind), "{intention:?}");
+    }
+    cluster.begin(add_broker(1)).unwrap();
+    assert_eq!(cluster.begin(Intention::Rebalance), Err(ProblemKind::Refused), "one change runs at a time");
+}
+
+#[test]
+fn learner_of_the_home_gets_a_learner_of_each_new_broker_group_and_no_voter() {
+    let mut cluster = Cluster::new(0);
+    cluster.join(4, 0);
+    let home = cluster.groups.get_mut(HOME).unwrap();
+    home.seats.insert(4, seat(4, false));
+    home.desired_roles.insert(4, DesiredRole::Learner);
+    cluster.add_brokers(1..3);
+    cluster.run(Intention::Rebalance);
+    assert!(cluster.groups.values().all(|group| group.seats.get(&4).is_some_and(|seat| !seat.votes)));
+    cluster.run(Intention::Decommission(4));
+    assert!(cluster.groups.values().all(|group| group.seats.len() == 3));
+    assert_eq!(cluster.layout.change.unwrap().state(), StepState::Done);
+}
+
+#[test]
+fn broker_group_from_the_settings_keeps_its_port_and_new_ones_avoid_it() {
+    let mut cluster = Cluster::new(0);
+    for node in cluster.layout.nodes.values_mut() {
+        node.fixed_ports.extend([("b".to_owned(), 11_010), ("c".to_owned(), 11_007)]);
+    }
+    cluster.groups.extend(["b", "c"].map(|name| (name.to_owned(), founded(&[1, 2, 3].into()))));
+    cluster.add_brokers(1..2);
+    cluster.join(4, 0);
+    let port = |name: &str| cluster.layout.nodes[&4].port_of(name, cluster.layout.groups[name].slot);
+    assert_eq!(["b", "c", "broker-1"].map(port), [11_010, 11_000, 11_015].map(Some));
+}
+
+#[test]
+fn restored_home_knows_no_node_of_its_original() {
+    let mut cluster = Cluster::new(0);
+    cluster.add_brokers(1..2);
+    let restored = cluster.layout.clone().for_home("another id");
+    assert!(restored.nodes.is_empty() && restored.groups.values().all(|group| group.nodes.is_empty()));
+    assert_eq!(restored.groups["broker-1"].slot, cluster.layout.groups["broker-1"].slot);
+}

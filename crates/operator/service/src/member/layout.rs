@@ -1,0 +1,93 @@
+//! One member's part in changes of the cluster's layout.
+
+use raftmq_api::{ListDelayed, ListTopics, ListTransactions, PAGE_ITEMS_MAX, Problem, ProblemKind};
+use raftmq_broker::metadata::{Definition, perm};
+use raftmq_broker::state::{LayoutCommand, LayoutText};
+use raftmq_message::kv::KvChange;
+
+use super::local::{LocalMember, problem_of};
+use crate::call::{LayoutAnswer, Remains};
+use crate::layout::{Layout, Membership};
+
+impl LocalMember {
+    /// Returns the layout in this member's own table.
+    pub(crate) fn layout(&self) -> Result<Option<Layout>, Problem> {
+        let Some(stored) = self.state().layout.get() else { return Ok(None) };
+        let layout: Layout = serde_json::from_str(&stored.text).map_err(|error| {
+            ProblemKind::Failed.with(format!("this release cannot read the layout: {error}"))
+        })?;
+        let Some(home_id) = self.status().group_id else { return Ok(None) };
+        Ok(Some(Layout { revision: stored.revision, ..layout }.for_home(&home_id)))
+    }
+
+    pub(super) fn layout_answer(
+        &self,
+        needs_leader: bool,
+        known_kv: Option<u64>,
+    ) -> Result<LayoutAnswer, Problem> {
+        if needs_leader {
+            self.leadership()?;
+        }
+        let kv = &self.state().kv;
+        let version = kv.version();
+        let is_new = known_kv.is_some_and(|known| known != version);
+        Ok(LayoutAnswer {
+            layout: self.layout()?,
+            kv: is_new.then(|| (version, kv.config().namespaces().clone())),
+        })
+    }
+
+    pub(super) fn membership(&self) -> Result<Membership, Problem> {
+        self.leadership()?;
+        Ok(Membership::of_leader(self.status()))
+    }
+
+    /// Returns false if another change has come first.
+    pub(super) async fn store_layout(&self, expected: u64, layout: &Layout) -> Result<bool, Problem> {
+        self.broker().replica().group().wait_for_first_feature_level().await;
+        let text = LayoutText { revision: layout.revision, text: serde_json::json!(layout).to_string() };
+        self.broker().store_layout(&LayoutCommand { expected, layout: text }).await.map_err(problem_of)
+    }
+
+    pub(crate) fn inheritance(&self) -> Vec<Definition> {
+        Definition::all_of(self.state())
+    }
+
+    pub(super) async fn inherit(&self, definitions: Vec<Definition>) -> Result<(), Problem> {
+        for definition in definitions {
+            self.broker().consumer_groups().inherit(definition).await.map_err(problem_of)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn change_kv(&self, change: KvChange) -> Result<(), Problem> {
+        self.server.change_kv(change).await.map_err(|reason| ProblemKind::Failed.with(reason))
+    }
+
+    /// Counts what would be lost with this broker group. May block on disk reads.
+    pub(super) fn remains(&self) -> Result<Remains, Problem> {
+        self.leadership()?;
+        let groups = self.all_group_summaries()?;
+        let limit = Some(PAGE_ITEMS_MAX);
+        let mut topics = ListTopics { limit, ..Default::default() };
+        let mut messages = 0;
+        loop {
+            let page = self.list_topics(&topics)?;
+            messages += page.items.iter().map(|topic| topic.messages).sum::<u64>();
+            topics.after = page.after;
+            if topics.after.is_none() {
+                break;
+            }
+        }
+        let delayed = self.list_delayed(&ListDelayed { limit, ..Default::default() })?;
+        let transactions = self.list_transactions(&ListTransactions { limit, ..Default::default() })?;
+        Ok(Remains {
+            takes_sends: self.server.settings().permission & perm::WRITE != 0,
+            lagging_group: groups.iter().find(|group| group.lag > 0).map(|group| group.name.clone()),
+            has_transactions: !transactions.items.is_empty() || transactions.after.is_some(),
+            has_delayed: !delayed.items.is_empty() || delayed.after.is_some(),
+            dead_letters: groups.iter().map(|group| group.dead_letters).sum(),
+            messages,
+        })
+    }
+}

@@ -1,0 +1,154 @@
+//! Enters this node in the layout, and keeps this node's copy of the layout current. A node without a member of the home
+//! also gets the KV configuration for its name server this way.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftmq_api::{Problem, ProblemKind};
+use raftmq_message::kv::{KvChange, KvConfig};
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::home::{Home, with_retries};
+use crate::brokers::Brokers;
+use crate::call::{Call, LayoutAnswer};
+use crate::layout::Layout;
+
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Follower {
+    /// The reason why the last attempt to get the layout has failed.
+    failure: Mutex<Option<String>>,
+    /// The home's KV configuration with its version, while this node has no member of the home.
+    kv: Mutex<(u64, Arc<KvConfig>)>,
+}
+
+impl Follower {
+    /// Runs until the future is dropped. While the cluster has no layout, this only reads the members' memory.
+    pub(crate) async fn run(&self, brokers: &Brokers) {
+        let mut home = None;
+        let mut has_registered = false;
+        loop {
+            let result = Box::pin(self.follow(brokers, &mut home, &mut has_registered)).await;
+            let failure = result.err().map(|problem| problem.to_string());
+            let before = std::mem::replace(&mut *self.failure.lock(), failure.clone());
+            if let Some(reason) = failure.filter(|reason| before.as_ref() != Some(reason)) {
+                tracing::info!("this node cannot follow the layout of the cluster now: {reason}");
+            }
+            sleep(brokers.members.node.world.clock.until_next_tick(FOLLOW_INTERVAL)).await;
+        }
+    }
+
+    async fn follow<'a>(
+        &self,
+        brokers: &'a Brokers,
+        home: &mut Option<Home<'a>>,
+        has_registered: &mut bool,
+    ) -> Result<(), Problem> {
+        let node = &brokers.members.node;
+        let is_new = node.joins_cluster && node.layout().is_none();
+        let layout = match own_layout(brokers)? {
+            Some(layout) => layout,
+            None if is_new => Layout { home: node.record.first_group.clone(), ..Layout::default() },
+            None if node.layout().is_none() => return Ok(()),
+            None => {
+                // The addresses of the home are looked up again only after a failure.
+                let known = match home.take() {
+                    Some(known) => known,
+                    None => Home::find(brokers).await,
+                };
+                let layout = self.fetch(&known).await?;
+                *home = Some(known);
+                let Some(layout) = layout else { return Ok(()) };
+                layout
+            }
+        };
+        // A record is corrected once, so that two nodes with one number do not take turns.
+        let must_register = match layout.nodes.get(&node.node_id) {
+            Some(record) => *record != node.record && !*has_registered,
+            None => !layout.former_nodes.contains_key(&node.node_id),
+        };
+        if !must_register {
+            node.publish_layout(layout);
+            return Ok(());
+        }
+        let home = Home::named(brokers, layout.home.clone()).await;
+        if !is_new {
+            node.publish_layout(layout);
+        }
+        node.publish_layout(with_retries(|| Box::pin(register(&home, is_new))).await?);
+        *has_registered = true;
+        Ok(())
+    }
+
+    async fn fetch(&self, home: &Home<'_>) -> Result<Option<Layout>, Problem> {
+        // Only the leader is sure to be a member still.
+        let call = Call::Layout { needs_leader: true, known_kv: Some(self.kv.lock().0) };
+        let LayoutAnswer { layout, kv } = home.call(&home.name, &call).await?;
+        if let Some((version, namespaces)) = kv {
+            *self.kv.lock() = (version, Arc::new(namespaces.into()));
+        }
+        Ok(layout)
+    }
+
+    /// Returns the reason why this node is no part of the cluster.
+    pub(crate) fn obstacle(&self, brokers: &Brokers) -> Option<String> {
+        let node = &brokers.members.node;
+        match node.layout() {
+            Some(layout) => layout.former_nodes.contains_key(&node.node_id).then(|| {
+                "this node was decommissioned: stop it, or empty its directory to let it join again"
+                    .to_owned()
+            }),
+            None => node.joins_cluster.then(|| {
+                let reason = self.failure.lock().as_ref().map(|reason| format!(": {reason}"));
+                format!("this node has not joined the cluster yet{}", reason.unwrap_or_default())
+            }),
+        }
+    }
+
+    pub(crate) fn kv(&self) -> Arc<KvConfig> {
+        self.kv.lock().1.clone()
+    }
+
+    /// Changes the home's KV configuration, and this node's copy.
+    pub(crate) async fn change_kv(&self, brokers: &Brokers, change: KvChange) -> Result<(), Problem> {
+        let home = Home::find(brokers).await;
+        let KvChange { namespace, key, value } = change;
+        home.call::<Value>(&home.name, &Call::ChangeKv { namespace, key, value }).await?;
+        self.fetch(&home).await.map(drop)
+    }
+}
+
+/// Returns the layout in the table of this node's own member of the home, unless that member has left the home.
+fn own_layout(brokers: &Brokers) -> Result<Option<Layout>, Problem> {
+    let node = &brokers.members.node;
+    let members = node.members();
+    let mut running = members.iter().filter_map(|member| brokers.members.running(member.broker_name()));
+    let Some(member) = running.find(|member| member.server.state().layout.get().is_some()) else {
+        return Ok(None);
+    };
+    let is_outside = node.layout().is_some() && member.is_outside_group(&member.status());
+    if is_outside { Ok(None) } else { member.layout() }
+}
+
+/// Enters this node's record in the layout. Only a new node may take the number of a decommissioned one.
+async fn register(home: &Home<'_>, is_new: bool) -> Result<Layout, Problem> {
+    let node = home.node();
+    let id = node.node_id;
+    let mut layout = home.current_survey().await?.layout;
+    if layout.former_nodes.contains_key(&id) && !is_new {
+        return Ok(layout);
+    }
+    if let Some(other) = layout.nodes.get(&id).filter(|other| other.raft != node.record.raft)
+        && other.http != node.record.http
+        && home.answers(other).await
+    {
+        return Err(ProblemKind::Exists
+            .with(format!("node {id} is running at {}: give this node another id", other.http)));
+    }
+    layout.former_nodes.remove(&id);
+    layout.nodes.insert(id, node.record.clone());
+    home.store(layout).await
+}
