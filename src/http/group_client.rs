@@ -44,6 +44,8 @@ pub(crate) struct ClusterResponse {
     #[serde(default)]
     pub(crate) damaged: Vec<String>,
     pub(crate) disk: Option<DiskEntry>,
+    /// The HTTP address of the node, if it has no replica of this group.
+    pub(crate) admin: Option<String>,
 }
 
 /// The fields of a `/brokers` response that the layout of the cluster adds.
@@ -101,7 +103,11 @@ impl ClusterResponse {
     /// Returns false if the node that has answered at `asked` gives itself another address. A mapped port or
     /// a proxy is in between then, and the addresses that it reports may lead to another cluster from here.
     pub(crate) fn is_reached_directly(&self, asked: &str) -> bool {
-        let own = self.member(self.node_id).and_then(MemberEntry::admin_address).unwrap_or_default();
+        let own = self
+            .member(self.node_id)
+            .and_then(MemberEntry::admin_address)
+            .or(self.admin.clone())
+            .unwrap_or_default();
         let literal = |address: &str| address.replace("localhost:", "127.0.0.1:");
         match is_loopback(&own) {
             true => literal(&own) == literal(asked),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
-use raftmq_admin::{Admin, NodeMember};
+use raftmq_admin::{Admin, NodeMember, reachable_address};
 use raftmq_world::{Listener, World};
 use tokio::task::JoinHandle;
 
@@ -70,6 +70,8 @@ impl BoundListener {
     ) -> AdminServer {
         let args = &resources.args;
         let segment_bytes = args.segment_size;
+        let own_address =
+            reachable_address(&self.addr.to_string(), args.member_address().unwrap_or_default());
         let shared = move |member: &Arc<Member>| {
             let config = member.config();
             let registrant = member.clone();
@@ -91,7 +93,7 @@ impl BoundListener {
                 obstacle: Box::new(move || examined.obstacle()),
                 waits_for_space: Box::new(move || waiting.waits_for_space()),
                 archive_fault: Box::new(move || archiving.server().ok()?.broker().archiver().fault()),
-                is_idle: moving.is_idle(),
+                idle_at: moving.is_idle().then(|| own_address.clone()),
                 is_in_transit: Box::new(move || moving.is_in_transit()),
                 source: Box::new(source),
             }
@@ -109,7 +111,7 @@ impl BoundListener {
                 operations.clone(),
                 &world,
             ));
-            all_routes(members.iter().map(shared).collect(), node.clone(), more.merge(of_node.clone()))
+            all_routes(members.iter().map(&shared).collect(), node.clone(), more.merge(of_node.clone()))
         });
         let first = members.first();
         let logins = members.clone();

@@ -31,8 +31,8 @@ pub(super) struct SharedState {
     pub(super) waits_for_space: Box<dyn Fn() -> bool + Send + Sync>,
     /// Returns the reason if the member cannot use its archive.
     pub(super) archive_fault: Box<dyn Fn() -> Option<String> + Send + Sync>,
-    /// True if the node has no replica of this broker group, which is its first one.
-    pub(super) is_idle: bool,
+    /// The node's own HTTP address if it has no replica of this broker group, which is its first one.
+    pub(super) idle_at: Option<String>,
     /// Returns true while the node's readiness does not depend on this member.
     pub(super) is_in_transit: Box<dyn Fn() -> bool + Send + Sync>,
     /// The status of a stopped member includes the reason.
@@ -79,7 +79,7 @@ pub(super) fn routes(brokers: Vec<SharedState>, node: NodeState) -> Router {
         .route("/health/ready", get(all_ready))
         .route("/health/serving", get(any_serving))
         .layer(Extension(node))
-        .with_state(brokers.iter().filter(|shared| !shared.is_idle).cloned().collect());
+        .with_state(brokers.iter().filter(|shared| shared.idle_at.is_none()).cloned().collect());
     let mut router = node_routes.merge(group_routes().with_state(brokers[0].clone()));
     for shared in brokers.iter() {
         let health = Router::new()
@@ -121,7 +121,8 @@ async fn list_brokers(
 /// Handles `GET /cluster`: describes the broker group as this member sees it.
 async fn cluster(State(shared): GroupStateArg) -> Json<ClusterView> {
     let names = (shared.cluster.as_str(), shared.broker_name.as_str());
-    Json(ClusterView::new(names, (shared.name_servers)(), shared.status_with_obstacle()))
+    let view = ClusterView::new(names, (shared.name_servers)(), shared.status_with_obstacle());
+    Json(view.with_own_address(shared.idle_at.clone()))
 }
 
 /// Answers the health check of one broker group, which fails if its member on this node has stopped.

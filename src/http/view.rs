@@ -96,9 +96,16 @@ pub(super) struct ClusterView {
     /// The roles that operators have set, by node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     seats: BTreeMap<u64, DesiredRole>,
+    /// The HTTP address of a node that has no replica of the group, and so is not among `members`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    admin: Option<String>,
 }
 
 impl ClusterView {
+    pub(super) fn with_own_address(self, admin: Option<String>) -> Self {
+        Self { admin, ..self }
+    }
+
     pub(super) fn new(
         (cluster, broker_name): (&str, &str),
         name_servers: Vec<String>,
@@ -131,6 +138,7 @@ impl ClusterView {
             name_servers,
             members: status.members.into_iter().map(MemberView::from).collect(),
             seats: status.desired_roles,
+            admin: None,
         }
     }
 }

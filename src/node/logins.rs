@@ -8,7 +8,8 @@
 //! 2. The users that the leader of the member's broker group reports, twice a second.
 //! 3. The users that the node knew last, without those that another broker group has changed since. So operators can still
 //!    examine a broker group that has lost its majority. The users of a restored group count as last known too, until
-//!    its leader has checked them.
+//!    its leader has checked them. A node that knows no users and has no replica of that broker group begins with the users
+//!    of another one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,9 +94,16 @@ impl MemberLogins<'_> {
             (Some(of_leader), _) if !is_restored => return of_leader.clone(),
             (_, Some(last_known)) => last_known,
             (Some(restored), None) if found.is_complete() => restored.clone(),
+            (_, None) if self.member.is_idle() => self.users_of_other_group(found),
             (_, None) => self.users_on_disk(),
         };
         Arc::new(doubtful.without_outdated(found.answered.values().map(Arc::as_ref), &self.access.key))
+    }
+
+    /// Returns the users of another broker group as the last resort of a node that has no replica of its first one.
+    fn users_of_other_group(&self, found: &UsersByGroup) -> Arc<Directory> {
+        let other = found.answered.values().find(|users| users.version() > 0);
+        other.filter(|_| self.started.elapsed() >= LEADER_SEARCH_TIME).cloned().unwrap_or_default()
     }
 
     /// Returns the member's table as a last resort. It returns no users if the table is known to get no changes any more.

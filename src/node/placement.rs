@@ -75,6 +75,16 @@ impl Placement {
         }
         let first = self.args().broker_name.clone();
         let wanted = self.wanted_groups();
+        let unserved = self.with_data.iter().filter(|name| wanted.iter().all(|group| group.name != **name));
+        for name in unserved {
+            let dir = member_dir(self.args(), name);
+            tracing::warn!(
+                event = "host-setup",
+                "{} has data of {name}, which this node serves only if `raftmq cluster layout` lists that broker group. \
+                 Otherwise name it in the setting group, or move the directory away",
+                dir.display()
+            );
+        }
         let member = match wanted.iter().find(|group| group.name == first) {
             Some(group) => self.new_member(group, wanted.len()).await?,
             None => {
@@ -207,6 +217,10 @@ impl Placement {
         let args = self.args();
         match self.group(name) {
             _ if self.file.deleting.contains(name) || self.is_obsolete(name) => false,
+            // A new broker group must not take over data that an operator has restored under its name.
+            Some(group) if group.founders.contains(&args.id) => {
+                self.file.held.contains_key(name) || !self.with_data.contains(name)
+            }
             Some(group) if group.nodes.contains(&args.id) => true,
             // A member with data finds out by itself whether it still belongs to its broker group.
             Some(_) => self.with_data.contains(name),

@@ -199,6 +199,24 @@ fn other_broker_groups_restart_while_the_layout_has_no_majority() {
     wait_until("a send", || cluster.run(4, "send Orders after").0 == 0);
     assert!(cluster.succeed(5, "message list Orders").contains("before"));
     assert_eq!(cluster.run(5, "cluster rebalance --yes").0, 5);
+    // No name server lists broker-a now, but the layout knows that it is missing.
+    let (status, output) = cluster.run(5, "cluster overview --check");
+    assert!(status == 1 && output.contains("broker-a"), "{output}");
+    assert_eq!(cluster.run(5, "group create shipping").0, 7);
+}
+
+#[test]
+fn founder_with_a_new_disk_gets_its_replicas_back_after_the_first_broker_group_has_left_it() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "cluster add-broker broker-b --yes");
+    cluster.start(&[4]);
+    cluster.succeed(2, "member replace 1 4 --broker broker-a");
+    wait_until("the layout", || cluster.succeed(1, "admin brokers").matches("broker_name").count() == 1);
+    cluster.kill(1);
+    fs::remove_dir_all(cluster.folder.path("n1")).unwrap();
+    cluster.start(&[1]);
+    wait_until("the replica", || cluster.run(1, "admin --broker broker-b ready").0 == 0);
 }
 
 #[test]
@@ -247,6 +265,16 @@ fn node_without_a_replica_follows_the_users_of_the_cluster() {
         wait_until("the new secret", || may_log_in(&cluster, node, &second));
         assert!(!may_log_in(&cluster, node, &first));
     }
+
+    // Node 5 restarts while the first broker group is down, and has only the users of another one.
+    cluster.spawn(5, &format!("--join-cluster {}", cluster.address(2, PortKind::Admin)));
+    cluster.wait_until_ready(5);
+    cluster.succeed(2, "cluster add-broker broker-b --replicas 1 --yes");
+    wait_until("the first users", || cluster.run(5, "admin --broker broker-b ready").0 == 0);
+    (2..=5).for_each(|node| cluster.kill(node));
+    cluster.start(&[5]);
+    wait_until("a login", || may_log_in(&cluster, 5, &second));
+    assert!(!may_log_in(&cluster, 5, &first));
 }
 
 #[test]

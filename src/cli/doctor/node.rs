@@ -73,6 +73,10 @@ async fn member_states(args: &BrokerArgs, world: &World) -> anyhow::Result<Vec<C
     for (_, group) in node.groups().await? {
         states.extend(group.fetch_cluster(&group.addr).await.ok().filter(|state| state.node_id == args.id));
     }
+    if states.is_empty() {
+        let idle = node.fetch_cluster(&node.addr).await.ok();
+        states.extend(idle.filter(|state| state.node_id == args.id && state.admin.is_some()));
+    }
     Ok(states)
 }
 
@@ -191,6 +195,10 @@ fn judge_member(state: &ClusterResponse) -> Vec<Finding> {
     let name = &state.broker_name;
     let full = state.disk.as_ref().and_then(|disk| disk.full.as_ref());
     let mut findings = vec![match state.stopped.as_ref().or(state.waits.as_ref()).or(full) {
+        _ if state.admin.is_some() => Finding::ok(
+            "node",
+            format_args!("node {} runs, and has no replica of any broker group", state.node_id),
+        ),
         _ if state.ready => {
             Finding::ok("node", format_args!("node {} is a ready {} of {name}", state.node_id, state.role))
         }

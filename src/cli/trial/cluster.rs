@@ -59,7 +59,7 @@ pub(crate) struct ClusterArgs {
 enum ClusterAction {
     /// Start the nodes in the background, and wait until every broker group has a leader
     Up(UpArgs),
-    /// Print the processes of the trial group, a line for each node and broker group
+    /// Print the processes of the trial group, a line for each node and broker group that `up` has created
     Status {
         /// Print JSON
         #[arg(long)]

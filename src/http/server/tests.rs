@@ -99,7 +99,7 @@ impl TestServer {
                 obstacle: Box::new(move || crate::node::member::serving_obstacle(is_serving)),
                 waits_for_space: Box::new(|| false),
                 archive_fault: Box::new(move || archive_fault.clone()),
-                is_idle: false,
+                idle_at: None,
                 is_in_transit: Box::new(|| false),
                 source: Box::new(source),
             }

@@ -5,7 +5,13 @@ use super::shop::{Shop, assert_inert};
 
 const TRANSCRIPT: &str = include_str!("commands.txt");
 /// `operations`, `membership`, `targets` and `migration` run these, as they need nodes of their own.
-const RUN_ELSEWHERE: [&str; 26] = [
+const RUN_ELSEWHERE: [&str; 32] = [
+    "cluster layout",
+    "cluster add-broker",
+    "cluster rebalance",
+    "cluster decommission",
+    "cluster retire-broker",
+    "cluster cancel",
     "context list",
     "context show",
     "context add",

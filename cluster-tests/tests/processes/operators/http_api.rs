@@ -226,6 +226,13 @@ fn every_operation_answers_as_the_description_says() {
     }
     assert_eq!(call("POST /nodes/2/step-down", json!({}), 200)["brokers"], json!(["broker-a", "broker-b"]));
     call("PUT /brokers/broker-a/leader", json!({ "node": 9 }), 409);
+    assert_eq!(call("GET /layout", none(), 200)["brokers"][1]["voters"], json!([1, 2, 3]));
+    let plan = call("POST /brokers", json!({ "broker": "broker-c", "replicas": 1, "preview": true }), 200);
+    assert!(plan["change"].is_null() && plan["steps"][0].is_string(), "{plan}");
+    call("POST /layout/rebalance", json!({ "preview": true }), 200);
+    call("POST /brokers/broker-b/retire", json!({}), 409);
+    call("POST /nodes/3/decommission", json!({}), 409);
+    call("POST /layout/cancel", json!({}), 404);
 
     let described = description["paths"]
         .as_object()

@@ -35,6 +35,10 @@ pub struct AddBroker {
 pub struct RetireBroker {
     /// The name of the broker group
     pub broker: String,
+    /// Give the broker group up if it has no leader. All its messages are lost
+    #[arg(long)]
+    #[serde(default)]
+    pub force: bool,
     /// Only show the plan
     #[arg(long)]
     #[serde(default)]

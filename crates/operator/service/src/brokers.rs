@@ -83,7 +83,7 @@ impl Brokers {
         Self { members, pool: Arc::new(pool), name_servers: Poller::new(DIRECTORY_AGE_MAX) }
     }
 
-    /// Returns the brokers of this node, and those of its cluster that any name server lists.
+    /// Returns the brokers of this node, those of the layout, and those of its cluster that any name server lists.
     pub(crate) async fn directory(&self, is_for_action: bool) -> Directory {
         self.directory_within(NAME_SERVER_PATIENCE, is_for_action).await
     }
@@ -117,6 +117,9 @@ impl Brokers {
         let members = node.members();
         let mut registered: BTreeMap<_, BTreeSet<_>> =
             members.iter().map(|member| (member.broker_name(), BTreeSet::new())).collect();
+        let layout = node.layout();
+        let expected = layout.iter().flat_map(|layout| layout.expected_groups());
+        registered.extend(expected.map(|name| (name.as_str(), BTreeSet::new())));
         let brokers = answers.iter().flat_map(|answer| answer.broker_addr_table.values());
         for broker in brokers.filter(|broker| broker.cluster == node.cluster) {
             // A name server may still list this node's member for a while after its removal.

@@ -41,6 +41,7 @@ pub(crate) fn of_node(node: &NodeParts) -> Vec<Finding> {
     });
     let remedy = "Turn on TLS and access control, as docs/operate/security.md describes, or keep strangers away with a firewall.";
     stopped
+        .chain(layout.iter().flat_map(|layout| layout.findings()))
         .chain(
             node.exposure.iter().map(|exposure| {
                 Finding::new(Warning, format!("This node is not secured: {exposure}"), remedy)

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftmq_api::text::counted;
+use raftmq_api::{Finding, Severity};
 use raftmq_raft::{DesiredRole, FeatureLevel, GroupStatus};
 use serde::{Deserialize, Serialize};
 
@@ -66,20 +68,69 @@ impl Membership {
     }
 }
 
+impl GroupRecord {
+    fn follow(&mut self, membership: &Membership) {
+        if self.id != membership.group_id {
+            self.id.clone_from(&membership.group_id);
+            self.former_voter_count = self.former_voter_count.max(self.voter_count);
+        }
+        self.voter_count = membership.voters().len();
+        if self.voter_count >= self.former_voter_count {
+            self.former_voter_count = 0;
+        }
+        let learners = membership.desired_roles.iter().filter(|(_, role)| **role == DesiredRole::Learner);
+        self.learners = learners.map(|(node, _)| *node).filter(|node| !membership.votes(*node)).collect();
+        self.nodes = membership.wanted_nodes();
+        self.released.retain(|node| !self.nodes.contains(node));
+        self.leader = self.leader.filter(|node| membership.votes(*node));
+    }
+}
+
 impl Layout {
     /// Records the members that the broker groups have now, and adds the broker groups that only the nodes' settings name.
     pub(crate) fn follow(&mut self, memberships: &Memberships) {
         for (broker, membership) in memberships {
-            if !self.groups.contains_key(broker) && (*broker == self.home || self.has_nodes_of(membership)) {
+            let known = self.groups.get(broker);
+            // A retired broker group returns only if an operator has restored it, which gives it another id.
+            let is_new = known.is_none_or(|group| group.is_retired && group.id != membership.group_id);
+            if is_new && (*broker == self.home || self.has_nodes_of(membership)) {
+                let generation = known.map_or(0, |retired| retired.generation + 1);
                 let slot = self.free_slot(broker).filter(|_| *broker != self.home);
-                self.groups.insert(broker.clone(), GroupRecord { slot, ..GroupRecord::default() });
+                self.groups
+                    .insert(broker.clone(), GroupRecord { generation, slot, ..GroupRecord::default() });
             }
             if let Some(group) = self.groups.get_mut(broker).filter(|group| !group.is_retired) {
-                group.nodes = membership.wanted_nodes();
-                group.released.retain(|node| !group.nodes.contains(node));
-                group.leader = group.leader.filter(|node| membership.votes(*node));
+                group.follow(membership);
             }
         }
+    }
+
+    /// Reports the broker groups that have fewer replicas than they should.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let remedy = "Run `raftmq cluster rebalance`. If the cluster has too few nodes, add some first.";
+        let mut findings = Vec::new();
+        if self.running_change().is_some() {
+            return findings;
+        }
+        for (broker, group) in self.live_groups().filter(|(_, group)| !group.nodes.is_empty()) {
+            let learners = self.missing_learners(broker, group).into_iter();
+            let learners = learners.map(|node| {
+                format!("Node {node} is a learner of {}, but has no replica of {broker}.", self.home)
+            });
+            let voters = (group.former_voter_count > 0).then(|| {
+                let voters = counted(group.voter_count as u64, "voter");
+                format!(
+                    "{broker} has {voters}, and had {} before its restore or recovery.",
+                    group.former_voter_count
+                )
+            });
+            let finding = |text| Finding {
+                broker: Some(broker.clone()),
+                ..Finding::new(Severity::Warning, text, remedy)
+            };
+            findings.extend(voters.into_iter().chain(learners).map(finding));
+        }
+        findings
     }
 
     /// Returns true if a broker group runs on nodes of this layout. Broker groups on separate hosts may use the same

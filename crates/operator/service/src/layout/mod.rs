@@ -17,6 +17,6 @@ mod record;
 mod tests;
 
 pub(crate) use membership::{Membership, Memberships, Seat};
-pub(crate) use plan::{Intention, Survey};
+pub(crate) use plan::{Intention, Survey, no_leader};
 pub(crate) use progress::{Action, Memory};
 pub use record::{GroupRecord, Layout, NodeRecord, PORT_STRIDE};

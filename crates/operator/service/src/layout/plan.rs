@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use raftmq_api::text::{counted, quoted};
 use raftmq_api::{Problem, ProblemKind, StepState};
-use raftmq_raft::DesiredRole;
 
 use super::balance::{Balance, Replicas};
 use super::membership::{Membership, Memberships};
@@ -68,7 +67,7 @@ impl Survey {
                 change.title
             )));
         }
-        let mut planner = Planner { survey: self, layout: self.layout.clone(), balance: self.balance()? };
+        let mut planner = Planner { survey: self, layout: self.layout.clone(), balance: self.balance() };
         let mut notes = Vec::new();
         let mut last_tasks = Vec::new();
         let title = match intention {
@@ -82,7 +81,12 @@ impl Survey {
                 format!("Retire the broker group {broker}")
             }
             Intention::Rebalance => {
-                planner.balance.spread_replicas();
+                last_tasks = planner.rebalance();
+                let leaderless =
+                    self.layout.expected_groups().filter(|name| !self.memberships.contains_key(*name));
+                notes.extend(
+                    leaderless.map(|name| format!("{name} has no leader, so its replicas stay as they are.")),
+                );
                 let down = self.layout.nodes.keys().filter(|node| !self.up.contains(node));
                 notes.extend(
                     down.map(|node| format!("Node {node} is down, so its replicas stay as they are.")),
@@ -103,46 +107,44 @@ impl Survey {
         Ok(Plan { layout: planner.layout, tasks, notes, title })
     }
 
-    /// Returns the nodes that are learners of the home, as those of a second site are. They get a learner of every new
-    /// broker group, and never a voter.
-    fn standby_nodes(&self) -> BTreeSet<u64> {
-        let roles = self.memberships.get(&self.layout.home).into_iter().flat_map(|home| &home.desired_roles);
-        roles.filter(|(_, role)| **role == DesiredRole::Learner).map(|(node, _)| *node).collect()
-    }
-
     fn nodes_with_port(&self, broker: &str, slot: Option<u16>) -> BTreeSet<u64> {
         let nodes = self.layout.nodes.iter().filter(|(_, record)| record.port_of(broker, slot).is_some());
         nodes.map(|(node, _)| *node).collect()
     }
 
-    fn membership(&self, broker: &str) -> Result<&Membership, Problem> {
-        self.memberships.get(broker).ok_or_else(|| {
-            ProblemKind::Unavailable
-                .with(format!("no leader of {broker} answers: start the nodes that are down, and try again"))
-        })
-    }
-
-    fn balance(&self) -> Result<Balance, Problem> {
+    /// A broker group without a leader cannot change, so it only counts towards the loads of its nodes.
+    fn balance(&self) -> Balance {
         let zones = self.layout.nodes.iter().filter_map(|(node, record)| Some((*node, record.zone.clone()?)));
-        let mut balance = Balance {
-            zones: zones.collect(),
-            available: &self.up - &self.standby_nodes(),
-            groups: [].into(),
+        let replicas = |(broker, group): (&String, &GroupRecord)| {
+            let membership = self.memberships.get(broker);
+            let voters = membership.map_or_else(|| &group.nodes - &group.learners, Membership::voters);
+            let allowed =
+                membership.map(|_| &self.nodes_with_port(broker, group.slot) - &(&group.nodes - &voters));
+            let leader = membership.map(|membership| membership.leader);
+            (
+                broker.clone(),
+                Replicas {
+                    before: voters.clone(),
+                    nodes: voters,
+                    allowed: allowed.unwrap_or_default(),
+                    leader,
+                },
+            )
         };
-        for (broker, group) in self.layout.live_groups() {
-            let membership = self.membership(broker)?;
-            let voters = membership.voters();
-            let learners = &membership.wanted_nodes() - &voters;
-            let replicas = Replicas {
-                before: voters.clone(),
-                nodes: voters,
-                allowed: &self.nodes_with_port(broker, group.slot) - &learners,
-                leader: Some(membership.leader),
-            };
-            balance.groups.insert(broker.clone(), replicas);
+        Balance {
+            zones: zones.collect(),
+            available: &self.up - &self.layout.standby_nodes(),
+            groups: self.layout.live_groups().map(replicas).collect(),
         }
-        Ok(balance)
     }
+}
+
+/// Refuses a change that needs the leader of a broker group.
+pub(crate) fn no_leader(broker: &str) -> Problem {
+    ProblemKind::Unavailable.with(format!(
+        "no leader of {broker} answers: start the nodes that are down. If most of them are lost for good, see \
+         docs/operate/recovery.md, or give the broker group up with `raftmq cluster retire-broker {broker} --force`"
+    ))
 }
 
 struct Planner<'a> {
@@ -202,6 +204,26 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Gives restored broker groups their voters back, and spreads all voters. Returns the tasks that add missing learners.
+    fn rebalance(&mut self) -> Vec<Task> {
+        let mut tasks = Vec::new();
+        for (broker, group) in
+            self.layout.live_groups().filter(|(name, _)| self.survey.memberships.contains_key(*name))
+        {
+            for _ in group.voter_count..group.former_voter_count {
+                self.balance.add_replica(broker);
+            }
+            let learners = &self.layout.missing_learners(broker, group) & &self.survey.up;
+            tasks.extend(
+                learners
+                    .into_iter()
+                    .map(|node| Task::OfGroup(broker.clone(), GroupTask::Add { node, votes: false })),
+            );
+        }
+        self.balance.spread_replicas();
+        tasks
+    }
+
     /// Moves the node's voters. Returns the tasks that remove its learners and the node itself.
     fn decommission(&mut self, node: u64) -> Result<Vec<Task>, Problem> {
         let has_node = |(_, group): &(&String, &GroupRecord)| group.nodes.contains(&node);
@@ -214,6 +236,9 @@ impl Planner<'_> {
         self.balance.available.remove(&node);
         let mut tasks = Vec::new();
         for broker in brokers {
+            if !self.survey.memberships.contains_key(&broker) {
+                return Err(no_leader(&broker));
+            }
             if !self.balance.groups.get_mut(&broker).is_some_and(|group| group.nodes.remove(&node)) {
                 tasks.push(Task::OfGroup(broker, GroupTask::Remove { node, successor: None }));
             } else if self.balance.add_replica(&broker).is_none() {
@@ -234,9 +259,12 @@ impl Planner<'_> {
         self.balance.spread_leaders(&able);
         let mut tasks = Vec::new();
         for (broker, replicas) in &self.balance.groups {
-            let of_group = match self.survey.memberships.get(broker).filter(|_| !replicas.before.is_empty()) {
+            let of_group = match self.survey.memberships.get(broker) {
+                _ if replicas.before.is_empty() && !replicas.nodes.is_empty() => {
+                    self.founding(broker, replicas)
+                }
                 Some(membership) => moves(replicas, membership.leader),
-                None => self.founding(broker, replicas),
+                None => continue,
             };
             tasks.extend(of_group.into_iter().map(|task| Task::OfGroup(broker.clone(), task)));
             if let Some(group) = self.layout.groups.get_mut(broker) {
@@ -265,8 +293,8 @@ impl Planner<'_> {
     }
 
     fn founding(&self, broker: &str, replicas: &Replicas) -> Vec<GroupTask> {
-        let slot = self.layout.groups.get(broker).and_then(|group| group.slot);
-        let standby = &self.survey.standby_nodes() & &self.survey.nodes_with_port(broker, slot);
+        let standby = self.layout.groups.get(broker).map(|group| self.layout.missing_learners(broker, group));
+        let standby = &standby.unwrap_or_default() & &self.survey.up;
         let mut tasks = vec![GroupTask::Found { nodes: replicas.nodes.clone() }, GroupTask::Inherit];
         tasks.extend(replicas.leader.map(|node| GroupTask::Lead { node }));
         tasks.extend(standby.into_iter().map(|node| GroupTask::Add { node, votes: false }));
@@ -280,9 +308,10 @@ fn moves(replicas: &Replicas, present_leader: u64) -> Vec<GroupTask> {
     let mut added: Vec<_> = replicas.nodes.difference(&replicas.before).copied().collect();
     added.sort_by_key(|node| replicas.leader != Some(*node));
     let mut tasks = Vec::new();
-    for (node, successor) in replicas.before.difference(&replicas.nodes).copied().zip(added) {
+    let mut removed = replicas.before.difference(&replicas.nodes).copied();
+    for successor in added {
         tasks.push(GroupTask::Add { node: successor, votes: true });
-        tasks.push(GroupTask::Remove { node, successor: Some(successor) });
+        tasks.extend(removed.next().map(|node| GroupTask::Remove { node, successor: Some(successor) }));
     }
     if let Some(node) = replicas.leader.filter(|node| *node != present_leader) {
         tasks.insert(usize::from(!replicas.before.contains(&node)), GroupTask::Lead { node });

@@ -146,15 +146,10 @@ impl Round<'_> {
     fn take(mut self, task: &GroupTask) -> Verdict {
         match (task, self.membership) {
             (GroupTask::Found { nodes }, _) => self.found(nodes),
+            (GroupTask::Retire, _) => self.retire(),
             _ if self.group.is_retired => Ends(StepState::Cancelled),
-            (GroupTask::Retire | GroupTask::Lead { .. }, _) if self.is_cancelled => {
-                Ends(StepState::Cancelled)
-            }
+            (GroupTask::Lead { .. }, _) if self.is_cancelled => Ends(StepState::Cancelled),
             (GroupTask::Add { .. }, _) if self.is_cancelled && !self.has_begun => Ends(StepState::Cancelled),
-            (GroupTask::Retire, _) => {
-                self.group.retire();
-                Ends(StepState::Done)
-            }
             // Without a leader, a cancelled change could never end. The layout follows the broker group afterwards.
             (_, None) if self.is_cancelled && self.is_leaderless() => Ends(StepState::Cancelled),
             (_, None) => Waits(format!("a leader of {}", self.broker)),
@@ -175,10 +170,22 @@ impl Round<'_> {
         self.now.saturating_sub(of_group.map(|(_, at)| *at).max().unwrap_or_default()) > PATIENCE
     }
 
+    fn retire(&mut self) -> Verdict {
+        if self.is_cancelled && !self.has_begun {
+            return Ends(StepState::Cancelled);
+        }
+        self.group.retire();
+        match self.membership {
+            Some(_) if !self.is_cancelled => Waits("its members to stop".to_owned()),
+            _ => Ends(StepState::Done),
+        }
+    }
+
     fn found(&mut self, nodes: &BTreeSet<u64>) -> Verdict {
         match self.membership.filter(|_| self.has_begun) {
             // A new broker group raises its feature level a moment after its first election.
             Some(membership) if membership.feature_level >= LayoutTable::FEATURE_LEVEL => {
+                self.group.id.clone_from(&membership.group_id);
                 self.group.founders.clear();
                 Ends(StepState::Done)
             }
@@ -193,7 +200,10 @@ impl Round<'_> {
             _ => {
                 self.group.nodes.clone_from(nodes);
                 self.group.founders.clone_from(nodes);
-                Waits("the start of all these members; the logs of their nodes name any obstacle".to_owned())
+                Waits(
+                    "these nodes to start their members; /health and the log of each node name any obstacle"
+                        .to_owned(),
+                )
             }
         }
     }

@@ -86,11 +86,19 @@ pub struct GroupRecord {
     pub leader: Option<u64>,
     /// True if all nodes have to stop their members and delete their data.
     pub is_retired: bool,
+    /// The Raft group's id. A restore or a recovery changes that id.
+    pub(crate) id: String,
+    pub(crate) voter_count: usize,
+    /// The number of voters before a restore or a recovery, until the broker group has as many again. Otherwise 0.
+    pub(crate) former_voter_count: usize,
+    /// The nodes that an operator has made learners.
+    pub(crate) learners: BTreeSet<u64>,
 }
 
 impl GroupRecord {
     pub(super) fn retire(&mut self) {
-        *self = Self { generation: self.generation, is_retired: true, ..Self::default() };
+        *self =
+            Self { generation: self.generation, id: self.id.clone(), is_retired: true, ..Self::default() };
     }
 }
 
@@ -188,6 +196,26 @@ impl Layout {
         self.groups.iter().filter(|(_, group)| !group.is_retired)
     }
 
+    /// Returns the broker groups that have to be serving. A name server forgets a broker group whose members are all down.
+    pub(crate) fn expected_groups(&self) -> impl Iterator<Item = &String> {
+        let expected =
+            self.live_groups().filter(|(_, group)| !group.nodes.is_empty() && group.founders.is_empty());
+        expected.map(|(name, _)| name)
+    }
+
+    /// Returns the nodes that are learners of the home, as those of a second site are. They get a learner of every
+    /// broker group, and never a voter.
+    pub(super) fn standby_nodes(&self) -> BTreeSet<u64> {
+        self.groups.get(&self.home).map(|home| home.learners.clone()).unwrap_or_default()
+    }
+
+    /// Returns the standby nodes that could have a learner of this broker group, and have none.
+    pub(super) fn missing_learners(&self, broker: &str, group: &GroupRecord) -> BTreeSet<u64> {
+        let has_port =
+            |node: &u64| self.nodes.get(node).is_some_and(|node| node.port_of(broker, group.slot).is_some());
+        self.standby_nodes().difference(&group.nodes).copied().filter(has_port).collect()
+    }
+
     /// Returns true while the running change creates, copies or removes this node's member of a broker group.
     pub fn is_moving(&self, broker: &str, own: u64) -> bool {
         let steps = self.running_change().into_iter().flat_map(|change| &change.steps);
@@ -208,8 +236,19 @@ impl Layout {
             return self;
         }
         let without_nodes = |(name, group): (String, GroupRecord)| {
-            let GroupRecord { generation, slot, is_retired, .. } = group;
-            (name, GroupRecord { generation, slot, is_retired, ..GroupRecord::default() })
+            let GroupRecord { generation, slot, is_retired, id, voter_count, former_voter_count, .. } = group;
+            (
+                name,
+                GroupRecord {
+                    generation,
+                    slot,
+                    is_retired,
+                    id,
+                    voter_count,
+                    former_voter_count,
+                    ..GroupRecord::default()
+                },
+            )
         };
         Self {
             revision: self.revision,

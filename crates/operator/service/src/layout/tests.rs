@@ -19,6 +19,8 @@ struct Cluster {
     /// The chance in percent of each kind of fault in each round.
     faults: u64,
     clock: u64,
+    /// No broker group may ever have fewer voters.
+    voters_min: usize,
 }
 
 fn seat(node: u64, votes: bool) -> Seat {
@@ -39,7 +41,8 @@ impl Cluster {
     fn new(zones: u64) -> Self {
         let layout = Layout { home: HOME.into(), ..Layout::default() };
         let groups = [(HOME.to_owned(), founded(&[1, 2, 3].into()))].into();
-        let mut cluster = Self { layout, groups, down: [].into(), random: 1, faults: 0, clock: 0 };
+        let mut cluster =
+            Self { layout, groups, down: [].into(), random: 1, faults: 0, clock: 0, voters_min: 3 };
         (1..=3).for_each(|node| cluster.join(node, zones));
         cluster
     }
@@ -160,7 +163,10 @@ impl Cluster {
     fn check_safety(&self) {
         for (broker, record) in self.layout.live_groups() {
             let Some(group) = self.groups.get(broker) else { continue };
-            assert!(group.voters().len() >= 3, "{broker} has lost a voter before it got another: {group:?}");
+            assert!(
+                group.voters().len() >= self.voters_min,
+                "{broker} has lost a voter before it got another: {group:?}"
+            );
             assert!(
                 record.released.iter().all(|node| !group.seats.contains_key(node)),
                 "{broker}: {record:?}"
@@ -300,6 +306,61 @@ fn learner_of_the_home_gets_a_learner_of_each_new_broker_group_and_no_voter() {
     cluster.run(Intention::Decommission(4));
     assert!(cluster.groups.values().all(|group| group.seats.len() == 3));
     assert_eq!(cluster.layout.change.unwrap().state(), StepState::Done);
+}
+
+#[test]
+fn rebalance_gives_back_what_a_restore_or_an_absent_learner_has_left_out() {
+    let mut cluster = Cluster::new(0);
+    cluster.join(4, 0);
+    let home = cluster.groups.get_mut(HOME).unwrap();
+    home.seats.insert(4, seat(4, false));
+    home.desired_roles.insert(4, DesiredRole::Learner);
+    cluster.down.insert(4);
+    cluster.add_brokers(1..2);
+    cluster.down.clear();
+    cluster.layout.follow(&cluster.groups);
+    assert_eq!(cluster.layout.findings().len(), 1);
+    cluster
+        .groups
+        .insert("broker-1".into(), Membership { group_id: "restored".into(), ..founded(&[2].into()) });
+    cluster.layout.follow(&cluster.groups);
+    assert_eq!(cluster.layout.findings().len(), 2);
+
+    cluster.voters_min = 1;
+    assert_eq!(copies(&cluster.run(Intention::Rebalance)), 3);
+    assert_eq!(cluster.groups["broker-1"].voters(), [1, 2, 3].into());
+    cluster.layout.follow(&cluster.groups);
+    assert!(cluster.layout.findings().is_empty());
+}
+
+#[test]
+fn broker_group_without_a_leader_holds_up_only_the_changes_that_need_it() {
+    let mut cluster = Cluster::new(0);
+    (4..=6).for_each(|node| cluster.join(node, 0));
+    cluster.add_brokers(1..2);
+    cluster.groups.remove("broker-1");
+    cluster.down = [4, 5, 6].into();
+    assert_eq!(cluster.begin(Intention::Decommission(4)), Err(ProblemKind::Unavailable));
+    cluster.add_brokers(2..3);
+    assert_eq!(cluster.run(Intention::Rebalance), []);
+    cluster.run(Intention::RetireBroker("broker-1".into()));
+    cluster.run(Intention::Decommission(4));
+}
+
+#[test]
+fn retired_broker_group_returns_only_when_it_is_restored() {
+    let mut cluster = Cluster::new(0);
+    cluster.add_brokers(1..2);
+    let retired = cluster.groups["broker-1"].clone();
+    cluster.run(Intention::RetireBroker("broker-1".into()));
+    let generation = cluster.layout.groups["broker-1"].generation;
+    cluster.layout.follow(&[("broker-1".to_owned(), retired.clone())].into());
+    assert!(cluster.layout.groups["broker-1"].is_retired);
+    cluster
+        .layout
+        .follow(&[("broker-1".to_owned(), Membership { group_id: "restored".into(), ..retired })].into());
+    let restored = &cluster.layout.groups["broker-1"];
+    assert!(!restored.is_retired && restored.generation > generation, "{restored:?}");
 }
 
 #[test]

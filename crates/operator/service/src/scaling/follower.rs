@@ -17,6 +17,17 @@ use crate::layout::Layout;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A node without a layout asks for one once it has been outside its first broker group for this many rounds.
+const ROUNDS_OUTSIDE_MIN: u32 = 3;
+
+/// The things that one round of the follower passes to the next.
+#[derive(Default)]
+struct Progress<'a> {
+    home: Option<Home<'a>>,
+    has_registered: bool,
+    rounds_outside: u32,
+}
+
 #[derive(Default)]
 pub(crate) struct Follower {
     /// The reason why the last attempt to get the layout has failed.
@@ -26,12 +37,11 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Runs until the future is dropped. While the cluster has no layout, this only reads the members' memory.
+    /// Runs until the future is dropped. While the cluster has no layout, this usually only reads the members' memory.
     pub(crate) async fn run(&self, brokers: &Brokers) {
-        let mut home = None;
-        let mut has_registered = false;
+        let mut progress = Progress::default();
         loop {
-            let result = Box::pin(self.follow(brokers, &mut home, &mut has_registered)).await;
+            let result = Box::pin(self.follow(brokers, &mut progress)).await;
             let failure = result.err().map(|problem| problem.to_string());
             let before = std::mem::replace(&mut *self.failure.lock(), failure.clone());
             if let Some(reason) = failure.filter(|reason| before.as_ref() != Some(reason)) {
@@ -41,33 +51,37 @@ impl Follower {
         }
     }
 
-    async fn follow<'a>(
-        &self,
-        brokers: &'a Brokers,
-        home: &mut Option<Home<'a>>,
-        has_registered: &mut bool,
-    ) -> Result<(), Problem> {
+    async fn follow<'a>(&self, brokers: &'a Brokers, progress: &mut Progress<'a>) -> Result<(), Problem> {
         let node = &brokers.members.node;
         let is_new = node.joins_cluster && node.layout().is_none();
         let layout = match own_layout(brokers)? {
             Some(layout) => layout,
             None if is_new => Layout { home: node.record.first_group.clone(), ..Layout::default() },
-            None if node.layout().is_none() => return Ok(()),
+            None if node.layout().is_none() => {
+                // The cluster may have a layout that has moved the home off this node, whose copy is lost.
+                progress.rounds_outside =
+                    if is_outside(brokers) { progress.rounds_outside.saturating_add(1) } else { 0 };
+                if progress.rounds_outside < ROUNDS_OUTSIDE_MIN {
+                    return Ok(());
+                }
+                let Ok(Some(layout)) = self.fetch(&Home::find(brokers).await).await else { return Ok(()) };
+                layout
+            }
             None => {
                 // The addresses of the home are looked up again only after a failure.
-                let known = match home.take() {
+                let known = match progress.home.take() {
                     Some(known) => known,
                     None => Home::find(brokers).await,
                 };
                 let layout = self.fetch(&known).await?;
-                *home = Some(known);
+                progress.home = Some(known);
                 let Some(layout) = layout else { return Ok(()) };
                 layout
             }
         };
         // A record is corrected once, so that two nodes with one number do not take turns.
         let must_register = match layout.nodes.get(&node.node_id) {
-            Some(record) => *record != node.record && !*has_registered,
+            Some(record) => *record != node.record && !progress.has_registered,
             None => !layout.former_nodes.contains_key(&node.node_id),
         };
         if !must_register {
@@ -79,7 +93,7 @@ impl Follower {
             node.publish_layout(layout);
         }
         node.publish_layout(with_retries(|| Box::pin(register(&home, is_new))).await?);
-        *has_registered = true;
+        progress.has_registered = true;
         Ok(())
     }
 
@@ -98,7 +112,8 @@ impl Follower {
         let node = &brokers.members.node;
         match node.layout() {
             Some(layout) => layout.former_nodes.contains_key(&node.node_id).then(|| {
-                "this node was decommissioned: stop it, or empty its directory to let it join again"
+                "this node was decommissioned: stop it. To let it join again, empty its directory, and start it with the \
+                 setting join_cluster instead of peers, found and group"
                     .to_owned()
             }),
             None => node.joins_cluster.then(|| {
@@ -119,6 +134,12 @@ impl Follower {
         home.call::<Value>(&home.name, &Call::ChangeKv { namespace, key, value }).await?;
         self.fetch(&home).await.map(drop)
     }
+}
+
+/// Returns true if this node's member of its first broker group has not joined that broker group, or has left it.
+fn is_outside(brokers: &Brokers) -> bool {
+    let member = brokers.members.running(&brokers.members.node.record.first_group);
+    member.is_some_and(|member| member.is_outside_group(&member.status()))
 }
 
 /// Returns the layout in the table of this node's own member of the home, unless that member has left the home.

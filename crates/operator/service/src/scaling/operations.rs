@@ -8,7 +8,7 @@ use raftmq_api::*;
 use super::home::{Home, with_retries};
 use crate::call::{Call, Remains};
 use crate::fan_out::FanOut;
-use crate::layout::{Intention, Layout, Survey};
+use crate::layout::{Intention, Layout, Survey, no_leader};
 
 impl Home<'_> {
     pub(crate) async fn show(&self, fan_out: &FanOut<'_>) -> Result<ClusterLayout, Problem> {
@@ -38,7 +38,15 @@ impl Home<'_> {
         let id = self.next_revision(&survey.layout);
         let mut plan = survey.plan(intention, id)?;
         if let Intention::RetireBroker(broker) = intention {
-            plan.notes.extend(losses(broker, &self.call(broker, &Call::Remains).await?)?);
+            if survey.memberships.contains_key(broker) {
+                plan.notes.extend(losses(broker, &self.call(broker, &Call::Remains).await?)?);
+            } else if matches!(request, Request::RetireBroker(RetireBroker { force: true, .. })) {
+                plan.notes.push(format!(
+                    "{broker} has no leader, so all its messages are given up, consumed or not."
+                ));
+            } else {
+                return Err(no_leader(broker));
+            }
         }
         let brokers: BTreeSet<_> =
             plan.tasks.iter().filter_map(|task| Some(task.broker()?.to_owned())).collect();

@@ -20,7 +20,7 @@ pub(super) async fn layout(visit: &mut Visit) -> Result<View, Problem> {
         let broker = layout.brokers[at].broker.clone();
         html! {
             @if broker != layout.home {
-                (visit.button("Retire", &broker, RetireBroker { broker: broker.clone(), preview: false }))
+                (visit.button("Retire", &broker, RetireBroker { broker: broker.clone(), ..RetireBroker::default() }))
             }
         }
     };
