@@ -278,6 +278,53 @@ fn node_without_a_replica_follows_the_users_of_the_cluster() {
 }
 
 #[test]
+fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_overrides() {
+    let mut cluster = Cluster { flags: "--acl --acl-key-file acl.key", ..Cluster::new() };
+    fs::write(cluster.folder.path("acl.key"), "the key of this cluster").unwrap();
+    cluster.folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "acl.key");
+    cluster.start(&FOUNDERS);
+    for command in ["user add alice --role view", "user add bob --role view", "group create old"] {
+        cluster.succeed(1, command);
+    }
+    cluster.start(&[4]);
+    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
+    cluster.wait_until_ready(4);
+    cluster.succeed(1, "user add carol --role view --broker broker-b");
+    cluster.succeed(1, "group create local --broker broker-b");
+    cluster.kill(4);
+    let changes = [
+        "user remove alice --yes",
+        "user set bob --role operate --yes",
+        "settings set retention_hours 720 --yes",
+        "group create new --max-retries 3",
+        "group delete old --yes",
+    ];
+    std::thread::scope(|scope| {
+        for change in changes {
+            let cluster = &cluster;
+            scope.spawn(move || {
+                wait_until(change, || {
+                    let (status, output) = cluster.run(1, change);
+                    status == 7 && output.contains("repeats the change on broker-b")
+                });
+            });
+        }
+    });
+    wait_until("the finding", || cluster.succeed(2, "cluster overview").contains("has missed changes"));
+    cluster.start(&[4]);
+    wait_until("the changes", || !cluster.succeed(2, "cluster overview").contains("has missed changes"));
+    let listed = |command, field: &str| {
+        let items = cluster.json(4, command)["items"].as_array().unwrap().clone();
+        items.iter().map(|item| json!([item[field], item["brokers"]])).collect::<Vec<_>>()
+    };
+    let both = json!(["broker-a", "broker-b"]);
+    assert_eq!(listed("user list", "name"), [json!(["bob", both]), json!(["carol", ["broker-b"]])]);
+    assert_eq!(cluster.json(4, "user show bob --broker broker-b")["role"], "operate");
+    assert_eq!(listed("group list", "name"), [json!(["local", ["broker-b"]]), json!(["new", both])]);
+    assert_eq!(listed("settings list --search retention_hours --changed", "value"), [json!(["720", both])]);
+}
+
+#[test]
 fn broker_groups_from_flags_hold_up_no_restart_and_spread_their_leaders_over_new_voters() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);

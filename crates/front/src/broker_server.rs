@@ -358,6 +358,18 @@ impl BrokerServer {
         self.context.copy_users(source).await
     }
 
+    /// Like [`Self::copy_users`], but makes only the selected edits. Returns their number.
+    ///
+    /// # Errors
+    /// See [`Self::copy_users`].
+    pub async fn copy_some_users(
+        &self,
+        source: &str,
+        is_selected: impl Fn(&Edit) -> bool,
+    ) -> Result<usize, UserChangeError> {
+        self.context.copy_some_users(source, is_selected).await
+    }
+
     /// Asks all broker groups of the cluster for their users.
     pub async fn look_up_users(&self) -> UsersByGroup {
         self.context.look_up_users().await

@@ -131,7 +131,11 @@ impl ConsumerGroupRegistry {
     }
 
     /// Creates a subscription group or replaces its configuration.
-    async fn put_group(&self, group: SubscriptionGroup) -> Result<(), Error> {
+    /// Creates or replaces a consumer group whose settings have been checked, here or by another broker group.
+    ///
+    /// # Errors
+    /// The table is full, or this member is not the leader.
+    pub async fn put_group(&self, group: SubscriptionGroup) -> Result<(), Error> {
         if group.lite().is_some() {
             self.replica.require_feature_level(CHILDREN_FEATURE_LEVEL, "a group for lite topics").await?;
         }

@@ -157,6 +157,26 @@ impl GroupContext {
     /// Makes this broker group's users and trusted addresses equal to those of another one, unless that would take
     /// away its last enabled super user.
     pub(crate) async fn copy_users(&self, source: &str) -> Result<(), UserChangeError> {
+        let (turn, edits) = self.edits_towards(source).await?;
+        turn.propose_in_parts(edits).await
+    }
+
+    /// Like [`Self::copy_users`], but makes only the selected edits. Returns their number.
+    pub(crate) async fn copy_some_users(
+        &self,
+        source: &str,
+        is_selected: impl Fn(&Edit) -> bool,
+    ) -> Result<usize, UserChangeError> {
+        let (turn, mut edits) = self.edits_towards(source).await?;
+        edits.retain(is_selected);
+        let count = edits.len();
+        if count > 0 {
+            turn.propose_in_parts(edits).await?;
+        }
+        Ok(count)
+    }
+
+    async fn edits_towards(&self, source: &str) -> Result<(UserTurn<'_>, Vec<Edit>), UserChangeError> {
         let turn = self.take_user_turn().await?;
         let users = self.look_up_users().await.answered.remove(source).filter(|users| users.version() > 0);
         let users = users.ok_or_else(|| UserChangeError::NoSource(source.to_owned()))?;
@@ -165,7 +185,8 @@ impl GroupContext {
             let to = self.config.broker_name.clone();
             return Err(UserChangeError::LastSuperUser { from: source.to_owned(), to });
         }
-        turn.propose_in_parts(turn.directory().edits_towards(&users, turn.key)).await
+        let edits = turn.directory().edits_towards(&users, turn.key);
+        Ok((turn, edits))
     }
 
     async fn take_user_turn(&self) -> Result<UserTurn<'_>, UserChangeError> {

@@ -6,6 +6,7 @@ use raftmq_api::{
 };
 use raftmq_broker::metadata::Definition;
 use raftmq_broker::observe::tasks::Stall;
+use raftmq_broker::state::{ConfigOverride, SubscriptionGroup};
 use raftmq_front::{Refusal, RefusalReason};
 use raftmq_message::kv::Namespaces;
 use raftmq_remoting::codes::{request, response};
@@ -13,7 +14,7 @@ use raftmq_remoting::{Command, Ext};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::layout::Layout;
+use crate::layout::{Layout, Subject};
 
 /// The header field that names an action for the audit log of the leader, which does not quote the body.
 const NAME_FIELD: &str = "operation";
@@ -47,6 +48,8 @@ pub(crate) enum Call {
         expected: u64,
         layout: Box<Layout>,
     },
+    /// Makes a value equal to that of the home. The answer is true if it was equal already.
+    CatchUp(HomeValue),
     /// Adds the definitions that a new broker group lacks.
     Inherit(Vec<Definition>),
     ChangeKv {
@@ -66,6 +69,7 @@ impl Call {
         match self {
             Self::Operation(request) => request.effect().map(|_| request.spec().name),
             Self::StoreLayout { .. } => Some("StoreLayout"),
+            Self::CatchUp(_) => Some("CatchUp"),
             Self::Inherit(_) => Some("Inherit"),
             Self::ChangeKv { .. } => Some("ChangeKv"),
             _ => None,
@@ -152,6 +156,20 @@ impl Answer {
             _ => ProblemKind::Unavailable.with(remark),
         })
     }
+}
+
+/// The home's present value of something whose change a broker group has missed.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) enum HomeValue {
+    /// The broker group fetches the users from the leader of `home` itself.
+    Users {
+        home: String,
+        subject: Subject,
+    },
+    Setting(ConfigOverride),
+    Group(Box<SubscriptionGroup>),
+    /// The consumer group with this name was deleted.
+    NoGroup(String),
 }
 
 #[derive(Debug, Deserialize, Serialize)]

@@ -30,7 +30,7 @@ use crate::merge::{Listed, Merge, combined, merge_pages, message_key};
 use crate::node::NodeParts;
 use crate::overview::Reports;
 use crate::permissions::Caller;
-use crate::scaling::{Follower, Home, control};
+use crate::scaling::{Follower, Home, catch_up, control, record_missed};
 use crate::sender::Sender;
 use crate::turns::Turns;
 use crate::vanished::{KnownBrokers, LOOKUP_INTERVAL};
@@ -72,7 +72,7 @@ impl Admin {
 
     /// Follows the layout of the cluster until the future is dropped, and changes it while this node leads its home.
     pub async fn follow_layout(self: Arc<Self>) {
-        tokio::join!(biased; self.follower.run(&self.brokers), control(&self.brokers));
+        tokio::join!(biased; self.follower.run(&self.brokers), control(&self.brokers), catch_up(&self.brokers));
     }
 
     /// Returns the reason if this node has not joined the cluster yet, or has left it.
@@ -327,7 +327,10 @@ impl Execution<'_> {
     }
 
     async fn change(&self) -> Result<Done, Problem> {
-        let done = self.fan_out.execute::<Value>(self.broker, Call::of(self.request.clone())).await?;
+        let done = match self.fan_out.execute::<Value>(self.broker, Call::of(self.request.clone())).await {
+            Ok(done) => done,
+            Err(problem) => return Err(Box::pin(record_missed(self.fan_out, self.request, problem)).await),
+        };
         // A broker's part may be a list of sentences about further consequences.
         let notes = done.iter().filter_map(|(_, part)| part.as_array()).flatten().filter_map(Value::as_str);
         let notes: BTreeSet<_> = notes.collect();

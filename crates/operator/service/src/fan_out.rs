@@ -1,5 +1,7 @@
 //! Executes one call on several brokers, and decides what their failures mean for the whole.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftmq_api::{Problem, ProblemKind, split_answer};
@@ -15,12 +17,18 @@ pub(crate) struct FanOut<'a> {
     pub(crate) directory: Directory,
     /// Say which parts of a query's result are missing or may be outdated.
     warnings: Mutex<Vec<String>>,
+    /// The brokers on which an action has failed.
+    failed: Mutex<BTreeMap<String, ProblemKind>>,
 }
 
 impl<'a> FanOut<'a> {
     pub(crate) async fn new(brokers: &'a Brokers, is_action: bool) -> Self {
-        let fan_out =
-            Self { brokers, directory: brokers.directory(is_action).await, warnings: Mutex::default() };
+        let fan_out = Self {
+            brokers,
+            directory: brokers.directory(is_action).await,
+            warnings: Mutex::default(),
+            failed: Mutex::default(),
+        };
         if !fan_out.directory.is_complete {
             fan_out.warn("No name server has answered, so brokers on other nodes are missing.".to_owned());
         }
@@ -32,6 +40,10 @@ impl<'a> FanOut<'a> {
         if !warnings.contains(&warning) {
             warnings.push(warning);
         }
+    }
+
+    pub(crate) fn failures(&self) -> BTreeMap<String, ProblemKind> {
+        self.failed.lock().clone()
     }
 
     pub(crate) fn into_warnings(self) -> Vec<String> {
@@ -67,6 +79,11 @@ impl<'a> FanOut<'a> {
             {
                 self.warn(format!("The figures of {name} may be outdated, as this node hears no leader or still copies the log."));
             }
+        }
+        if call.is_action() {
+            self.failed
+                .lock()
+                .extend(failures.iter().map(|(name, problem)| ((*name).to_owned(), problem.kind)));
         }
         let is_fatal = |(_, problem): &(&str, Problem)| {
             call.is_action() || parts.is_empty() || problem.kind == ProblemKind::Invalid

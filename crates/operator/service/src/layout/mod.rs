@@ -20,3 +20,4 @@ pub(crate) use membership::{Membership, Memberships, Seat};
 pub(crate) use plan::{Intention, Survey, no_leader};
 pub(crate) use progress::{Action, Memory};
 pub use record::{GroupRecord, Layout, NodeRecord, PORT_STRIDE};
+pub(crate) use record::{MissedChange, Subject};

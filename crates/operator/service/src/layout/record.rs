@@ -27,6 +27,30 @@ pub struct Layout {
     pub groups: BTreeMap<String, GroupRecord>,
     /// The change that is running, or else the last one.
     pub(crate) change: Option<Change>,
+    pub(crate) missed: Vec<MissedChange>,
+}
+
+/// A change for the whole cluster that the home has made, and that another broker group may lack.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct MissedChange {
+    /// A further change of the same subject gets another id.
+    pub(crate) id: u64,
+    pub(crate) broker: String,
+    pub(crate) subject: Subject,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) enum Subject {
+    /// One user, who may have been deleted.
+    User(String),
+    /// The users that the home has.
+    ImportedUsers,
+    /// The users that the home has, and no others.
+    AllUsers,
+    /// A setting, by RocketMQ's name.
+    Setting(String),
+    Group(String),
+    DeletedGroup(String),
 }
 
 /// A node's description of itself.

@@ -60,6 +60,7 @@ impl LocalMember {
             Call::StoreLayout { expected, layout } => {
                 json_of(Box::pin(self.store_layout(expected, &layout)).await)
             }
+            Call::CatchUp(value) => json_of(Box::pin(self.catch_up(value)).await),
             Call::Inherit(definitions) => json_of(Box::pin(self.inherit(definitions)).await),
             Call::ChangeKv { namespace, key, value } => {
                 json_of(Box::pin(self.change_kv(KvChange { namespace, key, value })).await)
@@ -96,7 +97,7 @@ impl LocalMember {
             Call::Membership => return json_of(self.membership()),
             Call::NodeRecord => return Ok(json!((self.node.node_id, &self.node.record))),
             Call::Remains => return json_of(self.remains()),
-            Call::StoreLayout { .. } | Call::Inherit(_) | Call::ChangeKv { .. } => {
+            Call::StoreLayout { .. } | Call::CatchUp(_) | Call::Inherit(_) | Call::ChangeKv { .. } => {
                 return Err(ProblemKind::Invalid.with("an action is no query"));
             }
             Call::Operation(request) => *request,

@@ -126,7 +126,7 @@ impl LocalMember {
     }
 }
 
-fn problem_of_change(error: UserChangeError) -> Problem {
+pub(super) fn problem_of_change(error: UserChangeError) -> Problem {
     match error {
         UserChangeError::Edit(EditError::NoUser(_)) => ProblemKind::NotFound.with(error),
         UserChangeError::Edit(EditError::Invalid(_)) => ProblemKind::Invalid.with(error),
