@@ -10,7 +10,8 @@ use tower::ServiceExt;
 use crate::node::member::Member;
 use crate::node::member_set::MemberSet;
 
-/// Returns a router that passes every request to the routes that `build` makes for the node's present members.
+/// Returns a router that passes every request to the routes that `build` makes for the node's present members. These
+/// routes have to include their guards, because the returned router matches no path itself.
 pub(super) fn following(
     members: Arc<MemberSet>,
     build: impl Fn(&Arc<Member>, &[Arc<Member>]) -> Router + Send + Sync + 'static,

@@ -35,10 +35,6 @@ struct Protection {
     host_names: Arc<[String]>,
     /// The routes that check their callers themselves.
     web: Router,
-    /// 0 for any.
-    connections_per_address: usize,
-    /// Serves gRPC clients, which are checked like those on the client port.
-    grpc: Option<GrpcHandler>,
 }
 
 /// The running server of the admin API. Dropping it stops it.
@@ -99,20 +95,7 @@ impl BoundListener {
             }
         };
         let node = node_state(members, resources, admin.clone());
-        let of_node = operations::routes(members, &self.world)
-            .merge(args.dev.clone().map(dev::routes).unwrap_or_default());
-        let world = self.world.clone();
         let operations = admin.clone();
-        let routes = group_routes::following(members.clone(), move |first, placed| {
-            let idle = Some(first).filter(|first| first.is_idle());
-            let members: Vec<_> = idle.into_iter().chain(placed).cloned().collect();
-            let more = commit_log::routes(&members, &world.threads).merge(released(
-                &members,
-                operations.clone(),
-                &world,
-            ));
-            all_routes(members.iter().map(&shared).collect(), node.clone(), more.merge(of_node.clone()))
-        });
         let first = members.first();
         let logins = members.clone();
         let gate = first.config().access.clone().filter(|access| access.is_enforced).map(|access| Gate {
@@ -133,26 +116,37 @@ impl BoundListener {
             host_names: host_names.as_slice().into(),
             web: raftmq_web::routes(Arc::new(WebHost { admin, gate: gate.clone(), host_names, clock })),
             gate,
-            connections_per_address: args.security.max_connections_per_address,
-            grpc: Some(grpc_handler(members.clone())),
         };
-        self.serve_routes(routes, protection)
+        let dev = args.dev.clone().map(dev::routes).unwrap_or_default();
+        let of_node = operations::routes(members, &self.world).merge(dev);
+        let world = self.world.clone();
+        let routes = group_routes::following(members.clone(), move |first, placed| {
+            let idle = Some(first).filter(|first| first.is_idle());
+            let members: Vec<_> = idle.into_iter().chain(placed).cloned().collect();
+            let of_members = commit_log::routes(&members, &world.threads).merge(released(
+                &members,
+                operations.clone(),
+                &world,
+            ));
+            let brokers = members.iter().map(&shared).collect();
+            protection.routes(brokers, node.clone(), of_members.merge(of_node.clone()))
+        });
+        self.serve_routes(
+            routes,
+            args.security.max_connections_per_address,
+            Some(grpc_handler(members.clone())),
+        )
     }
 
-    /// Protects the routes, and serves them in a new task.
-    fn serve_routes(self, router: Router, protection: Protection) -> AdminServer {
-        let router = match protection.gate {
-            Some(gate) => gate.guard(router),
-            None => router.layer(from_fn_with_state(protection.host_names, web_host::refuse_foreign_hosts)),
-        };
-        let router = router.merge(protection.web).layer(from_fn(raftmq_web::redirect_browsers));
-        let router = router.layer(from_fn(listener::run_in_turn));
-        let listener = LimitedListener::new(
-            self.listener,
-            self.world.network,
-            protection.connections_per_address,
-            protection.grpc,
-        );
+    /// Serves protected routes in a new task. `connections_per_address` is 0 for any number. `grpc` serves gRPC clients,
+    /// which are checked like those on the client port.
+    fn serve_routes(
+        self,
+        router: Router,
+        connections_per_address: usize,
+        grpc: Option<GrpcHandler>,
+    ) -> AdminServer {
+        let listener = LimitedListener::new(self.listener, self.world.network, connections_per_address, grpc);
         let task = tokio::spawn(async move {
             // `serve` does not return, because it continues after failed accepts.
             if let Err(error) =
@@ -165,11 +159,19 @@ impl BoundListener {
     }
 }
 
-/// Returns the routes of `brokers`, with the answers to unknown paths. The first broker group is also served without the
-/// prefix `/brokers/<name>`.
-fn all_routes(brokers: Vec<SharedState>, node: NodeState, more_routes: Router) -> Router {
-    let router = state::routes(brokers, node).merge(more_routes);
-    router.fallback(unknown_path).method_not_allowed_fallback(unknown_method)
+impl Protection {
+    /// Returns all routes with their guards. The first broker group is also served without the prefix `/brokers/<name>`.
+    /// The gate learns the role that a request needs from the route that has matched, so it has to be part of this router.
+    fn routes(&self, brokers: Vec<SharedState>, node: NodeState, more_routes: Router) -> Router {
+        let router = state::routes(brokers, node).merge(more_routes);
+        let router = router.fallback(unknown_path).method_not_allowed_fallback(unknown_method);
+        let router = match self.gate.clone() {
+            Some(gate) => gate.guard(router),
+            None => router.layer(from_fn_with_state(self.host_names.clone(), web_host::refuse_foreign_hosts)),
+        };
+        let router = router.merge(self.web.clone()).layer(from_fn(raftmq_web::redirect_browsers));
+        router.layer(from_fn(listener::run_in_turn))
+    }
 }
 
 fn node_state(members: &Arc<MemberSet>, resources: &NodeResources, admin: Arc<Admin>) -> NodeState {

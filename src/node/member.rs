@@ -1,8 +1,8 @@
 //! Starts, restarts and stops a member: this node's replica in one Raft group.
 //!
-//! If a node serves several groups, a member that fails does not affect the others, and is restarted: at once if its directory
-//! was reset or repaired, otherwise after growing pauses. The same holds in a cluster with a layout. Otherwise the process ends with its member, and
-//! the service manager or supervisor restarts it.
+//! If a node serves several groups, or if its cluster has a layout, a member that fails does not affect the others. The node
+//! restarts that member: at once if its directory was reset or repaired, otherwise after growing pauses. Any other node ends with
+//! its only member, and the service manager or supervisor restarts the process.
 //!
 //! A member that stops for lack of disk space never ends the process, because a new process would fare no better. The node goes on
 //! reporting the reason, and starts the member again and again until the disk has space.

@@ -285,6 +285,7 @@ pub(crate) fn node_record(
         fixed_ports: args.groups().into_iter().map(|group| (group.name, group.listen.port())).collect(),
         port_range: args.group_ports(),
         can_lead: !args.never_lead,
+        has_archive: args.archive_bucket.is_some(),
         drain_seconds: args.drain,
     }
 }

@@ -69,8 +69,7 @@ impl Placement {
     /// Returns the members with which the node starts. They do not run yet.
     pub(super) async fn first_members(&mut self) -> anyhow::Result<MemberSet> {
         self.announce_name_servers();
-        let obsolete = self.file.held.keys().filter(|name| self.is_obsolete(name)).cloned().collect();
-        if let Err(error) = self.delete(obsolete).await {
+        if let Err(error) = self.delete(self.unneeded_data()).await {
             tracing::warn!(event = "disk-failure", "{error:#}");
         }
         let first = self.args().broker_name.clone();
@@ -95,6 +94,7 @@ impl Placement {
         for group in wanted.iter().filter(|group| group.name != first) {
             members.put(self.new_member(group, wanted.len()).await?);
         }
+        self.refuse_clients(&members).await?;
         Ok(members)
     }
 
@@ -119,18 +119,17 @@ impl Placement {
         let stored = self.file.clone();
         self.file.layout = layout;
         self.announce_name_servers();
-        let mut obsolete: BTreeSet<_> =
-            self.file.held.keys().filter(|name| self.is_obsolete(name)).cloned().collect();
+        let mut unneeded = self.unneeded_data();
         for member in members.placed().iter() {
             let name = member.name();
-            if obsolete.contains(name) || self.is_dismissed(member) {
+            if self.is_obsolete(name) || self.is_dismissed(member) {
                 let is_released =
                     self.group(name).is_some_and(|group| group.released.contains(&self.args().id));
-                obsolete.extend((is_released && member.running().is_ok()).then(|| name.to_owned()));
+                unneeded.extend((is_released && member.running().is_ok()).then(|| name.to_owned()));
                 self.stop(member, members).await;
             }
         }
-        self.delete(obsolete).await?;
+        self.delete(unneeded).await?;
         self.with_data.extend(members.placed().iter().map(|member| member.name().to_owned()));
         let wanted = self.wanted_groups();
         for ServedGroup { name, listen } in &wanted {
@@ -158,6 +157,10 @@ impl Placement {
             // The member reports a failed start itself, and tries again.
             drop(member.start_and_run());
         }
+        self.refuse_clients(members).await
+    }
+
+    async fn refuse_clients(&mut self, members: &MemberSet) -> anyhow::Result<()> {
         for group in self.args().groups() {
             if members.get(&group.name).is_none() && !self.refusing.contains_key(&group.name) {
                 let idle = self.idle_member(&group).await?;
@@ -184,13 +187,25 @@ impl Placement {
         })
     }
 
+    /// Returns the retired broker groups whose data this node has to delete.
+    fn unneeded_data(&self) -> BTreeSet<String> {
+        let is_kept = |name: &str| self.group(name).is_some_and(|group| group.keeps_data);
+        self.file.held.keys().filter(|name| self.is_obsolete(name) && !is_kept(name)).cloned().collect()
+    }
+
     /// Returns true if both the layout and the member itself say that this node is no part of the broker group.
     fn is_dismissed(&self, member: &Member) -> bool {
         let Some(group) = self.group(member.name()) else { return false };
         let own = self.args().id;
         !group.nodes.contains(&own)
             && match member.running() {
-                Ok(running) => !running.group.has_joined() || has_left(&running.group.status()),
+                Ok(running) => {
+                    let status = running.group.status();
+                    // The layout says nothing about a restored broker group, and a member that has only just started
+                    // knows no members yet.
+                    status.group_id.as_ref().is_none_or(|id| *id == group.id)
+                        && (!running.group.has_joined() || !status.members.is_empty() && has_left(&status))
+                }
                 Err(_) => group.released.contains(&own) && member.has_failed(),
             }
     }

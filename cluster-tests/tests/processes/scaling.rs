@@ -12,6 +12,7 @@ use raftmq_cluster_tests::workload::Workload;
 use serde_json::{Value, json};
 
 use crate::folder::{Folder, stop, wait_until};
+use crate::operators::shop::http;
 use crate::{SERVING_ACKS_MIN, TIMEOUT, light_workload};
 
 const FOUNDERS: [u64; 3] = [1, 2, 3];
@@ -206,6 +207,21 @@ fn other_broker_groups_restart_while_the_layout_has_no_majority() {
 }
 
 #[test]
+fn broker_group_that_was_given_up_stops_when_it_returns_and_keeps_its_data() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.start(&[4]);
+    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
+    cluster.kill(4);
+    cluster.succeed(1, "cluster retire-broker broker-b --force --yes");
+    wait_until("node 3's copy", || !cluster.succeed(3, "admin brokers").contains("broker-b"));
+    [1, 2].into_iter().for_each(|node| cluster.kill(node));
+    cluster.start(&[4]);
+    wait_until("the member's end", || !cluster.succeed(4, "admin brokers").contains("broker-b"));
+    assert_eq!(cluster.data_of(4), ["broker-b".to_owned()].into());
+}
+
+#[test]
 fn founder_with_a_new_disk_gets_its_replicas_back_after_the_first_broker_group_has_left_it() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);
@@ -259,6 +275,13 @@ fn node_without_a_replica_follows_the_users_of_the_cluster() {
     };
     wait_until("the first login", || may_log_in(&cluster, 4, &first));
     cluster.succeed(4, "cluster decommission 1 --yes");
+    // The routes that a node builds for a new member have the same guards as its first ones.
+    let status = |path: &str, headers: &str| {
+        http(cluster.address(4, PortKind::Admin), &format!("GET /brokers/broker-a{path}"), headers, "").status
+    };
+    let as_viewer = format!("Authorization: Bearer {first}\r\n");
+    assert_eq!([status("/health", ""), status("/cluster", "")], [200, 401]);
+    assert_eq!([status("/cluster", &as_viewer), status("/commitlog/0", &as_viewer)], [200, 403]);
     wait_until("the deletion of the data", || cluster.data_of(1).is_empty());
     let second = secret_of(cluster.succeed(2, "user set alice --new-secret"));
     for node in [1, 4] {

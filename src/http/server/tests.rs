@@ -112,10 +112,10 @@ impl TestServer {
             broker_list: Arc::new(BrokerList::default),
         };
         let more = Router::new().route("/leader", axum::routing::post(async |body: String| body));
-        let admin = bound.serve_routes(
-            all_routes(names.iter().copied().map(shared).collect(), node, more),
-            Protection { host_names: ["mq.example.com".to_owned()].into(), ..Protection::default() },
-        );
+        let protection =
+            Protection { host_names: ["mq.example.com".to_owned()].into(), ..Protection::default() };
+        let routes = protection.routes(names.iter().copied().map(shared).collect(), node, more);
+        let admin = bound.serve_routes(routes, 0, None);
         Self { addr, status, down_reason: down, _admin: admin }
     }
 

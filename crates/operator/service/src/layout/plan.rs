@@ -68,7 +68,9 @@ impl Survey {
             )));
         }
         let mut planner = Planner { survey: self, layout: self.layout.clone(), balance: self.balance() };
-        let mut notes = Vec::new();
+        let lacks_archive =
+            |node| format!("Node {node} gets no replica, because it lacks the setting archive.");
+        let mut notes: Vec<_> = self.nodes_without_archive().into_iter().map(lacks_archive).collect();
         let mut last_tasks = Vec::new();
         let title = match intention {
             Intention::AddBroker { broker, replicas } => {
@@ -77,11 +79,13 @@ impl Survey {
             }
             Intention::RetireBroker(broker) => {
                 planner.retire_broker(broker)?;
-                last_tasks.push(Task::OfGroup(broker.clone(), GroupTask::Retire));
+                let task =
+                    if self.memberships.contains_key(broker) { GroupTask::Retire } else { GroupTask::GiveUp };
+                last_tasks.push(Task::OfGroup(broker.clone(), task));
                 format!("Retire the broker group {broker}")
             }
             Intention::Rebalance => {
-                last_tasks = planner.rebalance();
+                last_tasks = planner.rebalance(&mut notes);
                 let leaderless =
                     self.layout.expected_groups().filter(|name| !self.memberships.contains_key(*name));
                 notes.extend(
@@ -105,6 +109,17 @@ impl Survey {
         let tasks = [planner.tasks(), last_tasks].concat();
         notes.extend(planner.forwarding_notes());
         Ok(Plan { layout: planner.layout, tasks, notes, title })
+    }
+
+    /// Returns the nodes that lack an archive although the home has one. They could not read old messages.
+    fn nodes_without_archive(&self) -> BTreeSet<u64> {
+        let nodes = self.layout.nodes.iter().filter(|(_, record)| !record.has_archive && self.has_archive());
+        nodes.map(|(node, _)| *node).collect()
+    }
+
+    fn has_archive(&self) -> bool {
+        let mut of_home = self.layout.groups.get(&self.layout.home).into_iter().flat_map(|home| &home.nodes);
+        of_home.any(|node| self.layout.nodes.get(node).is_some_and(|record| record.has_archive))
     }
 
     fn nodes_with_port(&self, broker: &str, slot: Option<u16>) -> BTreeSet<u64> {
@@ -133,7 +148,7 @@ impl Survey {
         };
         Balance {
             zones: zones.collect(),
-            available: &self.up - &self.layout.standby_nodes(),
+            available: &(&self.up - &self.layout.standby_nodes()) - &self.nodes_without_archive(),
             groups: self.layout.live_groups().map(replicas).collect(),
         }
     }
@@ -168,6 +183,11 @@ impl Planner<'_> {
         if self.balance.groups.contains_key(broker) || self.survey.listed.contains(broker) {
             return Err(ProblemKind::Exists.with(format!("the name {broker} is in use: choose another one")));
         }
+        if self.layout.groups.contains_key(broker) && self.survey.has_archive() {
+            return Err(ProblemKind::Exists.with(format!(
+                "the folder {broker} of the archive belongs to a retired broker group: choose another name"
+            )));
+        }
         let slot = self.layout.free_slot(broker);
         let allowed = self.survey.nodes_with_port(broker, slot);
         let nodes = BTreeSet::new();
@@ -177,7 +197,7 @@ impl Planner<'_> {
         for placed in 0..replicas {
             self.balance.add_replica(broker).ok_or_else(|| {
                 refused(format!(
-                    "{broker} needs {}, but {placed} can take a replica. Such a node is up, is no learner, and has a \
+                    "{broker} needs {}, but {placed} can take a replica. Such a node is up, is no learner, has the cluster's archive, and has a \
                      free port in its setting group_ports. Add nodes, or ask for fewer replicas",
                     counted(replicas.into(), "node")
                 ))
@@ -205,13 +225,18 @@ impl Planner<'_> {
     }
 
     /// Gives restored broker groups their voters back, and spreads all voters. Returns the tasks that add missing learners.
-    fn rebalance(&mut self) -> Vec<Task> {
+    fn rebalance(&mut self, notes: &mut Vec<String>) -> Vec<Task> {
         let mut tasks = Vec::new();
         for (broker, group) in
             self.layout.live_groups().filter(|(name, _)| self.survey.memberships.contains_key(*name))
         {
-            for _ in group.voter_count..group.former_voter_count {
-                self.balance.add_replica(broker);
+            if (group.voter_count..group.former_voter_count)
+                .any(|_| self.balance.add_replica(broker).is_none())
+            {
+                notes.push(format!(
+                    "{broker} needs more nodes to get its {} voters back.",
+                    group.former_voter_count
+                ));
             }
             let learners = &self.layout.missing_learners(broker, group) & &self.survey.up;
             tasks.extend(
@@ -243,7 +268,7 @@ impl Planner<'_> {
                 tasks.push(Task::OfGroup(broker, GroupTask::Remove { node, successor: None }));
             } else if self.balance.add_replica(&broker).is_none() {
                 return Err(refused(format!(
-                    "no other node can take the replica of {broker} from node {node}. Add a node first, or give {broker} \
+                    "no other node can take the replica of {broker} from node {node}. Add a node with the cluster's settings first, or give {broker} \
                      fewer replicas with `raftmq member remove {node} --broker {broker}`"
                 )));
             }

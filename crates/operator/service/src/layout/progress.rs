@@ -146,7 +146,7 @@ impl Round<'_> {
     fn take(mut self, task: &GroupTask) -> Verdict {
         match (task, self.membership) {
             (GroupTask::Found { nodes }, _) => self.found(nodes),
-            (GroupTask::Retire, _) => self.retire(),
+            (GroupTask::Retire | GroupTask::GiveUp, _) => self.retire(*task == GroupTask::GiveUp),
             _ if self.group.is_retired => Ends(StepState::Cancelled),
             (GroupTask::Lead { .. }, _) if self.is_cancelled => Ends(StepState::Cancelled),
             (GroupTask::Add { .. }, _) if self.is_cancelled && !self.has_begun => Ends(StepState::Cancelled),
@@ -170,11 +170,12 @@ impl Round<'_> {
         self.now.saturating_sub(of_group.map(|(_, at)| *at).max().unwrap_or_default()) > PATIENCE
     }
 
-    fn retire(&mut self) -> Verdict {
+    fn retire(&mut self, keeps_data: bool) -> Verdict {
         if self.is_cancelled && !self.has_begun {
             return Ends(StepState::Cancelled);
         }
         self.group.retire();
+        self.group.keeps_data = keeps_data;
         match self.membership {
             Some(_) if !self.is_cancelled => Waits("its members to stop".to_owned()),
             _ => Ends(StepState::Done),

@@ -70,6 +70,7 @@ pub struct NodeRecord {
     /// The first and the last client port for other broker groups; `None` if the node has no such ports.
     pub port_range: Option<(u16, u16)>,
     pub can_lead: bool,
+    pub has_archive: bool,
     /// The time for which clients with old routes may still come to this node.
     pub drain_seconds: u64,
 }
@@ -108,10 +109,13 @@ pub struct GroupRecord {
     pub released: BTreeSet<u64>,
     /// The node that leads whenever it can.
     pub leader: Option<u64>,
-    /// True if all nodes have to stop their members and delete their data.
+    /// True if all nodes have to stop their members.
     pub is_retired: bool,
+    /// True if the broker group was given up without a leader. Its members may have acknowledged messages that nobody has
+    /// seen, so the nodes keep its data until its name is used again.
+    pub keeps_data: bool,
     /// The Raft group's id. A restore or a recovery changes that id.
-    pub(crate) id: String,
+    pub id: String,
     pub(crate) voter_count: usize,
     /// The number of voters before a restore or a recovery, until the broker group has as many again. Otherwise 0.
     pub(crate) former_voter_count: usize,
@@ -180,6 +184,8 @@ pub(crate) enum GroupTask {
         successor: Option<u64>,
     },
     Retire,
+    /// Retires a broker group that has no leader.
+    GiveUp,
 }
 
 impl Task {
@@ -205,6 +211,7 @@ impl Task {
             GroupTask::Add { node, votes: false } => format!("Add node {node} to {broker} as a learner"),
             GroupTask::Lead { node } => format!("Make node {node} the leader of {broker}"),
             GroupTask::Remove { node, .. } => format!("Delete the replica of {broker} on node {node}"),
+            GroupTask::GiveUp => format!("Give up {broker}"),
             GroupTask::Retire => format!("Stop {broker} and delete its data on all nodes"),
         }
     }
@@ -260,13 +267,23 @@ impl Layout {
             return self;
         }
         let without_nodes = |(name, group): (String, GroupRecord)| {
-            let GroupRecord { generation, slot, is_retired, id, voter_count, former_voter_count, .. } = group;
+            let GroupRecord {
+                generation,
+                slot,
+                is_retired,
+                keeps_data,
+                id,
+                voter_count,
+                former_voter_count,
+                ..
+            } = group;
             (
                 name,
                 GroupRecord {
                     generation,
                     slot,
                     is_retired,
+                    keeps_data,
                     id,
                     voter_count,
                     former_voter_count,

@@ -344,7 +344,21 @@ fn broker_group_without_a_leader_holds_up_only_the_changes_that_need_it() {
     cluster.add_brokers(2..3);
     assert_eq!(cluster.run(Intention::Rebalance), []);
     cluster.run(Intention::RetireBroker("broker-1".into()));
+    assert!(cluster.layout.groups["broker-1"].keeps_data);
     cluster.run(Intention::Decommission(4));
+}
+
+#[test]
+fn cluster_with_an_archive_uses_neither_a_node_without_it_nor_a_retired_name() {
+    let mut cluster = Cluster::new(0);
+    cluster.layout.nodes.values_mut().for_each(|node| node.has_archive = true);
+    cluster.join(4, 0);
+    cluster.add_brokers(1..2);
+    assert_eq!(cluster.groups["broker-1"].voters(), [1, 2, 3].into());
+    assert_eq!(cluster.begin(Intention::Decommission(1)), Err(ProblemKind::Refused));
+    cluster.run(Intention::RetireBroker("broker-1".into()));
+    assert!(!cluster.layout.groups["broker-1"].keeps_data);
+    assert_eq!(cluster.begin(add_broker(1)), Err(ProblemKind::Exists));
 }
 
 #[test]

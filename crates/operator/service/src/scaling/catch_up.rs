@@ -33,6 +33,9 @@ pub(crate) async fn record_missed(fan_out: &FanOut<'_>, request: &Request, probl
         failures.iter().filter(|(broker, kind)| is_absent(kind) && layout.groups.contains_key(*broker));
     let absent: Vec<_> = absent.map(|(broker, _)| broker.clone()).collect();
     let Some(subject) = subject_of(fan_out.brokers, request) else { return problem };
+    if absent.contains(&layout.home) && problem.kind == ProblemKind::OutcomeUnknown {
+        return problem.kind.with(format!("{problem}. Repeat this change when {} has a leader", layout.home));
+    }
     if absent.is_empty() || failures.contains_key(&layout.home) {
         return problem;
     }

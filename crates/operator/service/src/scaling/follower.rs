@@ -98,9 +98,18 @@ impl Follower {
     }
 
     async fn fetch(&self, home: &Home<'_>) -> Result<Option<Layout>, Problem> {
-        // Only the leader is sure to be a member still.
         let call = Call::Layout { needs_leader: true, known_kv: Some(self.kv.lock().0) };
-        let LayoutAnswer { layout, kv } = home.call(&home.name, &call).await?;
+        let LayoutAnswer { layout, kv } = match home.call(&home.name, &call).await {
+            Ok(answer) => answer,
+            Err(problem) => {
+                // Any member of the home may still know a newer layout than this node does.
+                let call = Call::Layout { needs_leader: false, known_kv: None };
+                if let Ok(LayoutAnswer { layout: Some(layout), .. }) = home.call(&home.name, &call).await {
+                    home.node().publish_layout(layout);
+                }
+                return Err(problem);
+            }
+        };
         if let Some((version, namespaces)) = kv {
             *self.kv.lock() = (version, Arc::new(namespaces.into()));
         }

@@ -42,7 +42,7 @@ impl Home<'_> {
                 plan.notes.extend(losses(broker, &self.call(broker, &Call::Remains).await?)?);
             } else if matches!(request, Request::RetireBroker(RetireBroker { force: true, .. })) {
                 plan.notes.push(format!(
-                    "{broker} has no leader, so all its messages are given up, consumed or not."
+                    "{broker} has no leader, so all its messages are given up, consumed or not. Nodes that return keep its data until its name is used again."
                 ));
             } else {
                 return Err(no_leader(broker));
