@@ -97,15 +97,21 @@ impl Group {
             .any(|other| addresses.get(other).is_some_and(|address| address.client == *own))
     }
 
-    /// Returns true once [`Self::shares_client_address`] can tell whether the leader has this member's client address. A
-    /// directory that has only just joined may know its leader before it knows the group's members.
+    /// Returns true once [`Self::shares_client_address`] can tell whether the leader has this member's client address. While
+    /// no other leader is known, any member may be that leader. A directory that has only just joined knows neither the
+    /// group's members nor their addresses.
     pub fn knows_client_addresses(&self) -> bool {
-        let is_known = |leader: u64| {
-            self.other_nodes().contains(&leader)
-                && self.inner.peer_registry.member_infos().contains_key(&leader)
-        };
-        let other_leader = self.role().leader.filter(|leader| *leader != self.inner.config.node_id);
-        !self.voters().is_empty() && other_leader.is_none_or(is_known)
+        // Without a membership, there would be no other node whose address is missing.
+        if self.voters().is_empty() {
+            return false;
+        }
+        let others = self.other_nodes();
+        let addresses = self.inner.peer_registry.member_infos();
+        let is_known = |node: &u64| others.contains(node) && addresses.contains_key(node);
+        match self.role().leader.filter(|leader| *leader != self.inner.config.node_id) {
+            Some(leader) => is_known(&leader),
+            None => others.iter().all(is_known),
+        }
     }
 
     /// Returns true if a leader has recently replicated to this member. A node that was removed, or a learner that is cut off, holds

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use raftmq_broker::metadata::perm;
 use raftmq_broker::state::{TableChanges, Topic};
+use raftmq_raft::{Role, RoleState};
 use raftmq_remoting::body::{DataVersion, RegisterBrokerBody};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{BrokerHeartbeatHeader, RegisterBrokerHeader, UnregisterBrokerHeader};
@@ -140,7 +141,7 @@ impl NameServer<'_> {
     /// new leader that does not serve requests yet.
     pub(crate) fn identity(&self) -> Option<BrokerIdentity> {
         let role = self.context.replica.role();
-        if !self.knows_its_place() {
+        if !self.knows_its_place(&role) {
             return None;
         }
         Some(BrokerIdentity { id: broker_id(&role, self.context.config.node_id)?, term: role.term })
@@ -148,9 +149,9 @@ impl NameServer<'_> {
 
     /// Returns false while a registration could take another member's place at the name server. A copy of a member's
     /// directory names a leader while it waits to join. A new follower may have the leader's address without knowing so.
-    pub(crate) fn knows_its_place(&self) -> bool {
+    pub(crate) fn knows_its_place(&self, role: &RoleState) -> bool {
         let group = self.context.replica.group();
-        group.has_joined() && group.knows_client_addresses()
+        group.has_joined() && (role.role == Role::Leader || group.knows_client_addresses())
     }
 
     /// Returns this member's identity if it leads.

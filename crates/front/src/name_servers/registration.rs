@@ -44,7 +44,8 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
             // cut off.
             session = None;
         }
-        let knows_its_place = name_server.knows_its_place();
+        let knows_its_place = || name_server.knows_its_place(&context.replica.role());
+        let knew_its_place = knows_its_place();
         let mut outcome = register(&name_server, &mut guard, &mut session, is_cut_off).await;
         if let (Err(PeerError::Call(_)), Some(leader)) = (&outcome, name_server.leader_identity())
             && not_forwarded.is_none_or(|(identity, until)| identity != leader || until <= Instant::now())
@@ -65,7 +66,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
                     was_asked,
                 );
                 // No event tells that this member has learned its place in the group, so that is polled.
-                let is_settled = knows_its_place && name_server.knows_its_place();
+                let is_settled = knew_its_place && knows_its_place();
                 let pause = if is_settled { REGISTRATION_INTERVAL } else { REGISTRATION_RETRY_DELAY };
                 session
                     .as_ref()
