@@ -37,7 +37,8 @@ def select(pattern: str, seconds: float, *more: Load) -> list[Load]:
     single, *concurrent = (
         Load("send {} x {} x {} B".format(*shape), f"--topic send {sends(*shape)} {timed}") for shape in SENDS
     )
-    # After a heavy load, the nodes write zeros ahead of their logs for more than a second, which slows their syncs.
+    # After a heavy load, the nodes write zeros ahead of their logs for more than a second, which slows
+    # their syncs.
     settled = f"--topic send {sends(*SENDS[0])} --seconds {seconds} --warmup 3"
     loads = [
         *concurrent,
