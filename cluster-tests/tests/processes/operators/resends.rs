@@ -26,7 +26,7 @@ fn receive(shop: &mut Shop, group: &str, topic: &str) -> Vec<String> {
 fn end_lease(shop: &Shop, verb: &str, group: &str, is_wanted: impl Fn(&Value) -> bool) {
     let mut lease = Value::Null;
     wait_until("the lease", || {
-        lease = shop.get(&format!("/groups/{group}/in-flight"))["items"][0].take();
+        lease = shop.get(&format!("/groups/{group}/in-flight"))["items"][0].clone();
         !lease.is_null() && is_wanted(&lease)
     });
     let topic = lease["topic"].as_str().unwrap();
