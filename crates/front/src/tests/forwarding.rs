@@ -29,6 +29,10 @@ async fn every_member_answers_every_request_as_the_leader_does() {
     direct.call_ok(send("T", "zero")).await;
     for spec in REQUESTS.iter().filter(|row| !matches!(row.handler, Handler::Unsupported(_))) {
         for ext in [Ext::new(), [("topic", "T"), ("queueId", "0"), ("group", "G")].into_iter().collect()] {
+            // A follower answers some queries from its own tables, which the previous request may have changed.
+            let applied = cluster.members[leader].1.applied_index();
+            let has_applied = |(_, group): &(BrokerServer, Group)| group.applied_index() >= applied;
+            cluster.wait_until(|cluster| cluster.members.iter().all(has_applied)).await;
             let request = Command::request(spec.code, ext);
             direct.write([request.clone()]).await;
             through.write([request]).await;

@@ -140,6 +140,15 @@ impl TestCluster {
 
     /// Stops all members but the first, and waits until the first one neither leads nor is connected to the others.
     pub(super) async fn stop_majority(&mut self) {
+        // A leader that stops would hand over to the first member, which could begin to serve after the wait below has ended.
+        loop {
+            let leader = self.leader().await;
+            if leader == 0 {
+                break;
+            }
+            self.members[leader].1.transfer_leadership(Some(1)).await;
+            self.wait_until(|cluster| cluster.members[leader].0.context.leader_term().is_err()).await;
+        }
         for (broker, group) in self.members.split_off(1) {
             broker.shutdown().await;
             group.shutdown().await;
