@@ -37,12 +37,9 @@ def select(pattern: str, seconds: float, *more: Load) -> list[Load]:
     single, *concurrent = (
         Load("send {} x {} x {} B".format(*shape), f"--topic send {sends(*shape)} {timed}") for shape in SENDS
     )
-    # After a heavy load, the nodes write zeros ahead of their logs for more than a second, which slows
-    # their syncs.
-    settled = f"--topic send {sends(*SENDS[0])} --seconds {seconds} --warmup 3"
     loads = [
         *concurrent,
-        single._replace(arguments=settled, figures=LATENCIES),
+        single._replace(figures=LATENCIES),
         Load("drain 8 x 32 x 128 B", f"{DRAIN} --seconds {seconds} --warmup 2", ("messages_per_s",),
              "get_messages"),
         Load("delivery, 128 B", "latency --topic latency --repeats 1000 --body-size 128", LATENCIES),
