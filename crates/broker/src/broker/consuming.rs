@@ -5,8 +5,7 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 
 use super::Broker;
-use crate::clients::Connection;
-use crate::clients::MessageModel;
+use crate::clients::{Connection, MessageModel};
 use crate::consume::filter::{Filter, FilterError};
 use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
@@ -14,8 +13,7 @@ use crate::consume::owed::{Fate, bound_groups, fate_of};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::stale_offsets::GroupPlace;
-use crate::state::Broadcaster;
-use crate::state::{Subscriber, SubscriptionGroup};
+use crate::state::{Broadcaster, Subscriber, SubscriptionGroup};
 
 /// Two consumer groups that [`Broker::check_offset_copy`] has accepted.
 #[derive(Clone, Copy, Debug)]

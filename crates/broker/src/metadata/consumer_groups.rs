@@ -130,7 +130,6 @@ impl ConsumerGroupRegistry {
         Ok(())
     }
 
-    /// Creates a subscription group or replaces its configuration.
     /// Creates or replaces a consumer group whose settings have been checked, here or by another broker group.
     ///
     /// # Errors

@@ -124,6 +124,19 @@ pub struct GroupRecord {
 }
 
 impl GroupRecord {
+    fn without_nodes(self) -> Self {
+        Self {
+            generation: self.generation,
+            slot: self.slot,
+            is_retired: self.is_retired,
+            keeps_data: self.keeps_data,
+            id: self.id,
+            voter_count: self.voter_count,
+            former_voter_count: self.former_voter_count,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn retire(&mut self) {
         *self =
             Self { generation: self.generation, id: self.id.clone(), is_retired: true, ..Self::default() };
@@ -266,36 +279,11 @@ impl Layout {
         if self.home_id == home_id {
             return self;
         }
-        let without_nodes = |(name, group): (String, GroupRecord)| {
-            let GroupRecord {
-                generation,
-                slot,
-                is_retired,
-                keeps_data,
-                id,
-                voter_count,
-                former_voter_count,
-                ..
-            } = group;
-            (
-                name,
-                GroupRecord {
-                    generation,
-                    slot,
-                    is_retired,
-                    keeps_data,
-                    id,
-                    voter_count,
-                    former_voter_count,
-                    ..GroupRecord::default()
-                },
-            )
-        };
         Self {
             revision: self.revision,
             home: self.home,
             home_id: home_id.to_owned(),
-            groups: self.groups.into_iter().map(without_nodes).collect(),
+            groups: self.groups.into_iter().map(|(name, group)| (name, group.without_nodes())).collect(),
             ..Self::default()
         }
     }
