@@ -19,7 +19,7 @@ use crate::log::segment::Segments;
 /// is being zeroed. It is twice the largest frame, because a frame can be preceded by almost its own length of padding at a
 /// segment's end.
 const MARGIN_BYTES: u64 = 2 * (FRAME_PAYLOAD_BYTES_MAX + FRAME_HEADER_BYTES) as u64;
-/// Zeros are written at most this far ahead of the log's end. In a short log, the limit is `MARGIN_BYTES` plus the log's length.
+/// Zeros are written at most this far ahead of the log's end. [`State::distance_max`] approaches this limit as the log grows.
 const ZEROED_AHEAD_BYTES: u64 = 4 * MARGIN_BYTES;
 /// Disk space is allocated at least this far ahead of the log's end. That is more than [`MARGIN_BYTES`], because a recycled
 /// segment has to be read before it is used ([`crate::log::recycled_segments`]).
@@ -55,6 +55,8 @@ struct State {
     last_end: u64,
     /// The average growth of the log between two steps, times [`GROWTH_STEPS`].
     growth: u64,
+    /// The log's end when the log was opened, or when it last grew too fast for zeroing.
+    resumed_at: u64,
 }
 
 impl State {
@@ -63,7 +65,17 @@ impl State {
         let grown = end.saturating_sub(self.last_end);
         self.last_end = end;
         self.growth = self.growth - self.growth / GROWTH_STEPS + grown;
-        self.growth > GROWTH_BYTES_MAX * GROWTH_STEPS
+        let is_fast = self.growth > GROWTH_BYTES_MAX * GROWTH_STEPS;
+        if is_fast {
+            self.resumed_at = end;
+        }
+        is_fast
+    }
+
+    /// Returns how far ahead of the log's end zeros may be written. The distance grows with the log, so zeros are written
+    /// at twice the log's speed at most. Catching up at once after a heavy load would delay the syncs of the next sends.
+    fn distance_max(&self, end: u64) -> u64 {
+        ZEROED_AHEAD_BYTES.min(MARGIN_BYTES + end.saturating_sub(self.resumed_at))
     }
 }
 
@@ -130,7 +142,7 @@ impl ZeroAhead {
     ) -> Option<(u64, u64)> {
         let end = current_end();
         let from = state.zeroed_end.max((end + MARGIN_BYTES).next_multiple_of(CHUNK_BYTES));
-        if state.grows_fast(end) || from >= end + ZEROED_AHEAD_BYTES.min(MARGIN_BYTES + end) {
+        if state.grows_fast(end) || from >= end + state.distance_max(end) {
             return None;
         }
         self.busy_from.store(from, Ordering::SeqCst);
@@ -165,6 +177,23 @@ impl ZeroAhead {
         let mut state = self.state.lock();
         state.zeroed_end = to;
         state.last_end = end;
+        state.resumed_at = end;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zeros_catch_up_after_a_heavy_load_only_as_the_log_grows() {
+        let mut state = State::default();
+        let end = 10 * ZEROED_AHEAD_BYTES;
+        assert!(state.grows_fast(end));
+        while state.grows_fast(end) {}
+        assert_eq!(state.distance_max(end), MARGIN_BYTES);
+        assert_eq!(state.distance_max(end + CHUNK_BYTES), MARGIN_BYTES + CHUNK_BYTES);
+        assert_eq!(state.distance_max(2 * end), ZEROED_AHEAD_BYTES);
     }
 }
