@@ -35,6 +35,7 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
     event("overload", "find the slow disk or member that this line names, or send less"),
     event("task-stalled", "remove the cause that this line names, or move the leadership to another node"),
     event("table-limit", "delete unused topics or consumer groups, or raise the limit"),
+    event("deletion-forgotten", "restart the consumers of this topic before you create the topic again"),
     event(
         "connection-limit",
         "close unused connections, or raise max_connections, max_connections_per_address or the limit on \

@@ -74,7 +74,7 @@ impl<C: Connection> Broker<C> {
     }
 
     async fn write_broadcaster_marks(&self) {
-        run_while_leading(&self.replica, &MarkWriter(&self.replica.state().removals.recent)).await;
+        run_while_leading(&self.replica, &MarkWriter(&self.replica)).await;
     }
 
     async fn serve_pops(&self) {

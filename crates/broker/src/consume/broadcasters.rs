@@ -3,26 +3,30 @@
 
 use std::time::Duration;
 
-use raftmq_raft::{Change, Purpose};
+use raftmq_raft::Purpose;
 
 use crate::error::Error;
 use crate::leader::{Entry, LeaderTask, Leadership};
-use crate::state::{DeletionCommand, RecentDeletions};
+use crate::replica::Replica;
+use crate::state::{
+    BroadcasterMark, DELETIONS_FEATURE_LEVEL, DeletionCommand, OffsetCommand, Offsets, RecentDeletions,
+    resets_for_marks,
+};
 
-/// A change with this many marks has 2 KiB, and fits into the smallest segment.
-const MARKS_PER_CHANGE_MAX: usize = 256;
+/// A change with this many marks has at most 2 KiB, and fits into the smallest segment.
+const MARKS_PER_CHANGE_MAX: usize = 128;
 
 /// The pause after a failed write, as on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The leader's task that writes the marks of broadcasting consumers.
-pub(crate) struct MarkWriter<'a>(pub(crate) &'a RecentDeletions);
+pub(crate) struct MarkWriter<'a>(pub(crate) &'a Replica);
 
 impl LeaderTask for MarkWriter<'_> {
     async fn lead(&self, leadership: Leadership) {
         while leadership.wait_until_ready().await {
-            let command = self.0.next_marks(MARKS_PER_CHANGE_MAX).await;
-            if let Err(error) = write(&leadership, &command).await {
+            let (name, marks) = self.0.state().removals.recent.next_marks(MARKS_PER_CHANGE_MAX).await;
+            if let Err(error) = self.write(&leadership, name, marks).await {
                 tracing::debug!(%error, "the marks of broadcasting consumers will be written later");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -30,7 +34,21 @@ impl LeaderTask for MarkWriter<'_> {
     }
 }
 
-async fn write(leadership: &Leadership, command: &DeletionCommand) -> Result<(), Error> {
-    let change = Change::new::<RecentDeletions>(command)?;
-    leadership.write(Entry::Change(Purpose::Consumption, change)).in_time().await.map(drop)
+impl MarkWriter<'_> {
+    async fn write(
+        &self,
+        leadership: &Leadership,
+        name: String,
+        marks: Vec<BroadcasterMark>,
+    ) -> Result<(), Error> {
+        let entry = if self.0.group().feature_level() >= DELETIONS_FEATURE_LEVEL {
+            Entry::command::<RecentDeletions>(Purpose::Consumption, &DeletionCommand::Begun { name, marks })
+        } else {
+            Entry::command::<Offsets>(
+                Purpose::Consumption,
+                &OffsetCommand::ClearResets(resets_for_marks(&name, &marks)),
+            )
+        };
+        leadership.write(entry?).in_time().await.map(drop)
+    }
 }

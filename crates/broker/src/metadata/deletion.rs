@@ -244,7 +244,7 @@ impl Deletions {
     }
 }
 
-/// Begins a change whose deletion the broker group remembers across restarts; `None` if its feature level is too low.
+/// Begins a change with a command of the table of deletions; `None` if the feature level is too low for that table.
 fn remember(replica: &Replica, deletion: &DeletionCommand) -> Result<Option<Change>, Error> {
     let is_possible = replica.group().feature_level() >= DELETIONS_FEATURE_LEVEL;
     Ok(is_possible.then(|| Change::new::<RecentDeletions>(deletion)).transpose()?)

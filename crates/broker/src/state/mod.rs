@@ -34,6 +34,7 @@
 //! A view can read any property of a record, but those that it [declares](raftmq_store::View::properties) are extracted in a
 //! single pass for all views. When a member first starts with a new view, it rebuilds all views from the log.
 
+mod applied_reset;
 mod archived;
 mod by_queue;
 mod carried;
@@ -62,6 +63,7 @@ mod request_modes;
 mod rescues;
 mod retry_cutoffs;
 mod topics;
+mod unfinished_upgrade;
 mod unused_groups;
 mod users;
 
@@ -74,6 +76,7 @@ use raftmq_store::{
     ViewSet,
 };
 
+pub use applied_reset::AppliedReset;
 pub use archived::Archived;
 pub(crate) use archived::{ARCHIVE_FEATURE_LEVEL, CHILD_INDEX_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
 pub(crate) use carried::CARRY_FEATURE_LEVEL;
@@ -94,12 +97,12 @@ pub use lite_attributes::LiteGroup;
 pub use lite_subscriptions::{LiteNames, LiteSubscriptionCommand, LiteSubscriptions, Subscriber};
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
-pub use offsets::{AppliedReset, OffsetCommand, OffsetCommit, Offsets, OffsetsImage, PendingReset};
+pub use offsets::{OffsetCommand, OffsetCommit, Offsets, OffsetsImage, PendingReset};
 pub(crate) use pops::RETRIES_FEATURE_LEVEL;
 pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, Receipt};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
-pub(crate) use recent_deletions::{Broadcaster, DELETIONS_FEATURE_LEVEL};
+pub(crate) use recent_deletions::{Broadcaster, BroadcasterMark, DELETIONS_FEATURE_LEVEL};
 pub use recent_deletions::{DeletionCommand, RecentDeletions};
 pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
@@ -110,6 +113,7 @@ pub(crate) use topics::DEDUP_WINDOW_MS;
 pub use topics::{
     FilterType, MESSAGE_TYPE, MessageType, RESERVE_TIME, RETENTION_MS, Topic, TopicCommand, Topics,
 };
+pub(crate) use unfinished_upgrade::resets_for_marks;
 pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
 pub use users::{UserCommand, Users};
 

@@ -13,10 +13,12 @@ use raftmq_raft::{FIRST_LEVEL, FeatureLevel, Table};
 use raftmq_store::StoreError;
 use serde::{Deserialize, Serialize};
 
+use super::applied_reset::AppliedReset;
 use super::by_queue::QueueMap;
 use super::child_offsets::{ChildOffsets, is_child};
-use super::recent_deletions::OffsetsByGroup;
+use super::recent_deletions::{OffsetsByGroup, RecentDeletions};
 use super::topics::Topics;
+use super::unfinished_upgrade::{Appendix, marks_in};
 
 /// The offset of a consumer group in one queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,19 +31,6 @@ pub struct OffsetCommit {
     pub queue_id: u32,
     /// Offset of the next message that the group will consume.
     pub offset: u64,
-}
-
-/// A reset of a consumer offset that a consumer has applied, by pulling from the new offset.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AppliedReset {
-    /// The consumer group.
-    pub group: String,
-    /// Name of the topic.
-    pub topic: String,
-    /// Id of the queue.
-    pub queue_id: u32,
-    /// The reset's [`PendingReset::number`].
-    pub number: u64,
 }
 
 /// A reset of a consumer offset that no consumer has applied yet.
@@ -75,6 +64,8 @@ pub struct Offsets {
     committed: RwLock<QueueMap<u64>>,
     /// `get` finds these too, but no list has them.
     pub children: Arc<ChildOffsets>,
+    /// Until an upgrade is finished, the commands and the image of this table carry the deletions.
+    pub(super) deletions: Arc<RecentDeletions>,
     resets: RwLock<PendingResets>,
     /// Number of pending resets. It lets readers skip the lock when there are none.
     reset_count: AtomicUsize,
@@ -95,6 +86,7 @@ pub struct OffsetsImage {
     /// Pending resets with their numbers.
     resets: Vec<(OffsetCommit, u64)>,
     reset_count: u64,
+    deletions: Appendix,
 }
 
 impl Offsets {
@@ -104,6 +96,7 @@ impl Offsets {
             topics,
             committed: RwLock::default(),
             children: Arc::default(),
+            deletions: Arc::default(),
             resets: RwLock::default(),
             reset_count: AtomicUsize::new(0),
         }
@@ -268,7 +261,10 @@ impl Table for Offsets {
         match command {
             OffsetCommand::Commit(commits) => self.commit(&commits),
             OffsetCommand::Reset(resets) => self.reset(&resets),
-            OffsetCommand::ClearResets(applied) => self.clear_resets(&applied),
+            OffsetCommand::ClearResets(applied) => match marks_in(&applied) {
+                Some((name, marks)) => self.deletions.add_marks(name, &marks),
+                None => self.clear_resets(&applied),
+            },
             OffsetCommand::ForgetGroup(group) => {
                 self.committed.write().remove_group(&group);
                 self.children.forget_group(&group);
@@ -283,6 +279,7 @@ impl Table for Offsets {
     fn capture_image(&self) -> impl FnOnce() -> OffsetsImage + Send + Sync + 'static {
         let committed = self.committed.read().clone();
         let resets = self.resets.read().clone();
+        let deletions = self.deletions.capture_appendix();
         move || OffsetsImage {
             committed: committed
                 .all()
@@ -296,6 +293,7 @@ impl Table for Offsets {
                 })
                 .collect(),
             reset_count: resets.count,
+            deletions: Appendix(deletions()),
         }
     }
 
@@ -310,6 +308,7 @@ impl Table for Offsets {
             pending.insert(&group, &topic, queue_id, PendingReset { offset, number });
         }
         self.change_resets(|resets| *resets = PendingResets { pending, count: image.reset_count });
+        self.deletions.restore_appendix(image.deletions.0);
         Ok(())
     }
 }

@@ -4,15 +4,15 @@
 //! * Running consumers still have offsets from the deleted queue. `queue/stale_offsets.rs` recognizes these offsets.
 //! * The archive still has indexes of a deleted light queue. `queue/child_reader.rs` begins after these indexes.
 //!
-//! [`Removals`](super::Removals) reports every deletion. Until the first command of this table, the content is in no
-//! checkpoint, because earlier releases do not know the table. Each member keeps the deletions from that time beside
-//! the table, for as long as its process runs.
+//! [`Removals`](super::Removals) reports every deletion. Until the first command of this table, checkpoints have the
+//! content elsewhere, because earlier releases do not know the table (`unfinished_upgrade.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
+use raftmq_message::child::is_light_queue;
 use raftmq_raft::{FeatureLevel, Table};
 use raftmq_store::StoreError;
 use raftmq_world::hash::{HashMap, HashSet};
@@ -22,14 +22,18 @@ use tokio::sync::Notify;
 
 use super::by_queue::QueueMap;
 
-/// From this level on, a broker group remembers its deletions across restarts.
+/// From this level on, the log and the checkpoints may name this table.
 pub(crate) const DELETIONS_FEATURE_LEVEL: FeatureLevel = 9;
 
-/// The oldest deletions are forgotten once their names and offsets together exceed this number.
-const ENTRIES_MAX: usize = 65_536;
+/// The oldest deleted topics are forgotten once their names and offsets together exceed this number. It is above the
+/// default limits of topics and offsets together, so that all topics of a full broker group can be deleted.
+const TOPIC_ENTRIES_MAX: usize = 1_200_000;
 
-/// The most [`BroadcasterMark`]s of all deletions. Beyond this number, the oldest deletions stop watching broadcasters.
-const MARKS_MAX: usize = 65_536;
+/// The same limit for light queues. These come and go by the thousand, so they must not push the topics out.
+const LIGHT_QUEUE_ENTRIES_MAX: usize = 65_536;
+
+/// The most [`BroadcasterMark`]s of one [`Content`]. Beyond this number, the oldest deletions stop watching broadcasters.
+const MARKS_MAX: usize = 1_000_000;
 
 /// The committed offsets in one topic, by consumer group and queue id.
 pub(super) type OffsetsByGroup = BTreeMap<String, BTreeMap<u32, u64>>;
@@ -46,7 +50,7 @@ pub(crate) struct Broadcaster<'a> {
 /// Says that a [`Broadcaster`] has begun the queue that followed one particular deletion. It is a hash, so that its
 /// size does not depend on the names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct BroadcasterMark([u8; 8]);
+pub struct BroadcasterMark(pub(super) [u8; 8]);
 
 impl BroadcasterMark {
     pub(super) fn new(broadcaster: Broadcaster<'_>, generation: u64) -> Self {
@@ -97,6 +101,7 @@ impl Deletion {
     }
 }
 
+/// The deletions of all topics, or those of all light queues.
 #[derive(Clone, Debug, Default)]
 struct Content {
     /// The oldest deletion has the lowest number.
@@ -135,8 +140,8 @@ impl Content {
     }
 
     /// Removes the oldest deletion while the table is too large. The newest deletion always stays.
-    fn take_excess(&mut self) -> Option<Deletion> {
-        let is_too_large = self.entries > ENTRIES_MAX && self.by_number.len() > 1;
+    fn take_excess(&mut self, entries_max: usize) -> Option<Deletion> {
+        let is_too_large = self.entries > entries_max && self.by_number.len() > 1;
         let oldest = self.by_number.values().next().filter(|_| is_too_large)?.name.clone();
         self.take(&oldest)
     }
@@ -152,18 +157,45 @@ impl Content {
             && let Some(oldest) = with_marks.next()
         {
             self.marks -= oldest.marks();
+            warn_of_limit(&oldest.name, MARKS_MAX);
             Arc::make_mut(oldest).begun = None;
         }
     }
 }
 
-/// The deletions that a member knows.
-#[derive(Debug, Default)]
+fn warn_of_limit(name: &str, limit: usize) {
+    if !is_light_queue(name) {
+        tracing::warn!(
+            event = "deletion-forgotten",
+            topic = name,
+            limit,
+            "the table of deletions is full, so the oldest deletion is no longer watched"
+        );
+    }
+}
+
+/// The content of the table. A clone is cheap.
+#[derive(Clone, Debug, Default)]
 struct Known {
-    /// The content of the table, which is equal on all members; `None` before the first command.
-    replicated: Option<Arc<Content>>,
-    /// The deletions that this process has applied before the first command.
-    earlier: Content,
+    topics: Arc<Content>,
+    light_queues: Arc<Content>,
+    /// This is false until the first command of the table.
+    has_own_image: bool,
+}
+
+impl Known {
+    fn content_for(&self, name: &str) -> &Content {
+        if is_light_queue(name) { &self.light_queues } else { &self.topics }
+    }
+
+    fn content_for_change(&mut self, name: &str) -> &mut Content {
+        Arc::make_mut(if is_light_queue(name) { &mut self.light_queues } else { &mut self.topics })
+    }
+
+    fn into_image(self) -> Vec<Deletion> {
+        let deletions = self.topics.by_number.values().chain(self.light_queues.by_number.values());
+        deletions.map(|deletion| Deletion::clone(deletion)).collect()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -183,21 +215,19 @@ pub struct RecentDeletions {
 impl RecentDeletions {
     pub(super) fn record(&self, topic: &str, offsets: OffsetsByGroup) {
         let mut known = self.known.write();
-        let Known { replicated, earlier } = &mut *known;
-        // Marks that a failover loses would send a consumer back again, so only the table has marks.
-        let begun = replicated.is_some().then(BTreeSet::new);
-        earlier.get(topic).into_iter().for_each(|deletion| self.recall_offsets(deletion));
-        let content = replicated.as_mut().map_or(earlier, Arc::make_mut);
+        let content = known.content_for_change(topic);
         // A consumer may not have pulled since an earlier deletion, so the offsets from then stay.
         content.renew(topic, |deletion| {
             for (group, queues) in offsets {
                 deletion.offsets.entry(group).or_default().extend(queues);
             }
             deletion.generation += 1;
-            deletion.begun = begun;
+            deletion.begun = Some(BTreeSet::new());
         });
         content.get(topic).into_iter().for_each(|deletion| self.recall_offsets(deletion));
-        while let Some(oldest) = content.take_excess() {
+        let entries_max = if is_light_queue(topic) { LIGHT_QUEUE_ENTRIES_MAX } else { TOPIC_ENTRIES_MAX };
+        while let Some(oldest) = content.take_excess(entries_max) {
+            warn_of_limit(&oldest.name, entries_max);
             self.recall_offsets(&oldest);
             self.unannounced.lock().remove(&oldest.name);
         }
@@ -218,8 +248,7 @@ impl RecentDeletions {
 
     fn read<T>(&self, name: &str, read: impl Fn(&Deletion) -> Option<T>) -> Option<T> {
         let known = self.has_any.load(Ordering::Acquire).then(|| self.known.read())?;
-        let mut contents = known.replicated.as_deref().into_iter().chain([&known.earlier]);
-        contents.find_map(|content| read(content.get(name)?))
+        read(known.content_for(name).get(name)?)
     }
 
     /// Waits for deletions, and returns the names that were deleted since the last call.
@@ -277,11 +306,11 @@ impl RecentDeletions {
         }
     }
 
-    /// Waits for marks that are not in the table, and returns a command for at most `max` of them.
-    pub(crate) async fn next_marks(&self, max: usize) -> DeletionCommand {
+    /// Waits for marks that are not in the table, and returns one deleted name with at most `max` of its marks.
+    pub(crate) async fn next_marks(&self, max: usize) -> (String, Vec<BroadcasterMark>) {
         loop {
-            if let Some(command) = self.unwritten_marks(max) {
-                return command;
+            if let Some(marks) = self.unwritten_marks(max) {
+                return marks;
             }
             self.marked.notified().await;
         }
@@ -292,12 +321,42 @@ impl RecentDeletions {
         !self.unwritten.lock().is_empty()
     }
 
-    fn unwritten_marks(&self, max: usize) -> Option<DeletionCommand> {
+    fn unwritten_marks(&self, max: usize) -> Option<(String, Vec<BroadcasterMark>)> {
         let unwritten = self.unwritten.lock();
         let name = unwritten.first()?.0.clone();
         let of_name = unwritten.iter().take_while(|(other, _)| *other == name);
         let marks = of_name.take(max).map(|(_, mark)| *mark).collect();
-        Some(DeletionCommand::Begun { name, marks })
+        Some((name, marks))
+    }
+
+    /// Enters marks that the log has.
+    pub(super) fn add_marks(&self, name: &str, marks: &[BroadcasterMark]) {
+        self.known.write().content_for_change(name).add_marks(name, marks);
+        let mut unwritten = self.unwritten.lock();
+        for mark in marks {
+            unwritten.remove(&(name.to_owned(), *mark));
+        }
+    }
+
+    /// Captures the deletions for the image of the offsets. There are none once this table has an image of its own.
+    pub(super) fn capture_appendix(&self) -> impl FnOnce() -> Vec<Deletion> + Send + Sync + use<> {
+        let known = Some(self.known.read().clone()).filter(|known| !known.has_own_image);
+        move || known.unwrap_or_default().into_image()
+    }
+
+    /// Replaces the content by the deletions in the image of the offsets. If the checkpoint has an image of this table,
+    /// that image is restored afterwards.
+    pub(super) fn restore_appendix(&self, deletions: Vec<Deletion>) {
+        self.replace(Known::default(), deletions);
+    }
+
+    fn replace(&self, mut known: Known, deletions: Vec<Deletion>) {
+        self.has_any.fetch_or(!deletions.is_empty(), Ordering::Release);
+        for deletion in deletions {
+            known.content_for_change(&deletion.name).push(deletion);
+        }
+        *self.known.write() = known;
+        *self.left_behind.write() = QueueMap::default();
     }
 }
 
@@ -307,7 +366,7 @@ impl Table for RecentDeletions {
     const IMAGE_VERSION: u8 = 1;
     type Command = DeletionCommand;
     type Outcome = ();
-    /// The oldest deletion comes first.
+    /// The topics and then the light queues, each with the oldest deletion first.
     type Image = Vec<Deletion>;
 
     fn level(_: &DeletionCommand) -> FeatureLevel {
@@ -315,41 +374,31 @@ impl Table for RecentDeletions {
     }
 
     fn apply(&self, command: DeletionCommand) -> Result<(), StoreError> {
-        let mut known = self.known.write();
-        let content = Arc::make_mut(known.replicated.get_or_insert_default());
+        self.known.write().has_own_image = true;
         match command {
             DeletionCommand::Topic => {}
             DeletionCommand::LightQueue { name, segment_start } => {
-                content.renew(&name, |deletion| deletion.segment_start = segment_start);
+                let mut known = self.known.write();
+                known
+                    .content_for_change(&name)
+                    .renew(&name, |deletion| deletion.segment_start = segment_start);
             }
-            DeletionCommand::Begun { name, marks } => {
-                content.add_marks(&name, &marks);
-                let mut unwritten = self.unwritten.lock();
-                for mark in marks {
-                    unwritten.remove(&(name.clone(), mark));
-                }
-            }
+            DeletionCommand::Begun { name, marks } => self.add_marks(&name, &marks),
         }
         Ok(())
     }
 
     fn has_image(&self) -> bool {
-        self.known.read().replicated.is_some()
+        self.known.read().has_own_image
     }
 
     fn capture_image(&self) -> impl FnOnce() -> Vec<Deletion> + Send + Sync + 'static {
-        let content = self.known.read().replicated.clone().unwrap_or_default();
-        move || content.by_number.values().map(|deletion| Deletion::clone(deletion)).collect()
+        let known = self.known.read().clone();
+        move || known.into_image()
     }
 
     fn restore(&self, image: Vec<Deletion>) -> Result<(), StoreError> {
-        // A deletion follows the first command, so only a checkpoint without this table gives an empty image.
-        let is_replicated = !image.is_empty();
-        let mut content = Content::default();
-        image.into_iter().for_each(|deletion| content.push(deletion));
-        self.known.write().replicated = is_replicated.then(|| Arc::new(content));
-        *self.left_behind.write() = QueueMap::default();
-        self.has_any.fetch_or(is_replicated, Ordering::Release);
+        self.replace(Known { has_own_image: true, ..Known::default() }, image);
         Ok(())
     }
 }
@@ -366,13 +415,22 @@ mod tests {
     fn oldest_deletions_are_forgotten_beyond_the_limit() {
         let deletions = RecentDeletions::default();
         deletions.record("a", offsets(1));
-        deletions.record("b", offsets(ENTRIES_MAX / 2));
+        deletions.record("b", offsets(TOPIC_ENTRIES_MAX / 2));
         deletions.record("a", OffsetsByGroup::default());
-        deletions.record("c", offsets(ENTRIES_MAX / 2));
+        deletions.record("c", offsets(TOPIC_ENTRIES_MAX / 2));
         assert_eq!(
             ["a", "b", "c"].map(|topic| deletions.old_offset("G", topic, 0)),
             [Some(7), None, Some(7)]
         );
+    }
+
+    #[test]
+    fn deleted_light_queues_push_out_no_topic() {
+        let deletions = RecentDeletions::default();
+        deletions.record("T", offsets(1));
+        deletions.record("%LMQ%old", offsets(1));
+        deletions.record("%LMQ%new", offsets(LIGHT_QUEUE_ENTRIES_MAX));
+        assert_eq!(["T", "%LMQ%old", "%LMQ%new"].map(|name| deletions.has(name)), [true, false, true]);
     }
 
     fn delete(deletions: &RecentDeletions, topic: &str) {
@@ -390,9 +448,9 @@ mod tests {
         delete(&deletions, "T");
         deletions.mark(broadcaster("T", 0));
         assert_eq!([0, 1].map(|queue_id| deletions.awaits(broadcaster("T", queue_id))), [false, true]);
-        let late = deletions.unwritten_marks(9).unwrap();
+        let (name, marks) = deletions.unwritten_marks(9).unwrap();
         delete(&deletions, "T");
-        deletions.apply(late).unwrap();
+        deletions.apply(DeletionCommand::Begun { name, marks }).unwrap();
         assert!(deletions.awaits(broadcaster("T", 0)));
         assert_eq!(deletions.unwritten_marks(9), None);
     }
@@ -402,8 +460,9 @@ mod tests {
         let deletions = RecentDeletions::default();
         for topic in ["old", "new"] {
             delete(&deletions, topic);
-            (0..=MARKS_MAX as u32 / 2).for_each(|queue_id| deletions.mark(broadcaster(topic, queue_id)));
-            deletions.apply(deletions.unwritten_marks(MARKS_MAX).unwrap()).unwrap();
+            let others = (0..MARKS_MAX as u64 / 2).map(|number| BroadcasterMark(number.to_be_bytes()));
+            let marks: Vec<_> = others.chain([BroadcasterMark::new(broadcaster(topic, 0), 1)]).collect();
+            deletions.add_marks(topic, &marks);
         }
         assert_eq!(["old", "new"].map(|topic| deletions.awaits(broadcaster(topic, 0))), [false, false]);
         assert_eq!(["old", "new"].map(|topic| deletions.awaits(broadcaster(topic, u32::MAX))), [false, true]);
@@ -415,6 +474,7 @@ mod tests {
         let restarted = RecentDeletions::default();
         running.record("before the upgrade", offsets(1));
         assert!(!running.has_image());
+        restarted.restore_appendix(running.capture_appendix()());
         for member in [&running, &restarted] {
             member.apply(DeletionCommand::LightQueue { name: "q".into(), segment_start: 4096 }).unwrap();
             member.record("q", offsets(1));

@@ -49,7 +49,7 @@ impl Removals {
         pops: Arc<Pops>,
         archived: Arc<Archived>,
     ) -> Self {
-        Self { topics, offsets, locks, pops, archived, recent: Arc::default() }
+        Self { recent: offsets.deletions.clone(), topics, offsets, locks, pops, archived }
     }
 
     fn forget_consumers_of(&self, topic: &str) {
