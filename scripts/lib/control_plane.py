@@ -53,7 +53,7 @@ class ControlPlane:
             work / "controllers.log",
             "kube-controller-manager",
             f"--kubeconfig={config}",
-            "--controllers=statefulset,serviceaccount,disruption,garbagecollector",
+            "--controllers=statefulset,job,serviceaccount,disruption,garbagecollector",
             "--leader-elect=false",
             "--secure-port=0",
         )

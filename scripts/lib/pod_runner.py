@@ -35,7 +35,7 @@ def environment(pod: Any) -> dict[str, str]:
     fields = {f"metadata.labels['{key}']": value for key, value in pod["metadata"]["labels"].items()}
     fields["metadata.namespace"] = pod["metadata"]["namespace"]
     variables: dict[str, str] = {}
-    for entry in pod["spec"]["containers"][0]["env"]:
+    for entry in pod["spec"]["containers"][0].get("env", []):
         value = entry.get("value") or fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
         variables[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], value)
     return variables
@@ -46,6 +46,8 @@ class PodRunner:
         self.work = work
         self.api = api
         self.containers: dict[str, Container] = {}
+        # The pods of Jobs, which have no probes and end by themselves.
+        self.jobs: set[str] = set()
         # Each pod that was told to stop, with the age in seconds of the youngest other one.
         self.stops: list[tuple[str, float]] = []
         self.addresses = iter(list(SUBNET.hosts())[1:])
@@ -59,14 +61,39 @@ class PodRunner:
         pods: list[Any] = self.api.call("GET", "pods")["items"]
         for pod in pods:
             name = pod["metadata"]["name"]
-            if name not in self.containers:
-                self.start_pod(name, pod)
+            if pod["spec"]["restartPolicy"] != "Always":
+                self.sync_job(name, pod)
+            elif name not in self.containers:
+                self.containers[name] = Container(self.start_pod(name, pod), time.monotonic())
             elif "deletionTimestamp" in pod["metadata"]:
                 self.stop_pod(name, pod)
             else:
                 self.probe_pod(name, pod)
         self.write_hosts(pods)
         return pods
+
+    def sync_job(self, name: str, pod: Any) -> None:
+        if pod["status"]["phase"] in ("Succeeded", "Failed"):
+            return
+        if name not in self.jobs:
+            self.start_pod(name, pod)
+            self.jobs.add(name)
+            return
+        is_deleted = "deletionTimestamp" in pod["metadata"]
+        state = run("podman", "inspect", "--format={{.State.Running}} {{.State.ExitCode}}", name).split()
+        has_succeeded = state == ["false", "0"]
+        if state[0] == "true" and not is_deleted:
+            return
+        if pod["spec"]["restartPolicy"] == "OnFailure" and not (has_succeeded or is_deleted):
+            run("podman", "start", name)
+            return
+        podman.save_log(self.work, name)
+        run("podman", "rm", "--force", "--time=0", name)
+        self.jobs.remove(name)
+        status = {"phase": "Succeeded" if has_succeeded else "Failed"}
+        self.api.call("PATCH", f"pods/{name}/status", {"status": status})
+        if is_deleted:
+            self.api.call("DELETE", f"pods/{name}", {"gracePeriodSeconds": 0})
 
     def write_hosts(self, pods: list[Any]) -> None:
         lines = ["127.0.0.1 localhost"]
@@ -85,21 +112,30 @@ class PodRunner:
             file.write("\n".join(lines).ljust(4095, "\n"))
 
     def write_volume(self, volume: Any, group: int) -> Path:
-        secret = volume.get("secret")
-        name = secret["secretName"] if secret else volume["persistentVolumeClaim"]["claimName"]
+        files: dict[str, bytes] = {}
+        if source := volume.get("secret"):
+            name = source["secretName"]
+            data = self.api.call("GET", f"secrets/{name}")["data"]
+            files = {key: base64.b64decode(value) for key, value in data.items()}
+        elif source := volume.get("configMap"):
+            name = source["name"]
+            data = self.api.call("GET", f"configmaps/{name}")["data"]
+            files = {key: value.encode() for key, value in data.items()}
+        else:
+            name = volume["persistentVolumeClaim"]["claimName"]
         folder = self.work / "volumes" / str(name)
         folder.mkdir(parents=True, exist_ok=True)
         os.chown(folder, 0, group)
         folder.chmod(0o2775)
-        if secret:
-            for key, value in self.api.call("GET", f"secrets/{name}")["data"].items():
-                new = folder / ".new"
-                new.write_bytes(base64.b64decode(value))
-                new.chmod(secret["defaultMode"])
-                new.rename(folder / key)
+        for key, content in files.items():
+            new = folder / ".new"
+            new.write_bytes(content)
+            new.chmod(source["defaultMode"])
+            new.rename(folder / key)
         return folder
 
-    def start_pod(self, name: str, pod: Any) -> None:
+    def start_pod(self, name: str, pod: Any) -> str:
+        """Starts the pod's container, and returns its address."""
         self.api.call("POST", f"pods/{name}/binding", {"metadata": {"name": name}, "target": {"name": name}})
         spec = pod["spec"]["containers"][0]
         user = pod["spec"]["securityContext"]
@@ -108,12 +144,12 @@ class PodRunner:
         flags += ["--dns=none", "--read-only", "--read-only-tmpfs=false", "--cap-drop=ALL"]
         flags += [f"--user={user['runAsUser']}:{user['runAsGroup']}"]
         flags += [f"--env={key}={value}" for key, value in environment(pod).items()]
-        volumes = {volume["name"]: volume for volume in pod["spec"]["volumes"]}
-        for mount in spec["volumeMounts"]:
+        volumes = {volume["name"]: volume for volume in pod["spec"].get("volumes", [])}
+        for mount in spec.get("volumeMounts", []):
             folder = self.write_volume(volumes[mount["name"]], user["fsGroup"])
             flags.append(f"--volume={folder}:{mount['mountPath']}:{'ro' if mount.get('readOnly') else 'rw'}")
         run(*podman.RUN, "--detach", f"--name={name}", *flags, spec["image"], *spec["args"])
-        self.containers[name] = Container(address, time.monotonic())
+        return address
 
     def stop_pod(self, name: str, pod: Any) -> None:
         container = self.containers[name]

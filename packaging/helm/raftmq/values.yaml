@@ -14,12 +14,20 @@ image:
 
 replicas: 3
 cluster: DefaultCluster
-# Every node serves all groups, each on a port of its own.
+# Every node serves all broker groups, each on a port of its own. For a broker group that you add later, take
+# the first port plus 10, 15, 20 and so on. `retired: true` empties a broker group and deletes it.
 groups:
   - name: broker-a
     port: 10911
 # Further settings by their keys in raftmq.toml, such as `retention_hours: 168`.
 settings: {}
+
+scaling:
+  # A Job adds and removes the nodes and the broker groups. With false, you use `raftmq member`, and the pods restart.
+  automatic: true
+  # For tools that run `helm template`, such as Argo CD: the nodes and the broker groups with which the cluster
+  # began, such as {nodes: 3, groups: [broker-a]}. Helm itself remembers them.
+  founders: {}
 
 storage:
   size: 50Gi
@@ -96,7 +104,7 @@ updates:
   drainSeconds: 40
   # The shortest time from a pod's start until the next one stops. It must cover the cache of the DNS.
   settleSeconds: 30
-  # While a group is added: the existing group that alone decides whether a pod is ready.
+  # While a restart of all pods adds a broker group: the existing one that alone decides whether a pod is ready.
   readyGroup: ""
   # Skips the checks that compare an upgrade with the running nodes.
   force: false

@@ -5,6 +5,10 @@ replicas: 5
 groups:
   - {name: broker-a, port: 30911}
   - {name: broker-b, port: 30921}
+  - {name: broker-c, port: 30926}
+  - {name: broker-d, port: 30931, retired: true}
+scaling:
+  founders: {nodes: 3, groups: [broker-a, broker-b]}
 settings: {retention_hours: 168, auto_create_topics: false, log_format: json, vip: true}
 storage: {size: 1Ti, className: fast}
 archive: {url: s3://messages/main, existingSecret: bucket}

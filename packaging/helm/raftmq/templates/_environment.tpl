@@ -30,17 +30,22 @@
   value: 0.0.0.0:9876
 - name: RAFTMQ_ADVERTISE
   value: {{ .Values.service.advertisedHost | default $service }}:{{ $first.port }}
+{{- if include "raftmq.scalesAutomatically" . }}
+- name: RAFTMQ_CONFIG
+  value: /etc/raftmq-nodes/$(RAFTMQ_ID).toml
+{{- else }}
 - name: RAFTMQ_PEERS
   value: {{ join "," $peers }}
 - name: RAFTMQ_NAMESRV
   value: {{ join ";" $nameServers }}
+{{- end }}
 - name: RAFTMQ_DRAIN
   value: {{ .Values.updates.drainSeconds | quote }}
 - name: RAFTMQ_CLUSTER
   value: {{ .Values.cluster | quote }}
 - name: RAFTMQ_BROKER_NAME
   value: {{ $first.name | quote }}
-{{- with rest .Values.groups }}
+{{- with include "raftmq.foundingGroups" . | fromJsonArray | rest }}
 - name: RAFTMQ_GROUP
   value: {{ range $index, $_ := . }}{{ if $index }},{{ end }}{{ .name }}=0.0.0.0:{{ .port }}{{ end }}
 {{- end }}

@@ -87,13 +87,17 @@ command asks a node that requires one.
 {{- $question := index . 1 -}}
 {{- $isReadiness := eq $question "ready" -}}
 {{- $group := last . -}}
+{{- /* The service sends the clients of every broker group to every ready pod. */ -}}
+{{- $needsReplicas := and $isReadiness (not $group) (include "raftmq.scalesAutomatically" (first .)) -}}
 {{- if and (eq $tls.mode "enforcing") (eq $tls.clientAuth "require") -}}
 exec:
   command: [raftmq, admin, {{ $question }}{{ if $isReadiness }}, --full-disks-ok{{ end }}
+    {{- if $needsReplicas }}, --all-replicas{{ end }}
     {{- with $group }}, --broker={{ . }}{{ end }}]
 {{- else -}}
 httpGet:
   path: {{ with $group }}/brokers/{{ . }}{{ end }}/health{{ if $isReadiness }}/ready?full_disks=ok{{ end }}
+    {{- if $needsReplicas }}&replicas=all{{ end }}
   port: admin
   {{- if eq $tls.mode "enforcing" }}
   scheme: HTTPS

@@ -5,6 +5,8 @@
 {{- if and (dig "status" "readyReplicas" 0 $running) (not .Values.updates.force) }}
   {{- $override := "(updates.force=true skips this check)" }}
   {{- $wanted := int .Values.replicas }}
+  {{- $plan := include "raftmq.plan" . | fromJson }}
+  {{- $last := include "raftmq.lastPlan" . | fromJson }}
   {{- range until (int $running.spec.replicas) }}
     {{- $node := add1 . }}
     {{- $pod := printf "%s-%d" $name $node }}
@@ -15,8 +17,15 @@
     {{- /* With Parallel, Kubernetes stops the last pod without looking at those before it. */}}
     {{- if and (lt $node $wanted) (not $isReady) }}
       {{- fail (cat $pod "is not ready, and the update would stop another node: repair it first" $override) }}
-    {{- else if and (gt $node $wanted) $isReady }}
+    {{- else if and (gt $node $wanted) $isReady (not $last) }}
       {{- fail (cat $pod "is still a member: first run raftmq member remove" $node $override) }}
+    {{- end }}
+  {{- end }}
+  {{- range untilStep (add1 $last.nodes | int) (min $wanted $last.nodesMax | add1 | int) 1 }}
+    {{- $claim := printf "data-%s-%d" $name . }}
+    {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
+      {{- fail (cat "a decommissioned node cannot join with its old volume: first run kubectl delete pvc"
+        $claim $override) }}
     {{- end }}
   {{- end }}
 
@@ -32,10 +41,36 @@
   {{- end }}
   {{- $groups := list }}
   {{- range .Values.groups }}{{ $groups = append $groups .name }}{{ end }}
-  {{- range splitList "," $old.RAFTMQ_GROUP | compact }}
+  {{- $added := $last.addedGroups | default dict }}
+  {{- range splitList "," $old.RAFTMQ_GROUP | compact | concat (keys $added) }}
     {{- $group := splitList "=" . | first }}
-    {{- if not (has $group $groups) }}
-      {{- fail (cat "no pod would serve the messages of" $group "any more: keep it in groups" $override) }}
+    {{- $wasRetired := has $group ($last.retiredGroups | default list) }}
+    {{- if has $group $groups }}
+      {{- if and $wasRetired (not (has $group $plan.retiredGroups)) (not (hasKey $added $group)) }}
+        {{- fail (cat $group "is retired: to use its name again, first remove it from groups" $override) }}
+      {{- end }}
+    {{- else if $wasRetired }}
+      {{- $isGone := false }}
+      {{- range (lookup "batch/v1" "Job" $.Release.Namespace "").items }}
+        {{- if and (dig "metadata" "labels" "app.kubernetes.io/name" "" . | eq $name) .status.succeeded }}
+          {{- $flags := (first .spec.template.spec.containers).args | default list }}
+          {{- $isGone = or $isGone (has (print "--retire=" $group) $flags) }}
+        {{- end }}
+      {{- end }}
+      {{- if not $isGone }}
+        {{- fail (cat "consumers may still need" $group "so keep it in groups until its Job is complete" $override) }}
+      {{- end }}
+    {{- else }}
+      {{- fail (cat "no pod would serve the messages of" $group "any more: keep it in groups, with retired: true"
+        "if you want to delete it" $override) }}
+    {{- end }}
+  {{- end }}
+  {{- range $group, $distance := $plan.addedGroups }}
+    {{- if has $group ($last.foundingGroups | default list) }}
+      {{- fail (cat "the pods would stop serving" $group "so add it to scaling.founders.groups" $override) }}
+    {{- else if and (hasKey $added $group) (ne (get $added $group) $distance) }}
+      {{- fail (cat "the port of" $group "is in the cluster's layout: keep it, and keep the first port of"
+        "group_ports" $override) }}
     {{- end }}
   {{- end }}
 
@@ -63,11 +98,14 @@
     {{- else if and (eq .Values.acl.mode "enforcing") (not $old.RAFTMQ_ACL_KEY_FILE) }}
       {{- fail (cat "new pods would refuse the old ones: first upgrade to acl.mode=prepared" $override) }}
     {{- end }}
-    {{- range rest .Values.groups }}
-      {{- $exists := contains (print "," .name "=") (print "," $old.RAFTMQ_GROUP) }}
+    {{- range rest $plan.foundingGroups }}
+      {{- $exists := or (contains (print "," . "=") (print "," $old.RAFTMQ_GROUP)) (hasKey $added .) }}
       {{- if not (or $exists $.Values.updates.readyGroup) }}
-        {{- fail (cat .name "is founded only when all pods have it, so the first would never be ready:"
-          (printf "set updates.readyGroup=%s for this upgrade" $old.RAFTMQ_BROKER_NAME) $override) }}
+        {{- $remedy := printf "set updates.readyGroup=%s for this upgrade" $old.RAFTMQ_BROKER_NAME }}
+        {{- if $last }}
+          {{- $remedy = cat "give it one of the ports" (include "raftmq.groupPorts" $) "or" $remedy }}
+        {{- end }}
+        {{- fail (cat . "is founded only when all pods have restarted with it:" $remedy $override) }}
       {{- end }}
     {{- end }}
   {{- end }}

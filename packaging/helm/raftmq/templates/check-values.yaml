@@ -47,8 +47,38 @@
   {{- fail (cat "updates.readyGroup names no group: choose one of" $groups) }}
 {{- end }}
 
+{{- $plan := include "raftmq.plan" . | fromJson }}
+{{- $founders := (.Values.scaling).founders }}
+{{- if and (or $plan.retiredGroups $founders) (not (include "raftmq.scalesAutomatically" .)) }}
+  {{- fail (cat "scaling.founders and retired broker groups need scaling.automatic=true, an image of 0.4.0 or"
+    "later, and no file of settings of your own") }}
+{{- else if has (first $groups) $plan.retiredGroups }}
+  {{- fail (cat (first $groups) "keeps the layout of the cluster and cannot be retired: retire another one") }}
+{{- else if has .Values.updates.readyGroup $plan.retiredGroups }}
+  {{- fail "updates.readyGroup names a retired broker group: choose another one" }}
+{{- end }}
+{{- with $founders }}
+  {{- if not (has (first $groups) .groups) }}
+    {{- fail (cat "scaling.founders.groups lacks the first broker group: add" (first $groups)) }}
+  {{- else if and (eq (int .nodes) 1) (gt (int $.Values.replicas) 1) }}
+    {{- fail (cat "a single founder would found a second cluster if it lost its volume: set"
+      "scaling.founders.nodes=3, and add nodes 2 and 3 with raftmq member add") }}
+  {{- end }}
+  {{- range .groups }}
+    {{- if not (has . $groups) }}
+      {{- fail (cat "scaling.founders.groups names" . "which is not in groups: correct or remove it") }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- $groupPorts := include "raftmq.groupPorts" . | fromJsonArray }}
+{{- range .Values.groups }}
+  {{- if and (hasKey $plan.addedGroups .name) (not (has (float64 .port) $groupPorts)) }}
+    {{- fail (cat "running nodes cannot give" .name "the port" .port "so choose one of" $groupPorts) }}
+  {{- end }}
+{{- end }}
+
 {{- $owners := dict
-  "^(id|peers|found|join|join_as_learner|namesrv)$" "replicas"
+  "^(id|peers|found|join|join_as_learner|join_cluster|namesrv)$" "replicas"
   "^(listen|group|broker_name)$" "groups"
   "^(advertise|namesrv_listen|raft|admin)$" "service"
   "^(secret_file|no_secret)$" "members" "^archive$" "archive"
@@ -67,6 +97,9 @@
 {{- range .Values.extraEnv }}
   {{- $variable := toString .name }}
   {{- $key := trimPrefix "RAFTMQ_" $variable | lower }}
+  {{- if eq $variable "RAFTMQ_GROUP_PORTS" }}
+    {{- fail "the chart has to know RAFTMQ_GROUP_PORTS: move it from extraEnv to settings.group_ports" }}
+  {{- end }}
   {{- range $pattern, $owner := $owners }}
     {{- if and (hasPrefix "RAFTMQ_" $variable) (regexMatch $pattern $key) }}
       {{- fail (printf "the chart decides %s: remove it from extraEnv, and see `%s`" $variable $owner) }}

@@ -13,6 +13,14 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "raftmq.selector" . | nindent 14 }}
+    {{- if include "raftmq.scalesAutomatically" . }}
+    - ports:
+        - port: 8081
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "raftmq.jobSelector" . | nindent 14 }}
+    {{- end }}
     - ports:
         - port: 9876
         {{- range .Values.groups }}

@@ -1,4 +1,9 @@
 {{- $service := .Values.service -}}
+{{- /* The pods name only the ports of the broker groups in their settings. */ -}}
+{{- $targets := dict -}}
+{{- range $index, $group := include "raftmq.foundingGroups" . | fromJsonArray -}}
+  {{- $_ := set $targets $group.name (include "raftmq.portName" $index) -}}
+{{- end -}}
 # Clients use this one address as their name server, and their routes name it as the broker.
 apiVersion: v1
 kind: Service
@@ -24,7 +29,7 @@ spec:
     {{- range $index, $group := .Values.groups }}
     - name: {{ include "raftmq.portName" $index }}
       port: {{ $group.port }}
-      targetPort: {{ include "raftmq.portName" $index }}
+      targetPort: {{ get $targets $group.name | default $group.port }}
       {{- if eq $service.type "NodePort" }}
       nodePort: {{ $group.port }}
       {{- end }}

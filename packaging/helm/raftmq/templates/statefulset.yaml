@@ -1,4 +1,5 @@
 {{- $name := include "raftmq.name" . -}}
+{{- $scalesAutomatically := include "raftmq.scalesAutomatically" . -}}
 {{- $secrets := dict -}}
 {{- if ne .Values.tls.mode "disabled" -}}
   {{- $_ := set $secrets "tls" (include "raftmq.tlsSecret" .) -}}
@@ -80,7 +81,9 @@ spec:
           args:
             - supervise
             - --
+            {{- if not $scalesAutomatically }}
             - --found
+            {{- end }}
             {{- /* A node refuses a misspelt flag, but only warns of a misspelt variable. */}}
             {{- range $key, $value := .Values.settings }}
             {{- $text := kindIs "string" $value | ternary $value (toJson $value) }}
@@ -97,7 +100,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
-            {{- range $index, $group := .Values.groups }}
+            {{- range $index, $group := include "raftmq.foundingGroups" . | fromJsonArray }}
             - name: {{ include "raftmq.portName" $index }}
               containerPort: {{ $group.port }}
             {{- end }}
@@ -124,7 +127,7 @@ spec:
           # The leader stays in the service while disks are full, because consumers still need it.
           readinessProbe:
             {{- include "raftmq.probe" (list . "ready" .Values.updates.readyGroup) | nindent 12 }}
-            {{- if gt (int .Values.replicas) 1 }}
+            {{- if gt (include "raftmq.plan" . | fromJson | dig "nodesMax" 1 | int) 1 }}
             # DNS caches must learn this pod's address before an update or an eviction stops the next pod.
             # Evictions ignore minReadySeconds, and with Parallel so do the updates of older versions.
             initialDelaySeconds: {{ .Values.updates.settleSeconds }}
@@ -143,6 +146,11 @@ spec:
             - name: secret
               mountPath: /etc/raftmq
               readOnly: true
+            {{- if $scalesAutomatically }}
+            - name: node-settings
+              mountPath: /etc/raftmq-nodes
+              readOnly: true
+            {{- end }}
             {{- range $volume, $_ := $secrets }}
             - name: {{ $volume }}
               mountPath: /etc/raftmq-{{ $volume }}
@@ -157,6 +165,11 @@ spec:
             secretName: {{ .Values.members.existingSecret | default $name }}
             # This is 0440, in the notation that JSON and every version of YAML share.
             defaultMode: 288
+        {{- if $scalesAutomatically }}
+        - name: node-settings
+          configMap:
+            name: {{ $name }}-nodes
+        {{- end }}
         {{- range $volume, $secret := $secrets }}
         - name: {{ $volume }}
           secret:
