@@ -34,6 +34,8 @@ const SEGMENT_BYTES_MIN: u64 = ZEROED_AHEAD_BYTES;
 const GROWTH_BYTES_MAX: u64 = CHUNK_BYTES / 3;
 /// The growth is averaged over this many steps.
 const GROWTH_STEPS: u64 = 16;
+/// A log that has not grown in this many steps, which take about half a second, has no syncs that zeros could delay.
+const IDLE_STEPS: u64 = 40;
 
 /// The value of `busy_from` while no chunk is being zeroed.
 const NO_CHUNK: u64 = u64::MAX;
@@ -55,7 +57,9 @@ struct State {
     last_end: u64,
     /// The average growth of the log between two steps, times [`GROWTH_STEPS`].
     growth: u64,
-    /// The log's end when the log was opened, or when it last grew too fast for zeroing.
+    /// The number of steps since the log has last grown.
+    idle_steps: u64,
+    /// The log's end when the log was opened, or when it last grew too fast for zeroing. An idle log lowers this offset.
     resumed_at: u64,
 }
 
@@ -66,8 +70,11 @@ impl State {
         self.last_end = end;
         self.growth = self.growth - self.growth / GROWTH_STEPS + grown;
         let is_fast = self.growth > GROWTH_BYTES_MAX * GROWTH_STEPS;
+        self.idle_steps = if grown == 0 { self.idle_steps + 1 } else { 0 };
         if is_fast {
             self.resumed_at = end;
+        } else if self.idle_steps > IDLE_STEPS {
+            self.resumed_at = self.resumed_at.saturating_sub(CHUNK_BYTES);
         }
         is_fast
     }
@@ -187,13 +194,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_catch_up_after_a_heavy_load_only_as_the_log_grows() {
+    fn zeros_catch_up_after_a_heavy_load_as_the_log_grows_or_while_it_is_idle() {
         let mut state = State::default();
         let end = 10 * ZEROED_AHEAD_BYTES;
         assert!(state.grows_fast(end));
-        while state.grows_fast(end) {}
+        let mut end = end;
+        while state.grows_fast(end + 1) {
+            end += 1;
+        }
         assert_eq!(state.distance_max(end), MARGIN_BYTES);
         assert_eq!(state.distance_max(end + CHUNK_BYTES), MARGIN_BYTES + CHUNK_BYTES);
         assert_eq!(state.distance_max(2 * end), ZEROED_AHEAD_BYTES);
+        for _ in 0..IDLE_STEPS + 2 {
+            state.grows_fast(end + 1);
+        }
+        assert_eq!(state.distance_max(end), MARGIN_BYTES + 2 * CHUNK_BYTES);
     }
 }
