@@ -21,6 +21,10 @@ use crate::cli::recover::{
 };
 use crate::output::print_line;
 
+/// A broker group that still runs corrects the restored users. After a restore of the whole cluster, nothing can.
+const REVOCATION_NOTICE: &str = "if you restore the whole cluster, the users and secrets that you have revoked since the backup \
+                                 work again, so revoke them again";
+
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreArgs {
     /// The place that `raftmq backup` was given: a directory, or s3://BUCKET/PREFIX
@@ -96,6 +100,7 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
     print_line(format_args!("{name} is restored up to entry {last}, with {}", counted(messages, "message")))?;
     print_line(format_args!("the backup is from {}, {age} ago", format_time(began_ms)))?;
     print_line(EXPIRY_NOTICE)?;
+    print_line(REVOCATION_NOTICE)?;
     if has_archive {
         print_line(format_args!("older messages are in the archive: {}", archive_advice(args.as_copy)))?;
         if args.before_entry.is_some() && snapshot.is_some() {
