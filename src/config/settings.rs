@@ -141,7 +141,7 @@ macro_rules! node {
 }
 
 /// Pairs of settings that exclude each other.
-pub(super) const CONFLICTS: [(&str, &str); 14] = [
+pub(super) const CONFLICTS: [(&str, &str); 13] = [
     ("raft_advertise", "peers"),
     ("join", "peers"),
     ("join_as_learner", "peers"),
@@ -151,7 +151,6 @@ pub(super) const CONFLICTS: [(&str, &str); 14] = [
     ("join_cluster", "join"),
     ("join_cluster", "join_as_learner"),
     ("join_cluster", "found"),
-    ("join_cluster", "group"),
     ("no_secret", "secret_file"),
     ("preferred", "never_lead"),
     ("preferred", "group"),

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use raftmq_admin::is_plain_name;
 pub(crate) use raftmq_broker::metadata::setting_format::{number, size};
 use raftmq_client::parse_name_servers;
 use raftmq_message::topic::validate_topic;
@@ -130,13 +131,6 @@ pub(super) fn peers(text: &str) -> Result<Vec<Member>, String> {
 
 pub(super) fn node_id(text: &str) -> Result<u64, String> {
     number(text, 1..=u16::MAX.into())
-}
-
-/// Returns true if `name` can be a directory name and a part of admin API paths.
-pub(crate) fn is_plain_name(name: &str) -> bool {
-    !name.is_empty()
-        && !name.starts_with('.')
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 pub(super) fn served_groups(text: &str) -> Result<Vec<ServedGroup>, String> {

@@ -177,6 +177,9 @@ impl Protection {
 fn node_state(members: &Arc<MemberSet>, resources: &NodeResources, admin: Arc<Admin>) -> NodeState {
     let members = members.clone();
     let layout = resources.layout.clone();
+    let own = resources.args.id;
+    let lacking_replica = move || layout.borrow().as_ref()?.lacking_replica(own).cloned();
+    let layout = resources.layout.clone();
     let broker_list = move || {
         let Some(layout) = layout.borrow().clone() else { return BrokerList::default() };
         let http = |node: &u64| Some(layout.nodes.get(node)?.http.clone());
@@ -188,6 +191,7 @@ fn node_state(members: &Arc<MemberSet>, resources: &NodeResources, admin: Arc<Ad
     NodeState {
         exposure: resources.args.exposure(),
         obstacle: Arc::new(move || admin.obstacle()),
+        lacking_replica: Arc::new(lacking_replica),
         broker_list: Arc::new(broker_list),
     }
 }

@@ -68,6 +68,8 @@ pub(super) struct NodeState {
     pub(super) exposure: Option<String>,
     /// Returns the reason if the node is no part of its cluster.
     pub(super) obstacle: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+    /// Returns a broker group of the cluster of which the node has no complete replica.
+    pub(super) lacking_replica: Arc<dyn Fn() -> Option<String> + Send + Sync>,
     pub(super) broker_list: Arc<dyn Fn() -> BrokerList + Send + Sync>,
 }
 
@@ -141,6 +143,10 @@ async fn ready(State(shared): GroupStateArg, uri: Uri) -> Response {
     }
 }
 
+fn has_option(uri: &Uri, option: &str) -> bool {
+    uri.query().is_some_and(|query| query.split('&').any(|given| given == option))
+}
+
 /// Reports the node as healthy while at least one of its groups runs here, or waits for disk space.
 async fn all_health(State(brokers): AllGroupStatesArg, Extension(node): Extension<NodeState>) -> Response {
     let stopped = reasons_by_group(&brokers, |shared| shared.status().stopped);
@@ -167,6 +173,9 @@ async fn all_ready(
 ) -> Response {
     if let Some(obstacle) = (node.obstacle)() {
         return health_response(Some(obstacle), "not ready");
+    }
+    if let Some(broker) = has_option(&uri, "replicas=all").then(|| (node.lacking_replica)()).flatten() {
+        return health_response(Some(format!("this node has no complete replica of {broker}")), "not ready");
     }
     let ignores_disks = ignores_disks(&brokers, &uri);
     let mut counted: Vec<_> = brokers.iter().filter(|shared| !(shared.is_in_transit)()).cloned().collect();
@@ -195,7 +204,7 @@ fn ok_body(brokers: &[Arc<SharedState>]) -> serde_json::Value {
 /// Kubernetes has one check for restarts and for traffic, and consumers have to reach full disks. Only a
 /// leader counts as ready then, so that a single full follower still holds up the restarts of the others.
 fn ignores_disks(brokers: &[Arc<SharedState>], uri: &Uri) -> bool {
-    uri.query() == Some("full_disks=ok") && brokers.iter().any(|shared| shared.status().role == Role::Leader)
+    has_option(uri, "full_disks=ok") && brokers.iter().any(|shared| shared.status().role == Role::Leader)
 }
 
 fn not_ready_reason(shared: &SharedState, ignores_disks: bool) -> Option<String> {

@@ -8,10 +8,11 @@
 //! 2. The users that the leader of the member's broker group reports, twice a second.
 //! 3. The users that the node knew last, without those that another broker group has changed since. So operators can still
 //!    examine a broker group that has lost its majority. The users of a restored group count as last known too, until
-//!    its leader has checked them. A node that knows no users and has no replica of that broker group begins with the users
-//!    of another one.
+//!    its leader has checked them, and so do those of a group that has missed changes of the cluster's journal. A node that
+//!    knows no users and has no replica of that broker group begins with the users of another one.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raftmq_access::{AccessControl, Directory};
@@ -31,13 +32,17 @@ const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
 /// Keeps the logins of a member current, until the future is dropped. Returns at once if logins are not checked.
 pub(crate) async fn keep_current(member: Arc<Member>) {
     let Some(access) = member.enforced_access() else { return };
-    MemberLogins { member: &member, access, started: Instant::now() }.keep_current().await;
+    MemberLogins { member: &member, access, started: Instant::now(), was_behind: AtomicBool::new(false) }
+        .keep_current()
+        .await;
 }
 
 struct MemberLogins<'a> {
     member: &'a Member,
     access: &'a AccessControl,
     started: Instant,
+    /// The last answer of the first broker group to the question whether this broker group has missed changes of users.
+    was_behind: AtomicBool,
 }
 
 impl MemberLogins<'_> {
@@ -63,11 +68,22 @@ impl MemberLogins<'_> {
             .is_ok_and(|running| running.server.follows_users() || running.server.is_between_leaders())
     }
 
+    /// Returns true if the member's broker group was away while the cluster changed users. If the first broker group has
+    /// never said so and does not answer, the clients of this one have to be served anyway.
+    async fn is_behind_cluster(&self) -> bool {
+        let answer = self.member.misses_user_changes().await;
+        answer.inspect(|is_behind| self.was_behind.store(*is_behind, Ordering::Relaxed));
+        answer.unwrap_or_else(|| {
+            self.was_behind.load(Ordering::Relaxed) || self.started.elapsed() < LEADER_SEARCH_TIME
+        })
+    }
+
     /// Waits until the member's table has every change, including those that the node has fetched from the leader.
     async fn wait_until_table_is_current(&self) {
         loop {
             if let Ok(RunningMember { group, server }) = self.member.running()
                 && server.follows_users()
+                && !self.is_behind_cluster().await
             {
                 group.wait_until_applied(group.status().last_index).await;
                 let fetched = self.member.config().stand_in_users.get().unwrap_or_default();
@@ -82,22 +98,32 @@ impl MemberLogins<'_> {
     /// Replaces the users that stand in for the member's table, and then waits for the next turn.
     async fn refresh(&self) {
         let config = self.member.config();
+        // During the lookup, the broker group may catch up, or it may get a leader that is behind.
+        let is_behind_before = self.is_behind_cluster().await;
         let found = self.member.process().user_lookup().look_up(config, &self.member.name_servers()).await;
-        config.stand_in_users.replace(self.choose_users(&found));
+        let is_behind = is_behind_before || self.is_behind_cluster().await;
+        config.stand_in_users.replace(self.choose_users(&found, is_behind));
         sleep(REFRESH_INTERVAL).await;
     }
 
-    fn choose_users(&self, found: &UsersByGroup) -> Arc<Directory> {
-        let is_restored = self.member.running().is_ok_and(|running| running.server.has_unchecked_users());
+    fn choose_users(&self, found: &UsersByGroup, is_behind: bool) -> Arc<Directory> {
+        let is_outdated =
+            is_behind || self.member.running().is_ok_and(|running| running.server.has_unchecked_users());
         let last_known = self.member.config().stand_in_users.get().filter(|known| known.version() > 0);
         let doubtful = match (found.answered.get(self.member.name()), last_known) {
-            (Some(of_leader), _) if !is_restored => return of_leader.clone(),
+            (Some(of_leader), _) if !is_outdated => return of_leader.clone(),
             (_, Some(last_known)) => last_known,
-            (Some(restored), None) if found.is_complete() => restored.clone(),
+            (Some(outdated), None) if found.is_complete() => outdated.clone(),
             (_, None) if self.member.is_idle() => self.users_of_other_group(found),
             (_, None) => self.users_on_disk(),
         };
-        Arc::new(doubtful.without_outdated(found.answered.values().map(Arc::as_ref), &self.access.key))
+        let others = found.answered.values().map(Arc::as_ref).filter(|users| users.version() > 0);
+        let key = &self.access.key;
+        // Each change that a broker group catches up on makes its users look newer than those of the others.
+        Arc::new(match is_behind {
+            true => others.fold(Arc::unwrap_or_clone(doubtful), |kept, other| kept.shared_with(other, key)),
+            false => doubtful.without_outdated(others, key),
+        })
     }
 
     /// Returns the users of another broker group as the last resort of a node that has no replica of its first one.

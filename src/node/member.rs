@@ -9,13 +9,13 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
-use raftmq_admin::Layout;
+use raftmq_admin::{Admin, Layout};
 use raftmq_broker::state::{KvConfigTable, State, Views};
 use raftmq_front::{
     BrokerConfig, BrokerLookup, BrokerServer, ClusterNameServers, ProcessContext, vip_address,
@@ -69,6 +69,8 @@ pub(crate) struct NodeResources {
     pub(crate) member_ends: mpsc::UnboundedSender<MemberEnd>,
     /// The newest layout of the cluster that this node knows.
     pub(crate) layout: watch::Receiver<Option<Arc<Layout>>>,
+    /// The operators' service, which is created after the first members have started.
+    pub(crate) admin: OnceLock<Weak<Admin>>,
 }
 
 impl NodeResources {
@@ -183,6 +185,15 @@ impl Member {
         let state =
             MemberState { running: None, stop_reason: Some(StopReason { reason, restart: Restart::Never }) };
         Self { is_idle: true, state: Mutex::new(state), ..Self::new(config, resources) }
+    }
+
+    /// Returns true if the cluster has changed users that this member has not; `None` while that is unknown.
+    pub(crate) async fn misses_user_changes(&self) -> Option<bool> {
+        let home = self.resources.layout.borrow().as_ref().map(|layout| layout.home.clone());
+        if home.as_ref().unwrap_or(&self.resources.args.broker_name) == self.name() {
+            return Some(false);
+        }
+        self.resources.admin.get()?.upgrade()?.misses_user_changes(self.name()).await
     }
 
     pub(crate) fn is_idle(&self) -> bool {

@@ -79,8 +79,8 @@ impl Placement {
             let dir = member_dir(self.args(), name);
             tracing::warn!(
                 event = "host-setup",
-                "{} has data of {name}, which this node serves only if `raftmq cluster layout` lists that broker group. \
-                 Otherwise name it in the setting group, or move the directory away",
+                "{} has data of {name}, which this node does not serve. To serve it, name it in the setting group. To add a \
+                 new broker group with that name, move the directory away and restart the node",
                 dir.display()
             );
         }
@@ -230,12 +230,14 @@ impl Placement {
 
     fn is_wanted(&self, name: &str) -> bool {
         let args = self.args();
+        let is_founding = self.file.layout.as_ref().is_some_and(|layout| layout.is_founding(name));
         match self.group(name) {
             _ if self.file.deleting.contains(name) || self.is_obsolete(name) => false,
             // A new broker group must not take over data that an operator has restored under its name.
-            Some(group) if group.founders.contains(&args.id) => {
-                self.file.held.contains_key(name) || !self.with_data.contains(name)
+            Some(_) if is_founding && self.with_data.contains(name) && !self.file.held.contains_key(name) => {
+                false
             }
+            Some(group) if group.founders.contains(&args.id) => true,
             Some(group) if group.nodes.contains(&args.id) => true,
             // A member with data finds out by itself whether it still belongs to its broker group.
             Some(_) => self.with_data.contains(name),
@@ -268,6 +270,9 @@ impl Placement {
     async fn stop(&mut self, member: &Member, members: &MemberSet) {
         tracing::info!(group = member.name(), "the layout has no member on this node any more");
         member.keep_logins();
+        if let Some(running) = member.running().ok().filter(|_| self.is_obsolete(member.name())) {
+            running.server.leave_routes_for_good().await;
+        }
         let idle = Member::idle(member.member_config().clone(), self.resources.clone());
         member.stop().await;
         members.put(Arc::new(idle));

@@ -96,6 +96,7 @@ impl Node {
             secret,
             member_ends: sender,
             layout: layout.subscribe(),
+            admin: Default::default(),
         });
         let admin_addr = bound.local_addr();
         let record = node_record(args, admin_addr, shared.name_server);
@@ -115,6 +116,7 @@ impl Node {
         let operations = http::web_host::new_admin(&members, &resources, security, record, layout);
         resources.process.set_admin_handler(operations.handler());
         kv.set_admin(&operations);
+        resources.admin.get_or_init(|| Arc::downgrade(&operations));
         let mut tasks = JoinSet::new();
         tasks.spawn(in_current_scope(operations.clone().record_history()));
         tasks.spawn(in_current_scope(operations.clone().follow_layout()));

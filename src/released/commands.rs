@@ -32,6 +32,9 @@ pub(crate) struct AdminArgs {
     /// With `ready`: count a leading node with full disks as ready
     #[arg(long)]
     full_disks_ok: bool,
+    /// With `ready`: require a replica of every broker group of the cluster
+    #[arg(long)]
+    all_replicas: bool,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
@@ -88,7 +91,10 @@ pub(crate) async fn run_admin(args: &AdminArgs, world: &World) -> anyhow::Result
     let addr = target.addresses[0].clone();
     let node = AdminClient { network: &*target.world.network, addr, broker: args.broker.clone() };
     let path = node.path_of_group(&args.question.path(args.name.as_deref().unwrap_or_default()));
-    let path = path + if args.full_disks_ok { "?full_disks=ok" } else { "" };
+    let options =
+        [args.full_disks_ok.then_some("full_disks=ok"), args.all_replicas.then_some("replicas=all")];
+    let query = options.into_iter().flatten().collect::<Vec<_>>().join("&");
+    let path = if query.is_empty() { path } else { format!("{path}?{query}") };
     let (method, json) = args.question.method_and_body();
     if method != "GET" && is_watched() {
         confirm(&format!("This ends a transaction at {}, from {}.", node.addr, target.origin))?;

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use raftmq_admin::is_plain_name;
 use raftmq_api::text::quoted;
 
 use super::bucket_settings::{BodyHash, open_bucket};
 use super::errors;
 use super::open_directory::OpenDirectory;
 use super::place::Place;
-use crate::config::values::is_plain_name;
 use crate::node::private_data::restrict;
 
 /// A failed request to a bucket is repeated for this long.

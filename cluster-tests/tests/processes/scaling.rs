@@ -165,9 +165,6 @@ fn cluster_grows_to_six_nodes_and_four_broker_groups_and_shrinks_again() {
     wait_until("even leaders", || cluster.figures(6, "leaders") == [0, 0, 1, 1, 1, 1]);
 
     for broker in further {
-        let (status, output) = cluster.run(4, &format!("cluster retire-broker {broker} --yes"));
-        assert!(status == 6 && output.contains("still takes sends"), "{output}");
-        cluster.succeed(4, &format!("settings set permission read --broker {broker}"));
         cluster.succeed(4, &format!("cluster retire-broker {broker} --yes"));
     }
     for node in [4, 5, 6] {
@@ -203,7 +200,9 @@ fn other_broker_groups_restart_while_the_layout_has_no_majority() {
     // No name server lists broker-a now, but the layout knows that it is missing.
     let (status, output) = cluster.run(5, "cluster overview --check");
     assert!(status == 1 && output.contains("broker-a"), "{output}");
-    assert_eq!(cluster.run(5, "group create shipping").0, 7);
+    let (status, output) = cluster.run(5, "group create shipping");
+    assert!(status == 5 && output.contains("need a leader of broker-a"), "{output}");
+    cluster.succeed(5, "group create shipping --broker broker-b");
 }
 
 #[test]
@@ -314,6 +313,10 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
     cluster.wait_until_ready(4);
     cluster.succeed(1, "user add carol --role view --broker broker-b");
     cluster.succeed(1, "group create local --broker broker-b");
+    for command in ["topic create Changed", "topic create Old", "settings set max_topics 900 --yes"] {
+        cluster.succeed(1, command);
+    }
+    cluster.succeed(1, "settings set max_topics 800 --broker broker-b --yes");
     cluster.kill(4);
     let changes = [
         "user remove alice --yes",
@@ -321,6 +324,9 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
         "settings set retention_hours 720 --yes",
         "group create new --max-retries 3",
         "group delete old --yes",
+        "topic create New --queues 1",
+        "topic change Changed --ordered true",
+        "topic delete Old --yes",
     ];
     std::thread::scope(|scope| {
         for change in changes {
@@ -345,6 +351,10 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
     assert_eq!(cluster.json(4, "user show bob --broker broker-b")["role"], "operate");
     assert_eq!(listed("group list", "name"), [json!(["local", ["broker-b"]]), json!(["new", both])]);
     assert_eq!(listed("settings list --search retention_hours --changed", "value"), [json!(["720", both])]);
+    assert_eq!(listed("topic list", "name"), [json!(["Changed", both]), json!(["New", both])]);
+    assert_eq!(cluster.json(4, "topic show Changed")["configs"][1]["ordered"], true);
+    let overview = cluster.succeed(2, "cluster overview");
+    assert!(overview.contains("broker-b overrides these settings of the cluster: max_topics."), "{overview}");
 }
 
 #[test]
@@ -369,4 +379,115 @@ fn broker_groups_from_flags_hold_up_no_restart_and_spread_their_leaders_over_new
         [0, 1].map(|index| brokers["items"][index]["leader"].as_u64())
     };
     wait_until("a leader on each of the first two voters", || leaders() == [Some(2), Some(3)]);
+}
+
+#[test]
+fn retired_broker_group_hands_over_its_topics_and_delayed_messages_once_its_consumers_have_caught_up() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    for command in [
+        "cluster add-broker broker-b --yes",
+        "topic create Orders --broker broker-b --queues 2 --attribute retention.ms=900000000",
+        "group create billing --broker broker-b --max-retries 3",
+        "topic create %DLQ%billing --broker broker-b --queues 1",
+        "send Orders unread",
+        "send Orders later --delay 1h",
+        "send %DLQ%billing failed",
+        "offset reset billing Orders --to first --yes",
+        "cluster retire-broker broker-b --yes --detach",
+    ] {
+        cluster.succeed(1, command);
+    }
+    let wait_for_consumers = || {
+        wait_until("the handover", || {
+            cluster.succeed(2, "cluster layout").contains("billing to catch up on broker-b")
+        });
+    };
+    wait_for_consumers();
+    cluster.succeed(2, "cluster cancel");
+    cluster.succeed(2, "cluster layout --wait");
+    wait_until("the permission", || {
+        let settings = cluster.json(3, "settings list --search permission");
+        let of_broker_b = |item: &&Value| item["brokers"].as_array().unwrap().contains(&json!("broker-b"));
+        settings["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(of_broker_b)
+            .is_some_and(|item| item["value"] == "both")
+    });
+    cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
+    wait_for_consumers();
+    cluster.succeed(1, "offset reset billing Orders --to last --yes");
+    assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
+    wait_until("the end of broker-b", || {
+        cluster.json(1, "cluster brokers")["items"].as_array().unwrap().len() == 1
+    });
+
+    let config = cluster.json(1, "topic show Orders")["configs"][0].clone();
+    assert_eq!(
+        [&config["broker"], &config["write_queues"], &config["permission"]],
+        [&json!("broker-a"), &json!(2), &json!("both")]
+    );
+    assert_eq!(config["attributes"]["retention.ms"], "900000000");
+    assert_eq!(cluster.json(1, "group show billing")["max_retries"], 3);
+    for list in ["delay list", "dlq list billing"] {
+        assert_eq!(cluster.json(1, list)["items"].as_array().unwrap().len(), 1, "{list}");
+    }
+}
+
+#[test]
+fn topic_is_resized_and_spread_inside_the_cluster() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "topic create Orders --queues 2");
+    let queues = || {
+        let configs = cluster.json(2, "topic show Orders")["configs"].as_array().unwrap().clone();
+        configs
+            .iter()
+            .map(|config| json!([config["read_queues"], config["write_queues"]]))
+            .collect::<Vec<_>>()
+    };
+    for (command, status) in [
+        ("topic resize Missing --queues 4", 3),
+        ("topic resize Orders --queues 0", 2),
+        ("topic spread Orders --to b", 3),
+    ] {
+        assert_eq!(cluster.run(1, &format!("{command} --yes")).0, status, "{command}");
+    }
+    assert!(cluster.succeed(1, "topic resize Orders --queues 4 --yes").contains("in queue 0"));
+    wait_until("four queues", || queues() == [json!([4, 4])]);
+    cluster.succeed(1, "cluster add-broker broker-b --yes");
+    cluster.succeed(1, "topic spread Orders --yes");
+    cluster.succeed(1, "send Orders last --queue broker-b/3");
+    cluster.succeed(1, "group create billing");
+    // A consumer group that has begun the topic on one broker group is waited for on all of them.
+    cluster.succeed(1, "offset reset billing Orders --to first --broker broker-a --yes");
+    assert!(
+        cluster.succeed(1, "topic resize Orders --queues 3 --yes --detach").contains("can change places")
+    );
+    wait_until("the last step", || {
+        cluster.succeed(1, "cluster layout").contains("billing to catch up on broker-b")
+    });
+    cluster.succeed(1, "offset reset billing Orders --to last --yes");
+    cluster.succeed(1, "cluster layout --wait");
+    wait_until("three queues", || queues() == [json!([3, 3]), json!([3, 3])]);
+}
+
+#[test]
+fn every_node_gets_every_broker_group_of_a_target_layout() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.start(&[4, 5]);
+    let has_all_replicas = |node| cluster.run(node, "admin ready --all-replicas").0 == 0;
+    wait_until("a node without replicas", || !has_all_replicas(4));
+    for _ in 0..2 {
+        cluster.succeed(1, "cluster apply --nodes 5 --broker broker-a=10911 --broker broker-b=10931 --yes");
+    }
+    assert_eq!(cluster.figures(1, "replicas"), [2; 5]);
+    wait_until("a node with all replicas", || has_all_replicas(4));
+    std::net::TcpStream::connect(cluster.client_address(4, 10_931)).unwrap();
+    assert_eq!(cluster.run(1, "cluster apply --nodes 5 --broker broker-c=10932 --yes").0, 6);
+    cluster.succeed(1, "cluster apply --nodes 3 --retire broker-b --yes");
+    assert_eq!(cluster.figures(1, "replicas"), [1; 3]);
 }

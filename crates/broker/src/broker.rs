@@ -3,12 +3,13 @@
 //! | module | contents |
 //! |---|---|
 //! | `services` | the parts that fronts use directly |
-//! | `metadata`, `consuming`, `messages` | operations that concern several parts, or a part that fronts do not see |
+//! | `metadata`, `consuming`, `messages`, `reshaping` | operations that concern several parts, or a part that fronts do not see |
 //! | `tasks` | the background tasks |
 
 mod consuming;
 mod messages;
 mod metadata;
+mod reshaping;
 mod services;
 mod tasks;
 

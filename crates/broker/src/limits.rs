@@ -131,9 +131,9 @@ pub(crate) const QUERY_INDEX_ENTRIES_MAX: usize = 64 * 1024;
 pub const MESSAGE_VISIBILITY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The broker holds a pull request for at most this time. Clients time out after about 30 s.
 pub(crate) const PULL_HOLD_MAX: Duration = Duration::from_secs(25);
-/// If a follower gets a pull that only the leader can answer, it waits at most this long before it redirects the client. The wait
+/// A pull waits at most this long before a follower redirects it, or before it is told to wait at a barrier. The wait
 /// keeps clients from retrying in a tight loop.
-pub(crate) const PULL_REDIRECT_DELAY_MAX: Duration = Duration::from_millis(500);
+pub(crate) const PULL_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// A pop returns at most this many messages, as in RocketMQ.
 pub const POP_MESSAGES_MAX: usize = 32;
 /// A pop waits at most this long for a message. Clients ask for 15 to 30 s.

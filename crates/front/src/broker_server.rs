@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -174,14 +175,15 @@ pub async fn serve_grpc(
     }
 }
 
+/// Difference between the client port and the VIP port, as in RocketMQ's `MixAll.brokerVIPChannel`.
+pub const VIP_PORT_DISTANCE: u16 = 2;
+
 /// Returns the address of RocketMQ's VIP channel: the client address with the port number minus two. By default, Java clients up
 /// to 4.4 use it to send messages and to query and commit offsets. They derive it from the address in the topic's route.
 ///
 /// # Errors
 /// The client port is 2 or less, so subtracting two gives no valid port.
 pub fn vip_address(clients: SocketAddr) -> anyhow::Result<SocketAddr> {
-    /// Difference between the client port and the VIP port, as in RocketMQ's `MixAll.brokerVIPChannel`.
-    const VIP_PORT_DISTANCE: u16 = 2;
     match clients.port().checked_sub(VIP_PORT_DISTANCE) {
         Some(port @ 1..) => Ok(SocketAddr::new(clients.ip(), port)),
         _ => anyhow::bail!(
@@ -473,6 +475,13 @@ impl BrokerServer {
                 "clients are still active after the maximum time for draining"
             );
         }
+    }
+
+    /// Removes this member and the leader of its broker group from all routes, because all members stop for good. Java's gRPC
+    /// client ignores every route that names a closed port, so nothing may be left to expire.
+    pub async fn leave_routes_for_good(&self) {
+        self.context.registration_status.is_retired.store(true, Ordering::Release);
+        self.unregister().await;
     }
 
     /// Tells the registration tasks to unregister this member, and waits until they have ended.

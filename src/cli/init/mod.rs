@@ -14,10 +14,11 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use raftmq_admin::is_plain_name;
 
 use self::files::Join;
 use self::plan::{Plan, SharedAddress, host_of, ip_of};
-use crate::config::values::{client_address, is_plain_name};
+use crate::config::values::client_address;
 use crate::output::print_line;
 use crate::security::secret_file::{new_secret, write_private};
 use crate::security::setup::SecurityFolder;

@@ -21,6 +21,12 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("Show a topic", "topic show Orders", "topicStatus -t Orders"),
     ("Create a topic", "topic create Orders --queues 16", "updateTopic -t Orders -r 16 -w 16"),
     ("Add queues", "topic change Orders --queues 32", "updateTopic -t Orders -r 32 -w 32"),
+    ("Add queues and keep the order of each key", "topic resize Orders --queues 32", ""),
+    (
+        "Put a topic on a further broker group",
+        "topic spread Orders --to broker-b",
+        "updateTopic -t Orders -b ADDRESS",
+    ),
     ("Make a topic read-only", "topic change Orders --permission read", "updateTopicPerm -t Orders -p 4"),
     ("Keep a topic's messages for an hour", "topic change Orders --attribute retention.ms=3600000", ""),
     (

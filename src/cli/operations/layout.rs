@@ -19,10 +19,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Prints the layout. With `waits`, it first waits for the end of the running change.
 pub(super) async fn show(operator: &Operator, args: &CommonArgs, waits: bool) -> anyhow::Result<()> {
-    let mut answer = operator.fetch(GetLayout {}).await?;
-    if let Some(change) = layout_of(&answer)?.change.filter(|change| waits && !change.state.has_ended()) {
-        answer = watch(operator, change.id).await?;
-    }
+    let answer = fetch(operator, waits).await?;
     let layout = layout_of(&answer)?;
     if args.json || args.csv {
         return operator.print_list(&Table::of(&layout.brokers), &answer);
@@ -34,6 +31,19 @@ pub(super) async fn show(operator: &Operator, args: &CommonArgs, waits: bool) ->
         print_section(&Table::of(&change.steps))?;
     }
     Ok(())
+}
+
+/// Waits for the end of the running change, if there is one, and returns the layout.
+pub(super) async fn after_running_change(operator: &Operator) -> anyhow::Result<ClusterLayout> {
+    Ok(layout_of(&fetch(operator, true).await?)?)
+}
+
+async fn fetch(operator: &Operator, waits: bool) -> anyhow::Result<Value> {
+    let answer = operator.fetch(GetLayout {}).await?;
+    match layout_of(&answer)?.change.filter(|change| waits && !change.state.has_ended()) {
+        Some(change) => watch(operator, change.id).await,
+        None => Ok(answer),
+    }
 }
 
 /// Shows the plan of a change, asks, begins the change, and waits for its end unless `detaches` is set.

@@ -8,6 +8,7 @@
 //! | `remote`, `remote_error` | the HTTP client for operations, and the causes of its failures |
 //! | `earlier_nodes` | makes changes on nodes that lack an operation |
 //! | `layout` | shows the plan and the progress of a change of the layout |
+//! | `target_layout` | runs the changes that lead to a number of nodes and a list of broker groups |
 //! | `details` | prints the results that are no lists |
 //! | `terminal` | tables, colour, progress and questions |
 //! | `examples` | the examples in the help, each with its `mqadmin` command |
@@ -20,4 +21,5 @@ pub(crate) mod nouns;
 pub(crate) mod operator;
 pub(crate) mod remote;
 pub(crate) mod remote_error;
+mod target_layout;
 pub(crate) mod terminal;

@@ -10,6 +10,7 @@ use raftmq_world::World;
 use serde_json::json;
 
 use super::operator::{CommonArgs, Operator, print_json};
+use super::target_layout::TargetLayout;
 use super::terminal::{local_to_utc_ms, note};
 use super::{details, layout};
 use crate::cli::receive::{self, ReceiveArgs};
@@ -34,13 +35,15 @@ pub(crate) struct Flags<T: Args> {
     common: CommonArgs,
 }
 
-impl<T: Args + Operation> Flags<T> {
+impl<T: Args> Flags<T> {
     /// `addresses` are used if the flags name none.
     fn operator(&self, addresses: &[String], world: &World) -> anyhow::Result<Operator> {
         let target = self.common.target.or_addresses(addresses);
         Operator::new(&CommonArgs { target, ..self.common.clone() }, world)
     }
+}
 
+impl<T: Args + Operation> Flags<T> {
     async fn run(&self, addresses: &[String], world: &World) -> anyhow::Result<()> {
         self.operator(addresses, world)?.run(self.operation.clone()).await
     }
@@ -48,7 +51,7 @@ impl<T: Args + Operation> Flags<T> {
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum Noun {
-    /// List, show, create, change or delete topics
+    /// List, show, create, change, resize, spread or delete topics
     Topic(With<TopicVerb>),
     /// List, show, create, change or delete consumer groups; find out why one lags
     Group(With<GroupVerb>),
@@ -85,7 +88,29 @@ pub(crate) enum TopicVerb {
         #[command(flatten)]
         change: ChangeTopic,
     },
+    /// Change the number of a topic's queues, and keep the order of each key
+    Resize(Detachable<ResizeTopic>),
+    /// Give a topic queues on further broker groups, and keep the order of each key
+    Spread(Detachable<SpreadTopic>),
     Delete(DeleteTopic),
+}
+
+// A change of the layout, for a noun that has the shared flags itself.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Detachable<T: Args> {
+    #[command(flatten)]
+    operation: T,
+    /// Return as soon as the change has begun
+    #[arg(long)]
+    detach: bool,
+}
+
+impl<T: Args + Operation> Detachable<T> {
+    async fn run(self, common: CommonArgs, world: &World) -> anyhow::Result<()> {
+        LayoutFlags { detach: self.detach, flags: Flags { operation: self.operation, common } }
+            .run(&[], world)
+            .await
+    }
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -271,9 +296,11 @@ pub(crate) enum ClusterVerb {
     Rebalance(LayoutFlags<Rebalance>),
     /// Move all replicas of a node to the other nodes, and remove the node from the cluster
     Decommission(LayoutFlags<DecommissionNode>),
-    /// Delete a broker group that has been drained, with all its data
+    /// Move the topics, delayed messages and dead letters of a broker group to the others, and delete it when it is consumed
     RetireBroker(LayoutFlags<RetireBroker>),
-    /// Stop the running change of the layout. Replicas that have moved already stay in their new places
+    /// Add and remove nodes and broker groups until each of these nodes has a replica of each broker group, as the Helm chart does
+    Apply(Flags<TargetLayout>),
+    /// Stop the running change of the layout. The steps that are done stay done
     Cancel(Flags<CancelLayoutChange>),
 }
 
@@ -305,6 +332,7 @@ impl ClusterVerb {
         | Self::Rebalance(LayoutFlags { flags: Flags { common, .. }, .. })
         | Self::Decommission(LayoutFlags { flags: Flags { common, .. }, .. })
         | Self::RetireBroker(LayoutFlags { flags: Flags { common, .. }, .. })
+        | Self::Apply(Flags { common, .. })
         | Self::Cancel(Flags { common, .. })) = self;
         &common.target
     }
@@ -325,6 +353,9 @@ impl ClusterVerb {
             Self::Rebalance(flags) => flags.run(addresses, world).await,
             Self::Decommission(flags) => flags.run(addresses, world).await,
             Self::RetireBroker(flags) => flags.run(addresses, world).await,
+            Self::Apply(flags) => {
+                Box::pin(flags.operation.apply(&flags.operator(addresses, world)?, &flags.common)).await
+            }
             Self::Cancel(flags) => flags.run(addresses, world).await,
         }
     }
@@ -345,7 +376,7 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
     let (common, request): (CommonArgs, Request) = match noun {
         Noun::Message(verb) => return Box::pin(run_message(verb, world)).await,
         Noun::Topic(With { verb, common }) => (
-            common,
+            common.clone(),
             match verb {
                 TopicVerb::List(list) => list.into(),
                 TopicVerb::Show(get) => get.into(),
@@ -355,6 +386,8 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
                 TopicVerb::Change { queues, change } => {
                     ChangeTopic { read_queues: queues, write_queues: queues, ..change }.into()
                 }
+                TopicVerb::Resize(resize) => return Box::pin(resize.run(common, &world)).await,
+                TopicVerb::Spread(spread) => return Box::pin(spread.run(common, &world)).await,
                 TopicVerb::Delete(old) => old.into(),
             },
         ),

@@ -109,6 +109,7 @@ impl TestServer {
         let node = NodeState {
             exposure: None,
             obstacle: Arc::new(|| None),
+            lacking_replica: Arc::new(|| None),
             broker_list: Arc::new(BrokerList::default),
         };
         let more = Router::new().route("/leader", axum::routing::post(async |body: String| body));

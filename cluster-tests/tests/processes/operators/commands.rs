@@ -5,7 +5,10 @@ use super::shop::{Shop, assert_inert};
 
 const TRANSCRIPT: &str = include_str!("commands.txt");
 /// `operations`, `membership`, `targets` and `migration` run these, as they need nodes of their own.
-const RUN_ELSEWHERE: [&str; 32] = [
+const RUN_ELSEWHERE: [&str; 35] = [
+    "cluster apply",
+    "topic resize",
+    "topic spread",
     "cluster layout",
     "cluster add-broker",
     "cluster rebalance",

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftmq_raft::Purpose;
+use raftmq_raft::{Purpose, Table};
 
 use super::Broker;
 use crate::clients::Connection;
@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::DynamicConfig;
 use crate::metadata::{GroupDeletion, RequestModeChange, TopicDeletion};
-use crate::state::{LayoutCommand, LayoutTable};
+use crate::state::{Handover, HandoverCommand, Journal, JournalCommand, LayoutCommand, LayoutTable};
 
 impl<C: Connection> Broker<C> {
     /// Deletes a topic or a light queue. Succeeds if there is none of this name.
@@ -64,9 +64,28 @@ impl<C: Connection> Broker<C> {
     /// # Errors
     /// This member is not the leader, or an upgrade is not finished.
     pub async fn store_layout(&self, command: &LayoutCommand) -> Result<bool, Error> {
+        self.write_despite_full_disks::<LayoutTable>(command).await
+    }
+
+    /// Changes the journal of the cluster. Full disks accept the change, because it may belong to a deletion.
+    ///
+    /// # Errors
+    /// This member is not the leader, or an upgrade is not finished.
+    pub async fn change_journal(&self, command: &JournalCommand) -> Result<(), Error> {
+        self.write_despite_full_disks::<Journal>(command).await
+    }
+
+    /// Records a step of this broker group's retirement.
+    ///
+    /// # Errors
+    /// This member is not the leader, or an upgrade is not finished.
+    pub async fn change_handover(&self, command: &HandoverCommand) -> Result<(), Error> {
+        self.write_despite_full_disks::<Handover>(command).await
+    }
+
+    async fn write_despite_full_disks<T: Table>(&self, command: &T::Command) -> Result<T::Outcome, Error> {
         let leadership = Leadership::current(&self.replica)?;
-        let entry = Entry::command::<LayoutTable>(Purpose::FreeingSpace, command)?;
-        leadership.write(entry).result_in_time::<LayoutTable>().await
+        leadership.write(Entry::command::<T>(Purpose::FreeingSpace, command)?).result_in_time::<T>().await
     }
 
     /// Returns the settings that are in force now.

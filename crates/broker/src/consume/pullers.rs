@@ -1,5 +1,6 @@
 //! The connection that has last pulled each queue for a consumer group. Concurrent consumers divide the
-//! queues among themselves, so only their pulls tell which one has a queue.
+//! queues among themselves, so only their pulls tell which one has a queue. For queues that take no more sends, the table
+//! also has the offset of each connection, because nothing else tells how far a broadcasting consumer has read.
 
 use parking_lot::Mutex;
 use raftmq_world::hash::{HashMap, hash_of};
@@ -11,15 +12,33 @@ const QUEUES_MAX: usize = 200_000;
 pub struct LastPull {
     pub connection: u64,
     pub time_ms: i64,
+    pub offset: i64,
 }
 
-/// The key is the hash of consumer group, topic and queue id.
+/// The key is the hash of consumer group, topic and queue id, or of these and a connection.
 #[derive(Default)]
 pub(crate) struct Pullers(Mutex<HashMap<u64, LastPull>>);
 
 impl Pullers {
     pub(crate) fn record(&self, group: &str, topic: &str, queue_id: u32, pull: LastPull) {
-        let key = hash_of((group, topic, queue_id));
+        self.insert(hash_of((group, topic, queue_id)), pull);
+    }
+
+    pub(crate) fn record_of_connection(&self, group: &str, topic: &str, queue_id: u32, pull: LastPull) {
+        self.insert(hash_of((group, topic, queue_id, pull.connection)), pull);
+    }
+
+    pub(crate) fn of_connection(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        connection: u64,
+    ) -> Option<LastPull> {
+        self.0.lock().get(&hash_of((group, topic, queue_id, connection))).copied()
+    }
+
+    fn insert(&self, key: u64, pull: LastPull) {
         let mut pulls = self.0.lock();
         if pulls.len() >= QUEUES_MAX {
             pulls.clear();

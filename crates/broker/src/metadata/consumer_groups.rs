@@ -25,7 +25,7 @@ use crate::state::{
 pub struct ConsumerGroupRegistry {
     pub(super) replica: Arc<Replica>,
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
-    topics: Arc<TopicRegistry>,
+    pub(super) topics: Arc<TopicRegistry>,
 }
 
 impl ConsumerGroupRegistry {

@@ -1,4 +1,4 @@
-//! The definitions that a new broker group takes from an existing one: settings, consumer groups and request modes.
+//! The definitions that a new broker group takes from an existing one: settings, consumer groups, request modes and topics.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::entries::add_entry;
 use crate::error::{Error, LimitReached};
-use crate::state::{ConfigOverride, RequestMode, State, SubscriptionGroup};
+use crate::state::{ConfigOverride, RequestMode, State, SubscriptionGroup, Topic};
 
 /// These settings describe the condition of one broker group: that it is drained, or that it was restored.
-const OWN_SETTINGS: [&str; 2] = ["brokerPermission", "expiryPaused"];
+pub const OWN_SETTINGS: [&str; 2] = ["brokerPermission", "expiryPaused"];
 
 /// One definition that applies to a whole cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -19,10 +19,11 @@ pub enum Definition {
     Setting(ConfigOverride),
     Group(SubscriptionGroup),
     RequestMode(RequestMode),
+    Topic(Topic),
 }
 
 impl Definition {
-    /// Returns all definitions of a broker group. The settings come first, because they limit the other tables.
+    /// Returns all definitions of a broker group but its topics. The settings come first, because they limit the other tables.
     pub fn all_of(state: &State) -> Vec<Self> {
         let settings = state.config_overrides.all().into_iter();
         let settings = settings.filter(|setting| !OWN_SETTINGS.contains(&setting.name.as_str()));
@@ -48,9 +49,11 @@ impl ConsumerGroupRegistry {
             Definition::Setting(setting) => {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
             }
+            Definition::Group(group) if state.groups.has(&group.name) => Ok(()),
             Definition::Group(group) => {
                 add_entry(replica, &state.groups, Purpose::Ordinary, group, max, LimitReached::Groups).await
             }
+            Definition::Topic(topic) => self.topics.add_topic_if_missing(Purpose::Ordinary, topic).await,
             Definition::RequestMode(mode) => {
                 let modes = &state.request_modes;
                 add_entry(replica, modes, Purpose::Ordinary, mode, max, LimitReached::RequestModes).await

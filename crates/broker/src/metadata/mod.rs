@@ -40,7 +40,7 @@ pub(crate) use deletion::Deletions;
 pub use deletion::{GroupDeletion, TopicDeletion};
 pub use error::{AttributeError, MetadataError};
 pub use group_change::GroupChange;
-pub use inheritance::Definition;
+pub use inheritance::{Definition, OWN_SETTINGS};
 pub use request_modes::RequestModeChange;
 pub(crate) use system_topics::SystemTopics;
 pub use topic_change::{PermissionChange, TopicChange};

@@ -214,9 +214,36 @@ impl Traffic {
         Self { clock, table: Mutex::default(), pullers: Pullers::default(), histograms }
     }
 
-    /// `queue` names the consumer group, the topic and the queue id.
-    pub(crate) fn record_pull(&self, group: &str, topic: &str, queue_id: u32, connection: u64) {
-        self.pullers.record(group, topic, queue_id, LastPull { connection, time_ms: self.clock.now_ms() });
+    pub(crate) fn record_pull(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        connection: u64,
+        offset: i64,
+        takes_sends: bool,
+    ) {
+        let pull = LastPull { connection, time_ms: self.clock.now_ms(), offset };
+        self.pullers.record(group, topic, queue_id, pull);
+        if !takes_sends {
+            self.pullers.record_of_connection(group, topic, queue_id, pull);
+        }
+    }
+
+    /// Returns true if a connection is known to have read a queue that takes no sends up to the offset `end`. A queue that
+    /// its consumer group has never pulled from this member counts as read.
+    pub(crate) fn has_pulled_up_to(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        connection: u64,
+        end: u64,
+    ) -> bool {
+        match self.pullers.of_connection(group, topic, queue_id, connection) {
+            Some(pull) => pull.offset >= end.cast_signed(),
+            None => self.pullers.get(group, topic, queue_id).is_none(),
+        }
     }
 
     /// Returns a consumer group's last pull of a queue that this member has served.

@@ -301,7 +301,51 @@ fn changes() -> Vec<(&'static str, Change)> {
                 layout: LayoutText { revision: 7, text: "{}".into() },
             }),
         ),
+        (
+            "barrier prepared",
+            change::<Barriers>(BarrierCommand::Prepare { reshaping: sample_reshaping(), log_end: 4 }),
+        ),
+        (
+            "barrier advanced",
+            change::<Barriers>(BarrierCommand::Advance { id: 1, stage: Stage::Switched, log_end: 5 }),
+        ),
+        (
+            "readers released",
+            change::<Barriers>(BarrierCommand::Release {
+                id: 1,
+                topic: "t".into(),
+                readers: vec![("g".into(), Era::Mixed)],
+            }),
+        ),
+        ("handover ended", change::<Handover>(HandoverCommand::End)),
+        ("handover begun", change::<Handover>(HandoverCommand::Begin(1))),
+        (
+            "queue handed over",
+            change::<Handover>(HandoverCommand::Copied { topic: "t".into(), queue_id: 2, next_offset: 3 }),
+        ),
+        ("change announced", change::<Journal>(JournalCommand::Announce(sample_journal_entry()))),
+        ("change confirmed", change::<Journal>(JournalCommand::Confirm(1))),
+        ("change withdrawn", change::<Journal>(JournalCommand::Withdraw(2))),
+        ("journal followed", change::<Journal>(JournalCommand::Follow(3))),
     ]
+}
+
+fn sample_reshaping() -> Reshaping {
+    let peers = vec!["b".into()];
+    Reshaping {
+        id: 1,
+        topic: "t".into(),
+        before: 2,
+        after: 3,
+        funnels: true,
+        peers,
+        readers: vec!["g".into()],
+    }
+}
+
+fn sample_journal_entry() -> JournalEntry {
+    let fields = Some(["f".to_owned()].into());
+    JournalEntry { revision: 1, subject: "s".into(), fields, is_kept: true, text: "{}".into() }
 }
 
 fn sample_object() -> Object {

@@ -27,6 +27,9 @@
 //! | [`Rescues`] | 21 | the deleted topics whose archived messages are kept |
 //! | [`RecentDeletions`] | 22 | the topics and light queues that were deleted last, with their consumer offsets |
 //! | [`LayoutTable`] | 23 | the nodes and the broker groups of the cluster, if this broker group keeps them |
+//! | [`Barriers`] | 24 | the changes of topics' queues for which orderly consumers wait |
+//! | [`Handover`] | 25 | the last steps of a broker group that is being retired |
+//! | [`Journal`] | 26 | the changes that apply to the whole cluster, and how far this broker group has followed them |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -36,6 +39,7 @@
 
 mod applied_reset;
 mod archived;
+mod barriers;
 mod by_queue;
 mod carried;
 mod child_offsets;
@@ -46,6 +50,8 @@ mod extractors;
 #[cfg(test)]
 mod golden;
 mod groups;
+mod handover;
+mod journal;
 mod kv;
 mod layout;
 mod leases;
@@ -79,6 +85,8 @@ use raftmq_store::{
 pub use applied_reset::AppliedReset;
 pub use archived::Archived;
 pub(crate) use archived::{ARCHIVE_FEATURE_LEVEL, CHILD_INDEX_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
+pub(crate) use barriers::NEVER;
+pub use barriers::{Barrier, BarrierCommand, Barriers, Era, Reshaping, Stage};
 pub(crate) use carried::CARRY_FEATURE_LEVEL;
 pub use carried::{Carried, CarryCommand, Parcel, QueueName};
 pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;
@@ -89,6 +97,8 @@ pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub(crate) use extractors::{child_flags, may_enter_children};
 pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
+pub use handover::{Handover, HandoverCommand};
+pub use journal::{Journal, JournalCommand, JournalEntry};
 pub use kv::{KvCommand, KvConfigTable};
 pub use layout::{LayoutCommand, LayoutTable, LayoutText};
 pub(crate) use leases::POP_FEATURE_LEVEL;
@@ -153,6 +163,9 @@ pub struct State {
     pub archived: Arc<Archived>,
     pub lite_subscriptions: Arc<LiteSubscriptions>,
     pub layout: Arc<LayoutTable>,
+    pub barriers: Arc<Barriers>,
+    pub handover: Arc<Handover>,
+    pub journal: Arc<Journal>,
 }
 
 impl Default for State {
@@ -191,6 +204,9 @@ impl Default for State {
             users: Arc::default(),
             lite_subscriptions: Arc::default(),
             layout: Arc::default(),
+            barriers: Arc::default(),
+            handover: Arc::default(),
+            journal: Arc::default(),
         }
     }
 }
@@ -230,6 +246,9 @@ impl State {
             .with(Arc::new(Rescues(self.archived.catalog.clone())))
             .with(self.removals.recent.clone())
             .with(self.layout.clone())
+            .with(self.barriers.clone())
+            .with(self.handover.clone())
+            .with(self.journal.clone())
     }
 }
 

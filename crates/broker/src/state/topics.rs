@@ -90,6 +90,12 @@ impl Topic {
         self.read_queues.max(self.write_queues)
     }
 
+    /// Returns the number of queues that routes offer to producers, which is 0 for a topic that is read-only.
+    pub fn sent_queues(&self) -> u32 {
+        const WRITE: u32 = 2;
+        if self.perm & WRITE == 0 { 0 } else { self.write_queues }
+    }
+
     /// Validates the queue id in a request and returns it as unsigned.
     ///
     /// # Errors

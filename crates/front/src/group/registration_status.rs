@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use raftmq_raft::{Role, RoleState};
@@ -38,6 +39,8 @@ pub(crate) struct RegistrationStatus {
     pub(crate) name_servers: Mutex<Vec<Arc<KnownNameServer>>>,
     /// The address of each present or former member's name server, by node id.
     pub(crate) of_members: watch::Sender<BTreeMap<u64, String>>,
+    /// True if all members of the broker group stop for good.
+    pub(crate) is_retired: AtomicBool,
     /// Set to true to tell the registration tasks to unregister this member.
     pub(crate) is_leaving: watch::Sender<bool>,
     data_version: Mutex<DataVersionCache>,
@@ -57,6 +60,7 @@ impl RegistrationStatus {
                 name_servers.iter().map(|address| KnownNameServer::new(address)).collect(),
             ),
             of_members: watch::Sender::default(),
+            is_retired: AtomicBool::new(false),
             is_leaving: watch::Sender::default(),
             data_version: Mutex::default(),
         }

@@ -454,12 +454,22 @@ impl NameServer<'_> {
         if self.context.replica.group().shares_client_address() {
             return Ok(());
         }
+        self.unregister_id(identity.id).await
+    }
+
+    /// Unregisters this member under both broker ids that it may have had, whatever its role is now.
+    pub(crate) async fn unregister_retired(&self) -> Result<(), PeerError> {
+        self.unregister_id(LEADER_BROKER_ID).await?;
+        self.unregister_id(self.context.config.node_id).await
+    }
+
+    async fn unregister_id(&self, broker_id: u64) -> Result<(), PeerError> {
         let config = &self.context.config;
         let header = UnregisterBrokerHeader {
             broker_name: config.broker_name.clone(),
             broker_addr: config.advertise.clone(),
             cluster_name: config.cluster.clone(),
-            broker_id: identity.id as i64,
+            broker_id: broker_id as i64,
         };
         let leave = Command::request(request::UNREGISTER_BROKER, header.to_ext());
         peer::call_server(&self.context.process.peers, self.address, leave, NAME_SERVER_TIMEOUT)

@@ -11,6 +11,8 @@
 //! A leader that cannot connect to a name server registers through another member. So a name server lists the leader as long as
 //! some member can reach both the leader and that name server.
 
+use std::sync::atomic::Ordering;
+
 use tokio::time::{Instant, sleep_until};
 
 use crate::group::group_context::GroupContext;
@@ -102,7 +104,9 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
     }
     // Register once more before unregistering: the name server may still list this member under the leader's broker id 0, which
     // now belongs to another member.
-    let outcome = register(&name_server, &mut guard, &mut session, false).await;
+    let is_retired = context.registration_status.is_retired.load(Ordering::Acquire);
+    let outcome =
+        if is_retired { Ok(0) } else { register(&name_server, &mut guard, &mut session, false).await };
     // Mark the name server as failing, so that topic changes stop waiting for their registration there.
     record_outcome(
         context,
@@ -111,6 +115,7 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
         false,
     );
     let unregistered = match (outcome, name_server.identity()) {
+        _ if is_retired => name_server.unregister_retired().await,
         (Ok(_), Some(identity)) => name_server.unregister(identity).await,
         (outcome, _) => outcome.map(drop),
     };

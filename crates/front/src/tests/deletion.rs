@@ -1,5 +1,6 @@
 //! Tests of topics that are deleted and created again.
 
+use raftmq_broker::state::Topic;
 use raftmq_remoting::header::CreateTopicHeader;
 
 use super::test_cluster::TestCluster;
@@ -272,5 +273,25 @@ async fn broadcasting_consumer_is_sent_back_once_after_a_deletion() {
         broadcaster(&f, id).await.call_ok(from_offset_2()).await;
     }
     assert_eq!(moved_to(&broadcaster(&f, "late").await.call(from_offset_2()).await), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queue_without_sends_is_in_use_until_each_broadcasting_consumer_has_read_it() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    client.call_ok(put_group_with_reader("G", 0)).await;
+    client.call_ok(create_topic_request()).await;
+    send_and_get_offset(&mut client, "last").await;
+    let mut fast = broadcaster(&f, "fast").await;
+    let mut slow = broadcaster(&f, "slow").await;
+    assert_eq!(pull_from_start(&mut slow).await.len(), 1);
+    let broker = &f.broker.context.broker;
+    let read_only = Topic { perm: 4, ..(*f.state.topics.get("T").unwrap()).clone() };
+    super::changes::store_topic(broker, read_only.clone()).await.unwrap();
+    fast.call(pull("T", 1, 0, "*")).await;
+    assert_eq!(broker.lagging_broadcaster(&read_only).as_deref(), Some("G"));
+    slow.call(pull("T", 1, 0, "*")).await;
+    assert_eq!(broker.lagging_broadcaster(&read_only), None);
     f.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{MemberRole, SetMember};
 use crate::groups::Reset;
-use crate::layout::{AddBroker, DecommissionNode, Rebalance, RetireBroker};
+use crate::layout::{AddBroker, DecommissionNode, Rebalance, ResizeTopic, RetireBroker, SpreadTopic};
 use crate::leases::{EndLease, LeaseEnd};
 use crate::messages::Resent;
 use crate::operations::Request;
@@ -36,9 +36,20 @@ impl Request {
                 new.broker
             ),
             Self::RetireBroker(old) if !old.preview => format!(
-                "Stop the broker group {} and delete its data on all nodes. This cannot be undone.",
+                "Empty the broker group {}, stop it, and delete its data on all nodes. The deletion cannot be undone.",
                 old.broker
             ),
+            Self::ResizeTopic(resize) if !resize.preview => format!(
+                "Give the topic {} {} on each of its broker groups. Clients keep working.",
+                resize.topic,
+                counted(resize.queues.into(), "queue")
+            ),
+            Self::SpreadTopic(spread) if !spread.preview => {
+                format!(
+                    "Give the topic {} queues on further broker groups. Clients keep working.",
+                    spread.topic
+                )
+            }
             Self::Rebalance(rebalance) if !rebalance.preview => {
                 "Spread the replicas and the leaders evenly over the nodes. Clients keep working.".to_owned()
             }
@@ -47,8 +58,7 @@ impl Request {
                 old.node
             ),
             Self::CancelLayoutChange(_) => {
-                "Cancel the running change of the layout. Replicas that have moved already stay in their new places."
-                    .to_owned()
+                "Cancel the running change of the layout. The steps that are done stay done.".to_owned()
             }
             Self::CreateTopic(new) => format!(
                 "Create the topic {} with {} on {}{}.",
@@ -247,9 +257,12 @@ impl Request {
             Self::CopyUsers(copy) => format!("The users of {} are stored on {brokers}.", copy.from),
             Self::FinishUpgrade(_) => format!("The upgrade of {brokers} is finished."),
             Self::TakeOverArchive(_) => format!("The archive is taken over on {brokers}."),
-            Self::AddBroker(_) | Self::RetireBroker(_) | Self::Rebalance(_) | Self::DecommissionNode(_) => {
-                "The change has begun, and runs inside the cluster.".to_owned()
-            }
+            Self::AddBroker(_)
+            | Self::RetireBroker(_)
+            | Self::ResizeTopic(_)
+            | Self::SpreadTopic(_)
+            | Self::Rebalance(_)
+            | Self::DecommissionNode(_) => "The change has begun, and runs inside the cluster.".to_owned(),
             Self::CancelLayoutChange(_) => "The change is being cancelled.".to_owned(),
             _ => format!("Done on {brokers}."),
         }
@@ -286,7 +299,9 @@ impl Request {
         Some(match self.clone() {
             Self::AddBroker(new) => AddBroker { preview: true, ..new }.into(),
             Self::RetireBroker(old) => RetireBroker { preview: true, ..old }.into(),
-            Self::Rebalance(_) => Rebalance { preview: true }.into(),
+            Self::ResizeTopic(resize) => ResizeTopic { preview: true, ..resize }.into(),
+            Self::SpreadTopic(spread) => SpreadTopic { preview: true, ..spread }.into(),
+            Self::Rebalance(rebalance) => Rebalance { preview: true, ..rebalance }.into(),
             Self::DecommissionNode(old) => DecommissionNode { preview: true, ..old }.into(),
             _ => return None,
         })
@@ -419,7 +434,7 @@ fn topic_effect(change: &ChangeTopic) -> String {
         change.read_queues.map(|_| " Consumers do not get the messages of queues beyond the read queues.");
     let moved = change
         .write_queues
-        .map(|_| " Keys may move to other queues, so let orderly consumers catch up first.");
+        .map(|_| " Keys may move to other queues, so let orderly consumers catch up first. `raftmq topic resize` does that for you.");
     let retyped = may_end_lite_topics(change)
         .then_some(" If it has lite topics, their consumers get no more messages.");
     let cautions: String = caution.into_iter().chain(moved).chain(retyped).collect();

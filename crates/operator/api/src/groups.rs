@@ -192,6 +192,9 @@ pub struct Group {
     /// The topics that the group pops.
     #[serde(default)]
     pub popped_topics: Vec<String>,
+    /// The topics whose queues have changed, and in which orderly consumers have to finish the older messages first.
+    #[serde(default)]
+    pub held_topics: Vec<String>,
     pub clients: Vec<Client>,
     pub subscriptions: Vec<Subscription>,
     /// One list of client ids for each set of consumers with equal subscriptions; empty if all agree.

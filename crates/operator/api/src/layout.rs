@@ -23,18 +23,24 @@ pub struct AddBroker {
     /// The number of nodes that vote in the broker group. Default: 3
     #[arg(long)]
     pub replicas: Option<u32>,
+    /// The client port, which has to be one of those in the nodes' setting group_ports. Default: the first free one
+    #[arg(long)]
+    pub port: Option<u16>,
     /// Only show the plan
     #[arg(long)]
     #[serde(default)]
     pub preview: bool,
 }
 
-/// Delete a broker group that has been drained, with all its data
+/// Move the topics, delayed messages and dead letters of a broker group to the others, and delete it when it is consumed
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct RetireBroker {
     /// The name of the broker group
     pub broker: String,
+    /// The broker group that gets the topics that no other one has. Default: the first broker group
+    #[arg(long, value_name = "BROKER")]
+    pub to: Option<String>,
     /// Give the broker group up if it has no leader. All its messages are lost
     #[arg(long)]
     #[serde(default)]
@@ -45,10 +51,50 @@ pub struct RetireBroker {
     pub preview: bool,
 }
 
+/// Change the number of a topic's queues, and keep the order of each key
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ResizeTopic {
+    pub topic: String,
+    /// The new number of queues on each broker group that has the topic
+    #[arg(long)]
+    pub queues: u32,
+    /// Do not keep the order. No consumer waits then, and all queues keep getting messages
+    #[arg(long)]
+    #[serde(default)]
+    pub ignore_order: bool,
+    /// Only show the plan
+    #[arg(long)]
+    #[serde(default)]
+    pub preview: bool,
+}
+
+/// Give a topic queues on further broker groups, and keep the order of each key
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct SpreadTopic {
+    pub topic: String,
+    /// The broker groups that get queues. Default: all
+    #[arg(long, value_name = "BROKER", value_delimiter = ',')]
+    #[serde(default)]
+    pub to: Vec<String>,
+    /// Do not keep the order. No consumer waits then, and all queues keep getting messages
+    #[arg(long)]
+    #[serde(default)]
+    pub ignore_order: bool,
+    /// Only show the plan
+    #[arg(long)]
+    #[serde(default)]
+    pub preview: bool,
+}
+
 /// Spread the replicas and the leaders of all broker groups evenly over the nodes
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct Rebalance {
+    /// First give each broker group at least this many nodes that vote
+    #[arg(long)]
+    pub replicas: Option<u32>,
     /// Only show the plan
     #[arg(long)]
     #[serde(default)]
@@ -61,13 +107,17 @@ pub struct Rebalance {
 pub struct DecommissionNode {
     /// The number of the node
     pub node: u64,
+    /// Let a broker group lose its replica if no other node can take it
+    #[arg(long)]
+    #[serde(default)]
+    pub fewer_replicas: bool,
     /// Only show the plan
     #[arg(long)]
     #[serde(default)]
     pub preview: bool,
 }
 
-/// Stop the running change of the layout. Replicas that have moved already stay in their new places
+/// Stop the running change of the layout. The steps that are done stay done
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct CancelLayoutChange {}

@@ -180,6 +180,8 @@ operations! {
     GetLayout: GET "/layout", VIEW => ClusterLayout;
     AddBroker: POST "/brokers", OWN => LayoutPlan;
     RetireBroker: POST "/brokers/{broker}/retire", OWN => LayoutPlan;
+    ResizeTopic: POST "/topics/{topic}/resize", OWN => LayoutPlan;
+    SpreadTopic: POST "/topics/{topic}/spread", OWN => LayoutPlan;
     Rebalance: POST "/layout/rebalance", OWN => LayoutPlan;
     DecommissionNode: POST "/nodes/{node}/decommission", OWN => LayoutPlan;
     CancelLayoutChange: POST "/layout/cancel", OWN => Done;

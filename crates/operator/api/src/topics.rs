@@ -9,7 +9,8 @@ use utoipa::ToSchema;
 pub const DEFAULT_QUEUES: u32 = 8;
 /// The consequences of creating a topic that other broker groups already have.
 pub const SPREAD_WARNING: &str = "Other broker groups already have this topic, so the new queues get its settings. Producers \
-    then send most keys to other queues than before, and a consumer may get their messages out of order.";
+    then send most keys to other queues than before, and a consumer may get their messages out of order. \
+    `raftmq topic spread` keeps the order.";
 /// The reason why a change of a light queue is refused.
 pub const LIGHT_QUEUE_HAS_NO_SETTINGS: &str =
     "a light queue has no settings: change the topics of its messages";

@@ -11,6 +11,7 @@ use raftmq_front::BrokerServer;
 use raftmq_remoting::body::ClusterInfo;
 use raftmq_remoting::codes::request;
 use raftmq_remoting::{CallError, Command, Connection, ConnectionPool, Ext, fastjson};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -171,6 +172,20 @@ impl Brokers {
             (false, Some(member)) => member.execute(call.clone()).await.result,
             (false, None) => self.query_any(broker, addresses, call).await,
         }
+    }
+
+    /// Executes a call on one broker, and decodes the result. A problem names the broker.
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        directory: &Directory,
+        broker: &str,
+        call: &Call,
+    ) -> Result<T, Problem> {
+        let answer = self.execute(directory, broker, call).await;
+        let answer = answer.map_err(|problem| problem.kind.with(format!("{broker}: {problem}")))?;
+        serde_json::from_value(answer).map_err(|error| {
+            ProblemKind::Failed.with(format!("the answer of {broker} cannot be read: {error}"))
+        })
     }
 
     /// Returns the first answer of the members at these addresses.

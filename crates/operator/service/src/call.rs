@@ -6,7 +6,7 @@ use raftmq_api::{
 };
 use raftmq_broker::metadata::Definition;
 use raftmq_broker::observe::tasks::Stall;
-use raftmq_broker::state::{ConfigOverride, SubscriptionGroup};
+use raftmq_broker::state::{HandoverCommand, JournalEntry, Reshaping, Stage, Topic};
 use raftmq_front::{Refusal, RefusalReason};
 use raftmq_message::kv::Namespaces;
 use raftmq_remoting::codes::{request, response};
@@ -14,7 +14,7 @@ use raftmq_remoting::{Command, Ext};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::layout::{Layout, Subject};
+use crate::layout::Layout;
 
 /// The header field that names an action for the audit log of the leader, which does not quote the body.
 const NAME_FIELD: &str = "operation";
@@ -48,8 +48,50 @@ pub(crate) enum Call {
         expected: u64,
         layout: Box<Layout>,
     },
-    /// Makes a value equal to that of the home. The answer is true if it was equal already.
-    CatchUp(HomeValue),
+    /// Has the home make a change for these broker groups and enter it in its journal. The answer is [`Decreed`].
+    Decree {
+        request: Box<Request>,
+        brokers: Vec<String>,
+    },
+    /// Has another broker group make the next change of the journal.
+    Follow {
+        step: JournalStep,
+        order: Order,
+    },
+    /// Asks the leader for the revision of the journal that its broker group has reached.
+    Followed,
+    /// Asks the leader of the home whether its journal changes users after this revision.
+    HasUserChanges {
+        after: u64,
+    },
+    /// Asks the leader of the home for the broker groups that have missed changes of its journal.
+    Behind,
+    /// Asks the leader for the next names of the topics of applications.
+    TopicNames {
+        after: String,
+    },
+    /// Asks the leader for the [`TopicShape`] of each of these topics, by name.
+    Shapes(Vec<String>),
+    AddQueues(Box<AddedQueues>),
+    PrepareBarriers(Vec<Reshaping>),
+    /// Gives the next topics of the barriers with this id their new queues. The answer is true after the last ones.
+    SwitchTopics(u64),
+    AdvanceBarriers {
+        id: u64,
+        stage: Stage,
+    },
+    /// Asks the leader for the first unconsumed [`Era`](raftmq_broker::state::Era) of each query.
+    Eras(Vec<EraQuery>),
+    /// Removes the queues of a topic that take no sends. The answer names a consumer group that still needs them.
+    TrimTopic(String),
+    BeginHandover(u64),
+    /// Asks the leader of a retiring broker group for its next [`Cargo`].
+    NextCargo,
+    Adopt {
+        definitions: Vec<Definition>,
+        items: Vec<CargoItem>,
+    },
+    ConfirmCargo(HandoverCommand),
     /// Adds the definitions that a new broker group lacks.
     Inherit(Vec<Definition>),
     ChangeKv {
@@ -69,7 +111,16 @@ impl Call {
         match self {
             Self::Operation(request) => request.effect().map(|_| request.spec().name),
             Self::StoreLayout { .. } => Some("StoreLayout"),
-            Self::CatchUp(_) => Some("CatchUp"),
+            Self::Decree { request, .. } | Self::Follow { order: Order::Now(request), .. } => {
+                Some(request.spec().name)
+            }
+            Self::Follow { .. } => Some("Follow"),
+            Self::AddQueues(_)
+            | Self::PrepareBarriers(_)
+            | Self::SwitchTopics(_)
+            | Self::AdvanceBarriers { .. }
+            | Self::TrimTopic(_) => Some("ReshapeTopics"),
+            Self::BeginHandover(_) | Self::Adopt { .. } | Self::ConfirmCargo(_) => Some("HandOver"),
             Self::Inherit(_) => Some("Inherit"),
             Self::ChangeKv { .. } => Some("ChangeKv"),
             _ => None,
@@ -95,7 +146,15 @@ impl Call {
         match self {
             Self::Operation(request) => matches!(**request, Request::PreviewSetting(_)),
             Self::Layout { needs_leader, .. } => *needs_leader,
-            Self::Membership | Self::Remains => true,
+            Self::Membership
+            | Self::Remains
+            | Self::Followed
+            | Self::HasUserChanges { .. }
+            | Self::Behind
+            | Self::TopicNames { .. }
+            | Self::Shapes(_)
+            | Self::Eras(_)
+            | Self::NextCargo => true,
             _ => false,
         }
     }
@@ -158,18 +217,79 @@ impl Answer {
     }
 }
 
-/// The home's present value of something whose change a broker group has missed.
+/// The place of a change in the journal.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct JournalStep {
+    /// A broker group must have reached this revision before it makes the change.
+    pub(crate) previous: u64,
+    pub(crate) revision: u64,
+}
+
+/// The home's own part of a change.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Decreed {
+    pub(crate) result: Result<Value, Problem>,
+    /// `None` if the journal does not have the change.
+    pub(crate) step: Option<JournalStep>,
+}
+
+/// The way in which a broker group reaches the next revision of the journal.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) enum HomeValue {
-    /// The broker group fetches the users from the leader of `home` itself.
-    Users {
-        home: String,
-        subject: Subject,
-    },
-    Setting(ConfigOverride),
-    Group(Box<SubscriptionGroup>),
-    /// The consumer group with this name was deleted.
-    NoGroup(String),
+pub(crate) enum Order {
+    /// An operator is waiting for the result of this request.
+    Now(Box<Request>),
+    /// The broker group has missed this entry.
+    Late { home: String, entry: Box<JournalEntry> },
+    /// The broker group has copied the definitions of the home instead.
+    Inherited,
+}
+
+/// A topic on one broker group.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct TopicShape {
+    pub(crate) topic: Topic,
+    /// The consumer groups that keep their progress in the topic.
+    pub(crate) readers: Vec<String>,
+    /// The settings and the request modes of the readers.
+    pub(crate) definitions: Vec<Definition>,
+}
+
+/// Gives a broker group a topic with at least this many queues for consumers.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct AddedQueues {
+    pub(crate) shape: TopicShape,
+    pub(crate) queues: u32,
+}
+
+/// Names a barrier and one of its readers.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct EraQuery {
+    pub(crate) topic: String,
+    pub(crate) id: u64,
+    pub(crate) group: String,
+}
+
+/// Some delayed messages or dead letters from one queue of a retiring broker group.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Cargo {
+    pub(crate) topic: String,
+    pub(crate) queue_id: u32,
+    pub(crate) next_offset: u64,
+    pub(crate) items: Vec<CargoItem>,
+    /// The consumer groups and the topics that the retries and the dead letters among the items need.
+    pub(crate) definitions: Vec<Definition>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct CargoItem {
+    /// The topic from which consumers get the message.
+    pub(crate) topic: String,
+    /// The topic to which the message was first sent.
+    pub(crate) origin: String,
+    /// `None` for a dead letter.
+    pub(crate) due_ms: Option<i64>,
+    /// The stored record, in Base64.
+    pub(crate) record: String,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -182,12 +302,12 @@ pub(crate) struct LayoutAnswer {
 /// The things that would be lost with a broker group.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Remains {
-    pub(crate) takes_sends: bool,
+    pub(crate) is_handing_over: bool,
+    /// True if a handover would end soon, because the consumers keep up and no transaction is open.
+    pub(crate) is_nearly_empty: bool,
     /// One of the consumer groups that have a lag.
     pub(crate) lagging_group: Option<String>,
     pub(crate) has_transactions: bool,
-    pub(crate) has_delayed: bool,
-    pub(crate) dead_letters: u64,
     pub(crate) messages: u64,
 }
 

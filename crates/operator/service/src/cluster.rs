@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join, join_all, join3};
 use raftmq_api::*;
 use raftmq_front::{AdminHandler, Refusal};
 use raftmq_message::child::is_light_queue;
@@ -30,7 +30,7 @@ use crate::merge::{Listed, Merge, combined, merge_pages, message_key};
 use crate::node::NodeParts;
 use crate::overview::Reports;
 use crate::permissions::Caller;
-use crate::scaling::{Follower, Home, catch_up, control, record_missed};
+use crate::scaling::{Follower, Home, control, journal, lift_barriers};
 use crate::sender::Sender;
 use crate::turns::Turns;
 use crate::vanished::{KnownBrokers, LOOKUP_INTERVAL};
@@ -72,7 +72,14 @@ impl Admin {
 
     /// Follows the layout of the cluster until the future is dropped, and changes it while this node leads its home.
     pub async fn follow_layout(self: Arc<Self>) {
-        tokio::join!(biased; self.follower.run(&self.brokers), control(&self.brokers), catch_up(&self.brokers));
+        let brokers = &self.brokers;
+        let journal = journal::repeat_missed_changes(brokers);
+        tokio::join!(biased; self.follower.run(brokers), control(brokers), journal, lift_barriers(brokers));
+    }
+
+    /// Returns true if one of this node's broker groups has missed a change of users; `None` if the home does not answer.
+    pub async fn misses_user_changes(&self, broker: &str) -> Option<bool> {
+        Box::pin(journal::misses_user_changes(&self.brokers, broker)).await
     }
 
     /// Returns the reason if this node has not joined the cluster yet, or has left it.
@@ -173,17 +180,33 @@ impl Admin {
                 json!(Overview { findings, ..overview })
             }
             Request::GetLayout(_) => json!(Box::pin(Home::find(&self.brokers).await.show(&fan_out)).await?),
-            Request::AddBroker(AddBroker { broker, replicas, .. }) => {
+            Request::AddBroker(AddBroker { broker, replicas, port, .. }) => {
                 let replicas = replicas.unwrap_or(DEFAULT_REPLICAS);
-                self.change_layout(Intention::AddBroker { broker: broker.clone(), replicas }, &request)
-                    .await?
+                self.change_layout(
+                    Intention::AddBroker { broker: broker.clone(), replicas, port: *port },
+                    &request,
+                )
+                .await?
             }
             Request::RetireBroker(old) => {
                 self.change_layout(Intention::RetireBroker(old.broker.clone()), &request).await?
             }
-            Request::Rebalance(_) => self.change_layout(Intention::Rebalance, &request).await?,
+            Request::ResizeTopic(ResizeTopic { topic, .. }) => {
+                self.change_layout(Intention::Topics(format!("Resize the topic {topic}")), &request).await?
+            }
+            Request::SpreadTopic(SpreadTopic { topic, .. }) => {
+                self.change_layout(Intention::Topics(format!("Spread the topic {topic}")), &request).await?
+            }
+            Request::Rebalance(Rebalance { replicas, .. }) => {
+                self.change_layout(Intention::Rebalance { replicas_min: replicas.unwrap_or(0) }, &request)
+                    .await?
+            }
             Request::DecommissionNode(old) => {
-                self.change_layout(Intention::Decommission(old.node), &request).await?
+                self.change_layout(
+                    Intention::Decommission { node: old.node, may_lose_replicas: old.fewer_replicas },
+                    &request,
+                )
+                .await?
             }
             Request::CancelLayoutChange(_) => json!(Home::find(&self.brokers).await.cancel(&request).await?),
             Request::ListBrokers(_) => json!(Page::whole(self.reports.brokers(&fan_out, None).await?)),
@@ -287,8 +310,10 @@ async fn differences_between_brokers(fan_out: &FanOut<'_>) -> Vec<Finding> {
             timeout(PATIENCE, fan_out.brokers.execute(&fan_out.directory, &name, &Call::Definitions)).await;
         Some((name, serde_json::from_value(answer.ok()?.ok()?).ok()?))
     };
-    let answers = join_all(fan_out.directory.addresses.keys().cloned().map(ask)).await;
-    definitions::findings(&answers.into_iter().flatten().collect::<Vec<_>>())
+    let answers = join_all(fan_out.directory.addresses.keys().cloned().map(ask));
+    let (answers, missed) = join(answers, timeout(PATIENCE, journal::findings(fan_out))).await;
+    [missed.unwrap_or_default(), definitions::findings(&answers.into_iter().flatten().collect::<Vec<_>>())]
+        .concat()
 }
 
 fn with_reached_time(mut page: Value, direction: Direction) -> Value {
@@ -327,9 +352,9 @@ impl Execution<'_> {
     }
 
     async fn change(&self) -> Result<Done, Problem> {
-        let done = match self.fan_out.execute::<Value>(self.broker, Call::of(self.request.clone())).await {
-            Ok(done) => done,
-            Err(problem) => return Err(Box::pin(record_missed(self.fan_out, self.request, problem)).await),
+        let done = match self.broker {
+            Some(_) => self.fan_out.execute::<Value>(self.broker, Call::of(self.request.clone())).await?,
+            None => Box::pin(journal::act_everywhere(self.fan_out, self.request)).await?,
         };
         // A broker's part may be a list of sentences about further consequences.
         let notes = done.iter().filter_map(|(_, part)| part.as_array()).flatten().filter_map(Value::as_str);

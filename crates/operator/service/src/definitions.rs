@@ -1,5 +1,5 @@
-//! Finds the settings, consumer groups and topics that differ between broker groups. Each broker group stores its own, so
-//! one that is added later begins with the defaults.
+//! Finds the settings, consumer groups and topics that differ between broker groups. Such a difference is an *override*,
+//! which an operator has made for one broker group, or which dates from before the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,9 @@ pub(crate) struct Definitions {
     pub(crate) settings: BTreeMap<String, String>,
     /// The keys that were changed while the broker group ran.
     pub(crate) changed_settings: BTreeSet<String>,
+    /// The values that were set for the whole cluster, by key. Only the home has any.
+    #[serde(default)]
+    pub(crate) cluster_settings: BTreeMap<String, String>,
     /// The consumer groups that do not have the default settings.
     pub(crate) groups: BTreeMap<String, String>,
     /// The order flag and the attributes of each topic of an application.
@@ -26,11 +29,18 @@ pub(crate) struct Definitions {
 /// Compares each broker group with the first one. An operator may want a difference, so these findings are only notes.
 pub(crate) fn findings(of_brokers: &[(String, Definitions)]) -> Vec<Finding> {
     let Some(((first, reference), others)) = of_brokers.split_first() else { return Vec::new() };
-    let mut findings = Vec::new();
+    let of_cluster: BTreeMap<_, _> =
+        of_brokers.iter().flat_map(|(_, one)| one.cluster_settings.clone()).collect();
+    let mut findings: Vec<_> = of_brokers
+        .iter()
+        .filter_map(|(name, one)| overridden_settings(name, one, &of_cluster, of_brokers))
+        .collect();
     for (name, other) in others {
         let changed = reference.changed_settings.union(&other.changed_settings);
-        let settings =
-            changed.filter(|key| differs_where_both_have(&reference.settings, &other.settings, key));
+        let settings = changed.filter(|key| {
+            !of_cluster.contains_key(*key)
+                && differs_where_both_have(&reference.settings, &other.settings, key)
+        });
         let groups: BTreeSet<_> = reference.groups.keys().chain(other.groups.keys()).collect();
         let groups =
             groups.into_iter().filter(|group| reference.groups.get(*group) != other.groups.get(*group));
@@ -42,13 +52,13 @@ pub(crate) fn findings(of_brokers: &[(String, Definitions)]) -> Vec<Finding> {
             Finding::new(
                 Severity::Info,
                 format!("{name} and {first} have different values for these settings: {keys}."),
-                "Unless you want this difference, run `raftmq settings set` without `--broker`.",
+                "Unless you want this override, run `raftmq settings set` without `--broker`.",
             )
         });
         let groups = listed(groups).map(|groups| Finding::new(
             Severity::Info,
             format!("{name} and {first} have different settings for these consumer groups: {groups}."),
-            "Unless you want this difference, run `raftmq group create` where a consumer group is missing, and `raftmq group change` for the others.",
+            "Unless you want this override, run `raftmq group create` where a consumer group is missing, and `raftmq group change` for the others.",
         ));
         let topics = listed(topics).map(|topics| {
             Finding::new(
@@ -56,13 +66,32 @@ pub(crate) fn findings(of_brokers: &[(String, Definitions)]) -> Vec<Finding> {
                 format!(
                     "{name} and {first} have different attributes or order flags for these topics: {topics}."
                 ),
-                "Unless you want this difference, run `raftmq topic change` without `--broker`.",
+                "Unless you want this override, run `raftmq topic change` without `--broker`.",
             )
         });
         let all = [settings, groups, topics].into_iter().flatten();
         findings.extend(all.map(|finding| Finding { broker: Some(name.clone()), ..finding }));
     }
     findings
+}
+
+/// A value that all broker groups share is no override, whichever tool has set it.
+fn overridden_settings(
+    name: &str,
+    own: &Definitions,
+    of_cluster: &BTreeMap<String, String>,
+    all: &[(String, Definitions)],
+) -> Option<Finding> {
+    let is_override = |key: &&String| {
+        differs_where_both_have(of_cluster, &own.settings, key)
+            && all.iter().any(|(_, other)| differs_where_both_have(&other.settings, &own.settings, key))
+    };
+    let text = format!(
+        "{name} overrides these settings of the cluster: {}.",
+        listed(of_cluster.keys().filter(is_override))?
+    );
+    let remedy = "Unless you want this override, run `raftmq settings set` without `--broker`.";
+    Some(Finding { broker: Some(name.to_owned()), ..Finding::new(Severity::Info, text, remedy) })
 }
 
 fn differs_where_both_have(

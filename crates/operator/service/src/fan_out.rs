@@ -1,11 +1,10 @@
 //! Executes one call on several brokers, and decides what their failures mean for the whole.
 
-use std::collections::BTreeMap;
-
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftmq_api::{Problem, ProblemKind, split_answer};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::brokers::{Brokers, Directory};
 use crate::call::Call;
@@ -17,18 +16,12 @@ pub(crate) struct FanOut<'a> {
     pub(crate) directory: Directory,
     /// Say which parts of a query's result are missing or may be outdated.
     warnings: Mutex<Vec<String>>,
-    /// The brokers on which an action has failed.
-    failed: Mutex<BTreeMap<String, ProblemKind>>,
 }
 
 impl<'a> FanOut<'a> {
     pub(crate) async fn new(brokers: &'a Brokers, is_action: bool) -> Self {
-        let fan_out = Self {
-            brokers,
-            directory: brokers.directory(is_action).await,
-            warnings: Mutex::default(),
-            failed: Mutex::default(),
-        };
+        let fan_out =
+            Self { brokers, directory: brokers.directory(is_action).await, warnings: Mutex::default() };
         if !fan_out.directory.is_complete {
             fan_out.warn("No name server has answered, so brokers on other nodes are missing.".to_owned());
         }
@@ -40,10 +33,6 @@ impl<'a> FanOut<'a> {
         if !warnings.contains(&warning) {
             warnings.push(warning);
         }
-    }
-
-    pub(crate) fn failures(&self) -> BTreeMap<String, ProblemKind> {
-        self.failed.lock().clone()
     }
 
     pub(crate) fn into_warnings(self) -> Vec<String> {
@@ -60,10 +49,19 @@ impl<'a> FanOut<'a> {
         let names = self.directory.select(only)?;
         let results =
             join_all(names.iter().map(|name| self.brokers.execute(&self.directory, name, &call))).await;
+        self.combine(&call, names.into_iter().zip(results).collect())
+    }
+
+    /// Returns the parts of the brokers that had something to do, or the problem of the whole call.
+    pub(crate) fn combine<T: DeserializeOwned>(
+        &self,
+        call: &Call,
+        results: Vec<(&str, Result<Value, Problem>)>,
+    ) -> Result<Vec<(String, T)>, Problem> {
         let mut parts = Vec::new();
         let mut skipped = None;
         let mut failures = Vec::new();
-        for (name, result) in names.into_iter().zip(results) {
+        for (name, result) in results {
             match result.and_then(|part| split_answer(&part)) {
                 Ok((part, _)) => parts.push((name.to_owned(), part)),
                 Err(problem) if matches!(problem.kind, ProblemKind::NotFound | ProblemKind::Exists) => {
@@ -79,11 +77,6 @@ impl<'a> FanOut<'a> {
             {
                 self.warn(format!("The figures of {name} may be outdated, as this node hears no leader or still copies the log."));
             }
-        }
-        if call.is_action() {
-            self.failed
-                .lock()
-                .extend(failures.iter().map(|(name, problem)| ((*name).to_owned(), problem.kind)));
         }
         let is_fatal = |(_, problem): &(&str, Problem)| {
             call.is_action() || parts.is_empty() || problem.kind == ProblemKind::Invalid

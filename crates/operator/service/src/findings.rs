@@ -337,6 +337,13 @@ pub(crate) fn diagnosed(mut group: Group, now_ms: i64) -> Group {
     {
         found.insert(0, cause_of_lag(&group));
     }
+    for topic in group.held_topics.iter().filter(|_| group.summary.lag > 0) {
+        let text = format!(
+            "The queues of the topic {topic} have changed. Its newer messages wait until the older ones are consumed."
+        );
+        let remedy = "Nothing is needed while the lag falls. Otherwise look at the queue with the oldest message, and check that all broker groups are up.";
+        found.insert(0, Finding::new(Info, text, remedy));
+    }
     let mut queues = BTreeMap::new();
     // Consumers that pop share the queues.
     group

@@ -20,6 +20,7 @@
 //! | `consumption` | the consumers and the pace of a consumer group |
 //! | `member` | one member's part of each operation |
 //! | `layout`, `scaling` | the nodes and the places of the broker groups; the changes of these |
+//! | `journal_entry` | the changes that the home records for all broker groups |
 //! | `attributes` | the attributes that an operation sets |
 //! | `history` | lag and throughput of the last hour |
 
@@ -35,6 +36,7 @@ mod disks;
 mod fan_out;
 mod findings;
 mod history;
+mod journal_entry;
 mod layout;
 mod member;
 mod merge;
@@ -51,7 +53,7 @@ mod turns;
 mod vanished;
 
 pub use cluster::Admin;
-pub use layout::{GroupRecord, Layout, NodeRecord, PORT_STRIDE};
+pub use layout::{GroupRecord, Layout, NodeRecord, PORT_STRIDE, is_plain_name};
 pub use node::{NodeMember, NodeParts, SettingCatalog, reachable_address};
 pub use permissions::Caller;
 pub use routes::routed_brokers;

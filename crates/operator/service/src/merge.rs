@@ -158,6 +158,8 @@ impl Merge for Group {
         }
         let topics = self.unreadable_topics.drain(..).chain(other.unreadable_topics);
         self.unreadable_topics = combined(topics, String::clone, |_, _| {});
+        self.held_topics =
+            combined(self.held_topics.drain(..).chain(other.held_topics), String::clone, |_, _| {});
         self.in_flight += other.in_flight;
         self.popped_topics =
             combined(self.popped_topics.drain(..).chain(other.popped_topics), String::clone, |_, _| {});

@@ -83,6 +83,8 @@ async fn confirm_or_execute(
         Request::ResendDeadLetters(resend) if !resend.all => Box::pin(dead_letters(visit, resend)).await,
         Request::AddBroker(_)
         | Request::RetireBroker(_)
+        | Request::ResizeTopic(_)
+        | Request::SpreadTopic(_)
         | Request::Rebalance(_)
         | Request::DecommissionNode(_) => {
             let preview =

@@ -12,8 +12,8 @@ const REASONS: &[(&str, &str)] = &[
     ("SetMember", "the simulator's runs with changes of membership pop meanwhile"),
     ("PutUser DeleteUser 50 51 53 3001 3002 3003 3006 3007 3008", "rights decide who asks, not what is owed"),
     (
-        "AddBroker RetireBroker Rebalance DecommissionNode CancelLayoutChange",
-        "they change members as SetMember does, or add and remove whole broker groups",
+        "AddBroker RetireBroker Rebalance DecommissionNode CancelLayoutChange ResizeTopic SpreadTopic",
+        "the simulator's runs of the kind `scaling` draw them",
     ),
     ("CancelDelayed", "it proposes the recalls that producers make here"),
     ("ImportUsers CopyUsers", "they only store users"),

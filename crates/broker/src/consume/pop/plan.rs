@@ -34,7 +34,8 @@ use crate::queue::queues::QueueLookup;
 use crate::queue::sources::Obstacle;
 use crate::replica::Replica;
 use crate::state::{
-    LeaseTerms, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt, SubscriptionGroup, Topic, short_id,
+    LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt, SubscriptionGroup, Topic,
+    short_id,
 };
 
 /// The searches of one round stop at this cost, so that other tasks get their turn.
@@ -580,6 +581,10 @@ impl<'a> SubscriptionPlan<'a> {
             max_bytes,
             filter,
             denied: &receive.denied,
+            held_from: match receive.is_orderly || receive.is_lite {
+                true => self.sources.replica.state().barriers.held_from(self.group, topic, source.queue_id),
+                false => NEVER,
+            },
         };
         let replica = &self.sources.replica;
         let look = || find(replica, &search, if is_loaded { Reach::Disk } else { Reach::Memory });

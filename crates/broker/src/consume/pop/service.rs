@@ -37,7 +37,8 @@ use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::{
-    LeaseTerms, LiteGroup, POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, Subscriber, is_child, short_id,
+    LeaseTerms, LiteGroup, NEVER, POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, Subscriber, is_child,
+    short_id,
 };
 
 /// Even a receive that does not wait for new messages waits this long for those on the disk.
@@ -346,6 +347,7 @@ impl PopService {
                     max_bytes,
                     filter: &filter,
                     denied,
+                    held_from: NEVER,
                 };
                 let found = find(&sources.replica, &search, Reach::Disk)?;
                 let found_records = found.records(store).unwrap_or_default();

@@ -12,6 +12,7 @@ use crate::error::{Error, NotServing};
 use crate::limits::ARCHIVE_PULL_WAIT_MAX;
 use crate::queue::denied_topics::DeniedTopics;
 use crate::replica::Replica;
+use crate::state::NEVER;
 
 /// A search that has to wait for the disk or the archive.
 #[derive(Clone)]
@@ -51,6 +52,7 @@ impl ColdRead {
             max_bytes,
             filter,
             denied: DeniedTopics::none(),
+            held_from: NEVER,
         }
     }
 }

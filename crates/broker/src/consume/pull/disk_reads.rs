@@ -168,6 +168,7 @@ mod tests {
                 max_bytes: 256_000,
                 filter: &Filter::All,
                 denied: DeniedTopics::none(),
+                held_from: u64::MAX,
             };
             wait_in_queue(&search, 10..100_000, 1e8, |at| Some(((100_000 - at) * gap, size)))
         };

@@ -28,13 +28,13 @@ use super::cold_read::{ColdRead, ColdReader};
 use super::disk_reads::{DiskReadQueue, tolerable_wait};
 use super::holds::{HoldKey, HoldTable, HoldTableFull};
 use super::request::{PullRequest, PullResult, PullValidator, SubscriptionLookup, ValidPull};
-use super::scan::{PullAction, PullStatus, Reach, ScanResult, find};
+use super::scan::{PullAction, PullStatus, QueueSearch, Reach, ScanResult, find};
 use crate::consume::filter_cache::FilterCache;
 use crate::consume::offsets::PendingOffsets;
 use crate::error::Error;
 use crate::limits::{
     HELD_PULL_CHECK_INTERVAL, HELD_PULLS_PER_BATCH_MAX, Limits, PULL_COST_PER_TASK_TURN,
-    PULL_DISK_THREADS_MAX, PULL_HOLD_MAX, PULL_REDIRECT_DELAY_MAX,
+    PULL_DISK_THREADS_MAX, PULL_HOLD_MAX, PULL_PAUSE_MAX,
 };
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::tasks::Task;
@@ -43,7 +43,7 @@ use crate::queue::reader::QueueReader;
 use crate::queue::sources::Obstacle;
 use crate::queue::stale_offsets::GroupPlace;
 use crate::replica::{ReadRole, Replica};
-use crate::state::SubscriptionGroup;
+use crate::state::{NEVER, SubscriptionGroup};
 
 /// Pulls that wait for a disk read may exceed the limits on held pulls by this number. This lets consumers with a backlog make
 /// progress even when pulls that wait for new messages have filled the table.
@@ -180,7 +180,7 @@ impl PullService {
         };
         if let Some(found) = self.find_reset(pull.connection, &valid_pull, reader) {
             if reader == ReadRole::Follower && may_hold {
-                self.redirect_to_leader(waiter(), valid_pull, hold);
+                self.answer_after_pause(waiter(), valid_pull, hold);
                 return Ok((PullOutcome::Held, 0));
             }
             return answered(&found, 0);
@@ -213,13 +213,16 @@ impl PullService {
             Err(obstacle) => return Err(obstacle.into()),
         };
         let work = found.work;
-        if may_hold && found.should_hold(valid_pull.offset, reader) {
+        let should_hold = may_hold && found.should_hold(valid_pull.offset, reader);
+        if should_hold && found.is_held_back {
+            self.answer_after_pause(waiter(), valid_pull, hold);
+        } else if should_hold {
             self.hold_or_answer(HeldPull::new(waiter(), valid_pull, deadline_ms()));
         } else if may_hold
             && reader == ReadRole::Follower
             && found.client_action(valid_pull.offset) == PullAction::OffsetMoved
         {
-            self.redirect_to_leader(waiter(), valid_pull, hold);
+            self.answer_after_pause(waiter(), valid_pull, hold);
         } else {
             return answered(&found, work);
         }
@@ -239,10 +242,10 @@ impl PullService {
         outcome
     }
 
-    /// Redirects the client of a follower to the leader, after a short delay. Without the delay a client that does not know
-    /// the leader would ask this follower again and again.
-    fn redirect_to_leader(&self, waiter: Box<dyn PullResponder>, valid_pull: ValidPull, hold: Duration) {
-        let until_ms = self.now_ms() + hold.min(PULL_REDIRECT_DELAY_MAX).as_millis() as u64;
+    /// Delays an answer after which the client pulls again at once: a follower's redirect to the leader, or the empty answer
+    /// to an orderly consumer that waits at a barrier. Without the pause, that client would ask again and again.
+    fn answer_after_pause(&self, waiter: Box<dyn PullResponder>, valid_pull: ValidPull, hold: Duration) {
+        let until_ms = self.now_ms() + hold.min(PULL_PAUSE_MAX).as_millis() as u64;
         let topic = valid_pull.topic.clone();
         let queue_id = valid_pull.queue_id;
         let connection = waiter.connection();
@@ -448,13 +451,25 @@ impl PullService {
 
     fn find_messages(&self, valid_pull: &ValidPull, reach: Reach) -> Result<ScanResult, Obstacle> {
         let started = Instant::now();
-        let mut found = find(&self.validator.replica, &valid_pull.search(), reach)?;
+        let search = QueueSearch { held_from: self.held_from(valid_pull), ..valid_pull.search() };
+        let mut found = find(&self.validator.replica, &search, reach)?;
         if found.status == PullStatus::OffsetOverflowBadly
             && let Some(offset) = self.place_of(valid_pull).restart_beyond_end()
         {
             found.next_offset = offset.cast_signed();
         }
         Ok(ScanResult { elapsed: started.elapsed(), ..found })
+    }
+
+    /// Returns the physical offset from which a pull has to wait at a barrier. A consumer that pulls in order has a lock.
+    fn held_from(&self, ValidPull { group, topic, queue_id, .. }: &ValidPull) -> u64 {
+        let state = self.validator.replica.state();
+        let from = state.barriers.held_from(&group.name, &topic.name, *queue_id);
+        let is_orderly = || {
+            group.consume_message_orderly
+                || state.locks.locked_until_ms(&group.name, &topic.name, *queue_id).is_some()
+        };
+        if from < NEVER && is_orderly() { from } else { NEVER }
     }
 
     /// Returns the monotonic time since `self.started`, which is the time base of the deadlines.
@@ -722,7 +737,7 @@ impl PullService {
             held.valid_pull.offset = found.next_offset;
             return RecheckResult::NoMessages(held);
         }
-        if found.should_hold(held.valid_pull.offset, reader) {
+        if found.should_hold(held.valid_pull.offset, reader) && !found.is_held_back {
             return RecheckResult::NoMessages(held);
         }
         let result = self.validator.answer(&held.valid_pull, &found, reader);

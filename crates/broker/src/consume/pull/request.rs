@@ -21,7 +21,7 @@ use crate::metadata::perm;
 use crate::observe::traffic::{Traffic, TrafficCounts, TrafficKind};
 use crate::queue::denied_topics::DeniedTopics;
 use crate::replica::{ReadRole, Replica};
-use crate::state::{SubscriptionGroup, Topic};
+use crate::state::{NEVER, SubscriptionGroup, Topic};
 
 /// The subscriptions of consumer groups, as their members have registered them.
 pub trait SubscriptionLookup: Send + Sync {
@@ -133,6 +133,7 @@ impl ValidPull {
             max_bytes,
             filter,
             denied,
+            held_from: NEVER,
         }
     }
 }
@@ -194,7 +195,14 @@ impl PullValidator {
                 }
             })?;
         let (reader, read) = self.replica.counted_names(&group.name, pull.topic);
-        self.traffic.record_pull(reader, read, queue_id, pull.connection);
+        self.traffic.record_pull(
+            reader,
+            read,
+            queue_id,
+            pull.connection,
+            pull.offset,
+            queue_id < topic.sent_queues(),
+        );
         let max_bytes =
             pull.max_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
         let messages_max = self.dynamic_config.current().pull_messages_max();

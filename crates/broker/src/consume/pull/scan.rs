@@ -48,6 +48,8 @@ pub(crate) struct QueueSearch<'a> {
     pub(crate) max_bytes: usize,
     pub(crate) filter: &'a Filter,
     pub(crate) denied: &'a DeniedTopics,
+    /// The search stops before a message with this physical offset or a higher one, for which an orderly consumer has to wait.
+    pub(crate) held_from: u64,
 }
 
 /// The action that the answer to a pull asks the client to take.
@@ -118,6 +120,8 @@ pub(crate) struct ScanResult {
     pub(crate) work: usize,
     /// The duration of the search; zero until the caller sets it.
     pub(crate) elapsed: Duration,
+    /// True if the search has stopped at [`QueueSearch::held_from`].
+    pub(crate) is_held_back: bool,
 }
 
 impl ScanResult {
@@ -132,6 +136,7 @@ impl ScanResult {
             messages: 0,
             work: 0,
             elapsed: Duration::ZERO,
+            is_held_back: false,
         }
     }
 
@@ -206,6 +211,8 @@ fn scan(
     }
     if found.messages > 0 {
         found.status = PullStatus::Found;
+    } else if found.next_offset == requested_offset && found.is_held_back {
+        found.status = PullStatus::OffsetOverflowOne;
     } else if found.next_offset == requested_offset {
         // Messages at the start of the queue expired after its offsets were read.
         found.status = PullStatus::MessageWasRemoving;
@@ -237,7 +244,8 @@ fn collect_messages(
             let size = unit.size as usize;
             let is_full = found.messages as usize >= search.max_messages
                 || found.messages > 0 && bytes + size > search.max_bytes;
-            if is_full || found.work >= PULL_COST_MAX {
+            found.is_held_back = unit.physical_offset >= search.held_from;
+            if is_full || found.is_held_back || found.work >= PULL_COST_MAX {
                 return Ok(());
             }
             let offset = found.next_offset.cast_unsigned();
@@ -353,6 +361,7 @@ mod tests {
             max_bytes: 1000,
             filter: &Filter::All,
             denied: DeniedTopics::none(),
+            held_from: u64::MAX,
         }
     }
 
@@ -452,6 +461,15 @@ mod tests {
             assert!(waits(10, reader) && !waits(2, reader) && !waits(1, reader));
         }
         assert!(waits(11, ReadRole::Follower) && !waits(11, ReadRole::Leader));
+    }
+
+    #[test]
+    fn search_stops_before_the_messages_that_are_held_back() {
+        let pull = |offset| {
+            let found = scan_test_queue(&QueueSearch { held_from: 2000, ..search(offset) });
+            (found.client_action(offset), found.next_offset, found.is_held_back)
+        };
+        assert_eq!([2, 4].map(pull), [(PullAction::Found, 4, true), (PullAction::NotFound, 4, true)]);
     }
 
     #[test]

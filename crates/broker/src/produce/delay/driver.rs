@@ -65,6 +65,11 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
     let mut limit = default_limit;
     let mut has_failed = false;
     while leadership.wait_until_ready().await {
+        // During a handover, other broker groups deliver the messages.
+        if driver.replica.state().handover.change().is_some() {
+            tokio::time::sleep(DELIVERY_SLEEP_MAX).await;
+            continue;
+        }
         let step = driver.replica.tasks().begin(task);
         let now = driver.clock.now();
         if !now.is_group_time {

@@ -65,6 +65,11 @@ impl DeliveryDriver {
         if let Some(outcome) = recalls.settled_outcome(recall) {
             return Ok(outcome);
         }
+        if self.replica.state().handover.change().is_some() {
+            return Err(Error::ChangeRejected(
+                "this broker group is being retired, and another one delivers the message: use `raftmq delay cancel` afterwards".to_owned(),
+            ));
+        }
         if recalls.waiting_count() >= RECALLS_MAX {
             return Err(LimitReached::Recalls(RECALLS_MAX).into());
         }

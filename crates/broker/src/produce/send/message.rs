@@ -56,8 +56,8 @@ pub(super) fn encode_send(
         _ => return Err(missing_topic(name)),
     };
     // As in RocketMQ, a broker without write permission refuses only sends to ordered topics. For other topics it relies on
-    // clients seeing the permission in the route and sending elsewhere.
-    if config.permission & perm::WRITE == 0 && topic.order {
+    // clients seeing the permission in the route and sending elsewhere. A broker that is about to be deleted cannot.
+    if config.permission & perm::WRITE == 0 && topic.order || state.handover.change().is_some() {
         return Err(Error::Forbidden("sending").into());
     }
     check_body(settings, config, body)?;
@@ -69,6 +69,7 @@ pub(super) fn encode_send(
     let own_queue =
         by_priority.or_else(|| children::queue_of_lite_topic(topic, send.queue_id, send.properties));
     let queue_id = choose_queue(settings, topic, own_queue.unwrap_or(send.queue_id))?;
+    let queue_id = if by_priority.is_none() && state.barriers.funnels(name) { 0 } else { queue_id };
     let dead_letter_group = match QueueKind::of_topic(name).retrying_group() {
         Some(group) => {
             let reconsume_count =

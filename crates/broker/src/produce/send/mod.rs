@@ -5,6 +5,7 @@
 //! | `message` | checks of a send request, and its records |
 //! | `send_back` | the copy of a message that a consumer sends back |
 //! | `resend` | the copy of a dead letter that an operator resends |
+//! | `adoption` | the copy of a message that a retiring broker group hands over |
 //! | `failed_delivery` | the copy of a message that a consumer pops and does not acknowledge |
 //! | `redirect` | system topics for delayed messages and half messages; dead letter topics |
 //! | `broker_properties` | the properties that clients cannot set |
@@ -12,6 +13,7 @@
 //! | `dedup` | search for the stored messages that a retried send duplicates |
 //! | `records` | settings, buffers and errors that the other modules share |
 
+mod adoption;
 mod broker_properties;
 mod dead_letter;
 mod dedup;
@@ -119,6 +121,19 @@ impl SendEncoder {
         out: &mut RecordBuffer,
     ) -> Result<EncodedSend, SendError> {
         resend::encode_resend(&self.settings, &self.replica, group, dead_letter, out)
+    }
+
+    /// Appends a copy of another broker group's dead letter, or of its delayed message that is due at `due_ms`.
+    ///
+    /// # Errors
+    /// The copy does not fit into an entry. Nothing is written then.
+    pub fn adopt(
+        &self,
+        record: &RecordView<'_>,
+        due_ms: Option<i64>,
+        out: &mut RecordBuffer,
+    ) -> Result<(), Error> {
+        adoption::encode_adopted(&self.settings, record, due_ms, out).map(drop)
     }
 
     /// Returns a message's copy for a retry queue or the dead-letter topic; `None` if no entry can hold it.

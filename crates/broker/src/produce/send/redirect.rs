@@ -112,7 +112,13 @@ pub(super) fn redirect_to_delay_level(
     Redirect { topic: SCHEDULE_TOPIC.into(), queue_id: level - 1, properties }
 }
 
-fn redirect_to_timer_topic(list: &str, due_ms: i64, topic: &str, queue_id: i32, now_ms: i64) -> Redirect {
+pub(super) fn redirect_to_timer_topic(
+    list: &str,
+    due_ms: i64,
+    topic: &str,
+    queue_id: i32,
+    now_ms: i64,
+) -> Redirect {
     const REPLACED_PROPERTIES: [&str; 3] = [names::TIMER_ENQUEUE_MS, names::REAL_TOPIC, names::REAL_QID];
     let mut properties = properties::remove_all(list, &REPLACED_PROPERTIES);
     properties::append(&mut properties, names::TIMER_OUT_MS, &due_ms.to_string());

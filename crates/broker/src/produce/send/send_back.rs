@@ -54,7 +54,8 @@ pub(super) fn encode_send_back(
 ) -> Result<Option<EncodedSend>, SendError> {
     let state = replica.state();
     let group = existing_group(state, send_back.group)?;
-    if settings.dynamic_config.current().permission & perm::WRITE == 0 {
+    // A retiring broker group takes the retries of its own messages, and hands them over.
+    if settings.dynamic_config.current().permission & perm::WRITE == 0 && state.handover.change().is_none() {
         return Err(Error::Forbidden("sending").into());
     }
     if group.retry_queues == 0 {

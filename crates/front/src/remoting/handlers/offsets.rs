@@ -126,11 +126,10 @@ pub(crate) fn update_consumer_offset(
 
 /// Returns the minimum and maximum offset of the requested queue. Like RocketMQ, it treats a missing queue as an empty
 /// one.
-fn queue_bounds(context: &GroupContext, command: &Command) -> Result<(u64, u64), Refusal> {
-    let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
+fn queue_bounds(context: &GroupContext, topic: &str, queue_id: i32) -> (u64, u64) {
     let queues = context.broker.queues();
-    let bounds = |id| (queues.first_offset(&topic, id, false), queues.offset_bounds(&topic, id).1);
-    Ok(queues.existing_queue_id(&topic, queue_id).map_or((0, 0), bounds))
+    let bounds = |id| (queues.first_offset(topic, id, false), queues.offset_bounds(topic, id).1);
+    queues.existing_queue_id(topic, queue_id).map_or((0, 0), bounds)
 }
 
 /// Handles request 30: returns the offset after a queue's last committed message.
@@ -145,12 +144,13 @@ pub(crate) async fn max_offset(
     if let Ok(queue_id) = u32::try_from(queue_id) {
         context.broker.note_offset_query(channel.id, &topic, queue_id);
     }
-    offset_reply(queue_bounds(context, command)?.1)
+    offset_reply(queue_bounds(context, &topic, queue_id).1)
 }
 
 /// Handles request 31: returns the offset of a queue's first message.
 pub(crate) fn min_offset(context: &GroupContext, command: &Command) -> HandlerResult {
-    offset_reply(queue_bounds(context, command)?.0)
+    let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
+    offset_reply(queue_bounds(context, &topic, queue_id).0)
 }
 
 /// Handles request 32: returns the time at which a queue's first message was stored, or -1 if the queue has none.

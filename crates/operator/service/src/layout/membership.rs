@@ -105,18 +105,10 @@ impl Layout {
         }
     }
 
-    /// Reports the broker groups that have missed changes, or that have fewer replicas than they should.
+    /// Reports the broker groups that have fewer replicas than they should.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let remedy = "Run `raftmq cluster rebalance`. If the cluster has too few nodes, add some first.";
         let mut findings = Vec::new();
-        for broker in self.missed.iter().map(|missed| &missed.broker).collect::<BTreeSet<_>>() {
-            let text = format!("{broker} has missed changes of users, settings or consumer groups.");
-            let remedy = "Start its nodes. It gets these changes as soon as it has a leader.";
-            findings.push(Finding {
-                broker: Some(broker.clone()),
-                ..Finding::new(Severity::Warning, text, remedy)
-            });
-        }
         if self.running_change().is_some() {
             return findings;
         }

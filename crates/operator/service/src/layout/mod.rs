@@ -5,10 +5,12 @@
 //! | `record` | the stored layout: nodes, broker groups, and the running change |
 //! | `membership` | the members of one broker group, as its leader reports them |
 //! | `balance` | chooses the nodes of replicas and of leaders |
+//! | `job` | the steps that move topics and messages |
 //! | `plan` | turns an operator's intention into steps |
 //! | `progress` | takes these steps, one round at a time |
 
 mod balance;
+mod job;
 mod membership;
 mod plan;
 mod progress;
@@ -16,8 +18,9 @@ mod record;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use job::{Aim, Elsewhere, Job, JobReport, Phase, Reshape, Topics};
 pub(crate) use membership::{Membership, Memberships, Seat};
+pub use plan::is_plain_name;
 pub(crate) use plan::{Intention, Survey, no_leader};
 pub(crate) use progress::{Action, Memory};
 pub use record::{GroupRecord, Layout, NodeRecord, PORT_STRIDE};
-pub(crate) use record::{MissedChange, Subject};

@@ -6,8 +6,9 @@ use raftmq_api::text::{counted, quoted};
 use raftmq_api::{Problem, ProblemKind, StepState};
 
 use super::balance::{Balance, Replicas};
+use super::job::Job;
 use super::membership::{Membership, Memberships};
-use super::record::{Change, GroupRecord, GroupTask, Layout, Step, Task};
+use super::record::{Change, GroupRecord, GroupTask, Layout, PORT_STRIDE, Step, Task};
 
 /// The name of a broker group is also that of a directory.
 const NAME_BYTES_MAX: usize = 127;
@@ -15,10 +16,21 @@ const REPLICAS_MAX: u32 = 9;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Intention {
-    AddBroker { broker: String, replicas: u32 },
+    AddBroker {
+        broker: String,
+        replicas: u32,
+        port: Option<u16>,
+    },
     RetireBroker(String),
-    Rebalance,
-    Decommission(u64),
+    Rebalance {
+        replicas_min: u32,
+    },
+    Decommission {
+        node: u64,
+        may_lose_replicas: bool,
+    },
+    /// Changes only topics. The text is the title of the change.
+    Topics(String),
 }
 
 /// The state of the cluster, from which a plan is made.
@@ -43,6 +55,11 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// Lets the change begin with these jobs.
+    pub(crate) fn prepend(&mut self, jobs: Vec<Job>) {
+        self.tasks.splice(..0, jobs.into_iter().map(|job| Task::Job(Box::new(job))));
+    }
+
     /// Returns the layout in which the change runs. A plan without steps only records the leaders.
     pub(crate) fn begin(self, id: u64) -> Layout {
         let step = |task| Step { task, state: StepState::Planned, waits_for: None };
@@ -51,6 +68,13 @@ impl Plan {
             (!steps.is_empty()).then_some(Change { id, title: self.title, steps, is_cancelled: false });
         Layout { change: change.or(self.layout.change), ..self.layout }
     }
+}
+
+/// Returns true if `name` can be a directory name and a part of the paths of the HTTP API.
+pub fn is_plain_name(name: &str) -> bool {
+    !name.is_empty()
+        && !name.starts_with('.')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 fn refused(reason: impl ToString) -> Problem {
@@ -73,8 +97,16 @@ impl Survey {
         let mut notes: Vec<_> = self.nodes_without_archive().into_iter().map(lacks_archive).collect();
         let mut last_tasks = Vec::new();
         let title = match intention {
-            Intention::AddBroker { broker, replicas } => {
-                planner.add_broker(broker, *replicas, now_ms)?;
+            Intention::Topics(title) => {
+                return Ok(Plan {
+                    layout: planner.layout,
+                    tasks: Vec::new(),
+                    notes: Vec::new(),
+                    title: title.clone(),
+                });
+            }
+            Intention::AddBroker { broker, replicas, port } => {
+                planner.add_broker(broker, *replicas, *port, now_ms)?;
                 format!("Add the broker group {broker}")
             }
             Intention::RetireBroker(broker) => {
@@ -84,7 +116,8 @@ impl Survey {
                 last_tasks.push(Task::OfGroup(broker.clone(), task));
                 format!("Retire the broker group {broker}")
             }
-            Intention::Rebalance => {
+            Intention::Rebalance { replicas_min } => {
+                planner.raise_replicas(*replicas_min)?;
                 last_tasks = planner.rebalance(&mut notes);
                 let leaderless =
                     self.layout.expected_groups().filter(|name| !self.memberships.contains_key(*name));
@@ -97,11 +130,15 @@ impl Survey {
                 );
                 "Rebalance the cluster".to_owned()
             }
-            Intention::Decommission(node) => {
-                last_tasks = planner.decommission(*node)?;
+            Intention::Decommission { node, may_lose_replicas } => {
+                last_tasks = planner.decommission(*node, *may_lose_replicas)?;
                 let name_server = self.layout.nodes.get(node).and_then(|record| record.name_server.as_ref());
                 notes.extend(name_server.map(|address| {
                     format!("Remove the name server {address} from the settings of your clients.")
+                }));
+                notes.extend(may_lose_replicas.then(|| {
+                    "A broker group with fewer than three replicas stops when one of its nodes fails."
+                        .to_owned()
                 }));
                 format!("Decommission node {node}")
             }
@@ -169,9 +206,14 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn add_broker(&mut self, broker: &str, replicas: u32, now_ms: u64) -> Result<(), Problem> {
-        let is_plain = broker.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-        if !is_plain || broker.starts_with('.') || !(1..=NAME_BYTES_MAX).contains(&broker.len()) {
+    fn add_broker(
+        &mut self,
+        broker: &str,
+        replicas: u32,
+        port: Option<u16>,
+        now_ms: u64,
+    ) -> Result<(), Problem> {
+        if !is_plain_name(broker) || broker.len() > NAME_BYTES_MAX {
             return Err(ProblemKind::Invalid.with(format!(
                 "{} cannot name a broker group: use up to {NAME_BYTES_MAX} letters, digits, -, _ and ., as in broker-b",
                 quoted(broker)
@@ -188,7 +230,15 @@ impl Planner<'_> {
                 "the folder {broker} of the archive belongs to a retired broker group: choose another name"
             )));
         }
-        let slot = self.layout.free_slot(broker);
+        let slot = match port {
+            None => self.layout.free_slot(broker),
+            Some(port) => Some(self.layout.free_slot_with_port(broker, port).ok_or_else(|| {
+                refused(format!(
+                    "the port {port} is not free for a broker group: take the first port of the setting group_ports, plus a \
+                     multiple of {PORT_STRIDE}"
+                ))
+            })?),
+        };
         let allowed = self.survey.nodes_with_port(broker, slot);
         let nodes = BTreeSet::new();
         self.balance
@@ -224,15 +274,31 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Gives each broker group that has a leader at least this many voters.
+    fn raise_replicas(&mut self, replicas: u32) -> Result<(), Problem> {
+        if replicas > REPLICAS_MAX {
+            return Err(ProblemKind::Invalid.with(format!("choose from 1 to {REPLICAS_MAX} replicas")));
+        }
+        for broker in self.survey.memberships.keys() {
+            while self.balance.groups.get(broker).is_some_and(|group| group.nodes.len() < replicas as usize) {
+                self.balance.add_replica(broker).ok_or_else(|| {
+                    refused(format!(
+                        "too few nodes can take a replica of {broker}: add nodes, or ask for fewer replicas"
+                    ))
+                })?;
+            }
+        }
+        Ok(())
+    }
+
     /// Gives restored broker groups their voters back, and spreads all voters. Returns the tasks that add missing learners.
     fn rebalance(&mut self, notes: &mut Vec<String>) -> Vec<Task> {
         let mut tasks = Vec::new();
         for (broker, group) in
             self.layout.live_groups().filter(|(name, _)| self.survey.memberships.contains_key(*name))
         {
-            if (group.voter_count..group.former_voter_count)
-                .any(|_| self.balance.add_replica(broker).is_none())
-            {
+            let planned = self.balance.groups.get(broker).map_or(0, |replicas| replicas.nodes.len());
+            if (planned..group.former_voter_count).any(|_| self.balance.add_replica(broker).is_none()) {
                 notes.push(format!(
                     "{broker} needs more nodes to get its {} voters back.",
                     group.former_voter_count
@@ -250,7 +316,7 @@ impl Planner<'_> {
     }
 
     /// Moves the node's voters. Returns the tasks that remove its learners and the node itself.
-    fn decommission(&mut self, node: u64) -> Result<Vec<Task>, Problem> {
+    fn decommission(&mut self, node: u64, may_lose_replicas: bool) -> Result<Vec<Task>, Problem> {
         let has_node = |(_, group): &(&String, &GroupRecord)| group.nodes.contains(&node);
         let brokers: Vec<_> =
             self.layout.live_groups().filter(has_node).map(|(name, _)| name.clone()).collect();
@@ -267,10 +333,15 @@ impl Planner<'_> {
             if !self.balance.groups.get_mut(&broker).is_some_and(|group| group.nodes.remove(&node)) {
                 tasks.push(Task::OfGroup(broker, GroupTask::Remove { node, successor: None }));
             } else if self.balance.add_replica(&broker).is_none() {
-                return Err(refused(format!(
-                    "no other node can take the replica of {broker} from node {node}. Add a node with the cluster's settings first, or give {broker} \
-                     fewer replicas with `raftmq member remove {node} --broker {broker}`"
-                )));
+                if !may_lose_replicas
+                    || self.balance.groups.get(&broker).is_none_or(|group| group.nodes.is_empty())
+                {
+                    return Err(refused(format!(
+                        "no other node can take the replica of {broker} from node {node}. Add a node with the cluster's \
+                         settings first, or add --fewer-replicas if {broker} has other replicas"
+                    )));
+                }
+                tasks.push(Task::OfGroup(broker, GroupTask::Remove { node, successor: None }));
             }
         }
         tasks.push(Task::Forget(node));

@@ -10,6 +10,7 @@ use raftmq_api::{MemberRole, StepState};
 use raftmq_broker::state::LayoutTable;
 use raftmq_raft::DesiredRole;
 
+use super::job::{Job, JobReport};
 use super::membership::{Membership, Memberships};
 use super::record::{Change, GroupRecord, GroupTask, Layout, Task};
 
@@ -31,9 +32,46 @@ pub(crate) struct Memory {
     pub(crate) inherited: BTreeSet<String>,
     /// The reason why the last action has failed, by broker group.
     pub(crate) failures: BTreeMap<String, String>,
+    /// The job that is running.
+    pub(crate) job: Option<RunningJob>,
 }
 
+#[derive(Debug)]
+pub(crate) struct RunningJob {
+    step: usize,
+    began: Duration,
+    /// The job, if the caller has to make an attempt at it after this round.
+    pub(crate) due: Option<Job>,
+    /// The result of the last attempt.
+    pub(crate) report: Option<JobReport>,
+}
+
+/// A cancelled change gives a step up after this time, which is much longer than an election takes.
+const PATIENCE: Duration = Duration::from_secs(15);
+
 impl Memory {
+    /// Takes one round of the job that is the step with this index.
+    fn take_job(&mut self, change: &Change, step: usize, job: &Job, now: Duration) -> Verdict {
+        self.job.take_if(|running| running.step != step);
+        let running = self.job.get_or_insert(RunningJob { step, began: now, due: None, report: None });
+        let (seconds, clients) = job.wait().unwrap_or_default();
+        let start = running.began + Duration::from_secs(seconds);
+        let follows_done_step =
+            step.checked_sub(1).is_some_and(|before| change.steps[before].state == StepState::Done);
+        let is_hopeless = matches!(running.report, Some(JobReport::Failed(_))) && now > start + PATIENCE;
+        let must_go_on = job.completes_earlier_step() && follows_done_step && !is_hopeless;
+        let reason = match running.report.take() {
+            Some(JobReport::Done) => return Ends(StepState::Done),
+            _ if change.is_cancelled && !must_go_on => return Ends(StepState::Cancelled),
+            _ if now < start => return Waits(format!("{clients}, for {seconds} s")),
+            Some(JobReport::Waits(reason)) => reason,
+            Some(JobReport::Failed(problem)) => format!("another attempt after {problem}"),
+            None => "the broker groups".to_owned(),
+        };
+        running.due = Some(job.clone());
+        Waits(reason)
+    }
+
     fn observe(&mut self, memberships: &Memberships, now: Duration) {
         for (broker, membership) in memberships {
             for node in membership.seats.keys() {
@@ -76,6 +114,7 @@ impl Layout {
             }
             let step = &change.steps[index];
             let verdict = match &step.task {
+                Task::Job(job) => memory.take_job(&change, index, job, now),
                 Task::Forget(_) if change.is_cancelled => Ends(StepState::Cancelled),
                 Task::Forget(node) => {
                     self.former_nodes.extend(self.nodes.remove_entry(node));
@@ -115,7 +154,9 @@ fn is_due(change: &Change, index: usize) -> bool {
     let step = &change.steps[index];
     let broker = step.task.broker();
     let mut earlier = change.steps[..index].iter();
-    if earlier.any(|other| !other.state.has_ended() && (broker.is_none() || other.task.broker() == broker)) {
+    let comes_first =
+        |other: &Task| broker.is_none() || other.broker().is_none_or(|name| Some(name) == broker);
+    if earlier.any(|other| !other.state.has_ended() && comes_first(&other.task)) {
         return false;
     }
     let copying_node = |task: &Task| match task {
@@ -165,7 +206,6 @@ impl Round<'_> {
 
     /// Returns true if the broker group has had no leader for much longer than an election takes.
     fn is_leaderless(&self) -> bool {
-        const PATIENCE: Duration = Duration::from_secs(15);
         let of_group = self.memory.led_at.iter().filter(|((broker, _), _)| broker == self.broker);
         self.now.saturating_sub(of_group.map(|(_, at)| *at).max().unwrap_or_default()) > PATIENCE
     }
@@ -254,7 +294,9 @@ impl Round<'_> {
         // A follower forwards the requests of clients that still take it for the leader.
         let led_at = self.memory.led_at.get(&(self.broker.to_owned(), node)).copied().unwrap_or_default();
         let drain = Duration::from_secs((self.drain_seconds)(node));
-        if membership.votes(node) && membership.is_online(node) && self.now < led_at.saturating_add(drain) {
+        // A new leader has no report of the old one at first.
+        let may_serve = membership.is_online(node) || self.now < led_at.saturating_add(PATIENCE);
+        if membership.votes(node) && may_serve && self.now < led_at.saturating_add(drain) {
             return Waits(format!("clients to renew their routes, for up to {} s", drain.as_secs()));
         }
         self.release(membership, node, StepState::Done)

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_api::StepState;
+use raftmq_front::VIP_PORT_DISTANCE;
 use serde::{Deserialize, Serialize};
+
+use super::job::Job;
 
 /// The client ports of broker groups are this far apart, which leaves room for each one's VIP port.
 pub const PORT_STRIDE: u16 = 5;
-/// A VIP port is this much lower than its client port.
-const VIP_DISTANCE: u16 = 2;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
@@ -27,30 +28,6 @@ pub struct Layout {
     pub groups: BTreeMap<String, GroupRecord>,
     /// The change that is running, or else the last one.
     pub(crate) change: Option<Change>,
-    pub(crate) missed: Vec<MissedChange>,
-}
-
-/// A change for the whole cluster that the home has made, and that another broker group may lack.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct MissedChange {
-    /// A further change of the same subject gets another id.
-    pub(crate) id: u64,
-    pub(crate) broker: String,
-    pub(crate) subject: Subject,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) enum Subject {
-    /// One user, who may have been deleted.
-    User(String),
-    /// The users that the home has.
-    ImportedUsers,
-    /// The users that the home has, and no others.
-    AllUsers,
-    /// A setting, by RocketMQ's name.
-    Setting(String),
-    Group(String),
-    DeletedGroup(String),
 }
 
 /// A node's description of itself.
@@ -90,7 +67,7 @@ impl NodeRecord {
     /// Returns true if this port or its VIP port belongs to another broker group in the node's settings.
     fn is_taken(&self, port: u16, broker: &str) -> bool {
         let mut others = self.fixed_ports.iter().filter(|(name, _)| *name != broker);
-        others.any(|(_, fixed)| [0, VIP_DISTANCE].contains(&fixed.abs_diff(port)))
+        others.any(|(_, fixed)| [0, VIP_PORT_DISTANCE].contains(&fixed.abs_diff(port)))
     }
 }
 
@@ -176,6 +153,8 @@ pub(crate) enum Task {
     OfGroup(String, GroupTask),
     /// Removes a node from the layout, after all other steps.
     Forget(u64),
+    /// Runs after all earlier steps, and before all later ones.
+    Job(Box<Job>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -205,7 +184,7 @@ impl Task {
     pub(crate) fn broker(&self) -> Option<&str> {
         match self {
             Self::OfGroup(broker, _) => Some(broker),
-            Self::Forget(_) => None,
+            Self::Forget(_) | Self::Job(_) => None,
         }
     }
 
@@ -213,6 +192,7 @@ impl Task {
         let (broker, task) = match self {
             Self::OfGroup(broker, task) => (broker, task),
             Self::Forget(node) => return format!("Remove node {node} from the cluster"),
+            Self::Job(job) => return job.describe(),
         };
         match task {
             GroupTask::Found { nodes } => {
@@ -233,6 +213,34 @@ impl Task {
 impl Layout {
     pub(crate) fn running_change(&self) -> Option<&Change> {
         self.change.as_ref().filter(|change| !change.state().has_ended())
+    }
+
+    fn unfinished_tasks(&self) -> impl Iterator<Item = &Task> {
+        let steps = self.running_change().into_iter().flat_map(|change| &change.steps);
+        steps.filter(|step| !step.state.has_ended()).map(|step| &step.task)
+    }
+
+    /// Returns true from the start of the change that adds a broker group until that broker group has its first leader.
+    pub fn is_founding(&self, broker: &str) -> bool {
+        self.unfinished_tasks()
+            .any(|task| matches!(task, Task::OfGroup(name, GroupTask::Found { .. }) if name == broker))
+    }
+
+    /// Returns true until a new broker group has the definitions of the home.
+    pub(crate) fn is_inheriting(&self, broker: &str) -> bool {
+        self.unfinished_tasks()
+            .any(|task| matches!(task, Task::OfGroup(name, GroupTask::Inherit) if name == broker))
+    }
+
+    /// Returns true while the running change looks after the barriers or the handover with this id.
+    pub(crate) fn runs_job(&self, id: u64) -> bool {
+        let mut steps = self.running_change().into_iter().flat_map(|change| &change.steps);
+        steps.any(|step| matches!(&step.task, Task::Job(job) if job.id() == Some(id)))
+    }
+
+    /// Returns the time within which all clients renew their routes.
+    pub(crate) fn route_seconds(&self) -> u64 {
+        self.nodes.values().map(|node| node.drain_seconds).max().unwrap_or(0)
     }
 
     /// Returns the broker groups that are not retired.
@@ -289,18 +297,41 @@ impl Layout {
     }
 
     /// Chooses the slot for a broker group. If the settings of a node give it the port of a free slot, it gets that slot,
-    /// so that it has the same port on all nodes.
+    /// so that it has the same port on all nodes. If they give it another port, it gets the last free slot, which leaves
+    /// the first ones for further broker groups.
     pub(super) fn free_slot(&self, broker: &str) -> Option<u16> {
-        let used: BTreeSet<_> = self.live_groups().filter_map(|(_, group)| group.slot).collect();
-        let is_free = |slot: &u16| {
-            let is_taken =
-                |node: &NodeRecord| node.port_of_slot(*slot).is_some_and(|port| node.is_taken(port, broker));
-            !used.contains(slot) && !self.nodes.values().any(is_taken)
-        };
         let of_fixed_port = self.nodes.values().filter_map(|node| {
             let distance = node.fixed_ports.get(broker)?.checked_sub(node.port_range?.0)?;
             (distance % PORT_STRIDE == 0).then_some(distance / PORT_STRIDE)
         });
-        of_fixed_port.chain(0..u16::MAX / PORT_STRIDE).find(is_free)
+        let is_fixed = self.nodes.values().any(|node| node.fixed_ports.contains_key(broker));
+        let ranges = self.nodes.values().filter_map(|node| node.port_range).filter(|_| is_fixed);
+        let last = ranges.map(|(first, last)| last.saturating_sub(first) / PORT_STRIDE).min();
+        let from_end = last.into_iter().flat_map(|last| (0..=last).rev());
+        of_fixed_port
+            .chain(from_end)
+            .chain(0..u16::MAX / PORT_STRIDE)
+            .find(|slot| self.is_slot_free(*slot, broker))
+    }
+
+    /// Returns the free slot that has this port on some node.
+    pub(super) fn free_slot_with_port(&self, broker: &str, port: u16) -> Option<u16> {
+        let slot_on = |node: &NodeRecord| {
+            let slot = port.checked_sub(node.port_range?.0)? / PORT_STRIDE;
+            (node.port_of_slot(slot)? == port).then_some(slot)
+        };
+        self.nodes.values().filter_map(slot_on).find(|slot| self.is_slot_free(*slot, broker))
+    }
+
+    fn is_slot_free(&self, slot: u16, broker: &str) -> bool {
+        let is_taken =
+            |node: &NodeRecord| node.port_of_slot(slot).is_some_and(|port| node.is_taken(port, broker));
+        self.live_groups().all(|(_, group)| group.slot != Some(slot)) && !self.nodes.values().any(is_taken)
+    }
+
+    /// Returns a serving broker group of which a node has no complete replica.
+    pub fn lacking_replica(&self, node: u64) -> Option<&String> {
+        self.expected_groups()
+            .find(|name| !self.groups[*name].nodes.contains(&node) || self.is_moving(name, node))
     }
 }

@@ -201,7 +201,7 @@ impl Cluster {
 }
 
 fn add_broker(number: u64) -> Intention {
-    Intention::AddBroker { broker: format!("broker-{number}"), replicas: 3 }
+    Intention::AddBroker { broker: format!("broker-{number}"), replicas: 3, port: None }
 }
 
 fn copies(tasks: &[Task]) -> usize {
@@ -219,9 +219,13 @@ fn thirty_nodes_with_a_hundred_broker_groups_rebalance_with_the_fewest_copies() 
         // Every node ends with ten replicas.
         let needed: usize =
             cluster.count(Membership::votes).values().map(|has| 10_usize.saturating_sub(*has)).sum();
-        assert_eq!(copies(&cluster.run(Intention::Rebalance)), needed, "{first_nodes} nodes, {zones} zones");
+        assert_eq!(
+            copies(&cluster.run(Intention::Rebalance { replicas_min: 0 })),
+            needed,
+            "{first_nodes} nodes, {zones} zones"
+        );
         cluster.assert_even();
-        assert_eq!(cluster.run(Intention::Rebalance), []);
+        assert_eq!(cluster.run(Intention::Rebalance { replicas_min: 0 }), []);
     }
 }
 
@@ -232,7 +236,7 @@ fn replicas_of_a_broker_group_end_up_in_different_zones() {
     cluster.down.insert(2);
     cluster.add_brokers(1..4);
     cluster.down.clear();
-    cluster.run(Intention::Rebalance);
+    cluster.run(Intention::Rebalance { replicas_min: 0 });
     for group in cluster.groups.values() {
         assert_eq!(group.voters().iter().map(|node| node % 3).collect::<BTreeSet<_>>().len(), 3, "{group:?}");
     }
@@ -247,11 +251,11 @@ fn changes_end_with_whole_broker_groups_despite_faults_and_cancellations() {
             let intention = match cluster.draw(6) {
                 0 | 1 => {
                     cluster.join(node, seed % 4);
-                    Intention::Rebalance
+                    Intention::Rebalance { replicas_min: 0 }
                 }
                 2 | 3 => add_broker(cluster.draw(6)),
                 4 => Intention::RetireBroker(format!("broker-{}", cluster.draw(6))),
-                _ => Intention::Decommission(node),
+                _ => Intention::Decommission { node, may_lose_replicas: false },
             };
             if cluster.begin(intention).is_ok() {
                 let cancel_at = Some(cluster.draw(40));
@@ -276,21 +280,25 @@ fn changes_end_with_whole_broker_groups_despite_faults_and_cancellations() {
 #[test]
 fn impossible_changes_are_refused() {
     let mut cluster = Cluster::new(0);
-    let named = |broker: &str, replicas| Intention::AddBroker { broker: broker.into(), replicas };
+    let named = |broker: &str, replicas| Intention::AddBroker { broker: broker.into(), replicas, port: None };
     for (intention, kind) in [
         (named("../b", 3), ProblemKind::Invalid),
         (named("b", 0), ProblemKind::Invalid),
         (named("b", 4), ProblemKind::Refused),
         (named(HOME, 3), ProblemKind::Exists),
-        (Intention::Decommission(1), ProblemKind::Refused),
-        (Intention::Decommission(9), ProblemKind::NotFound),
+        (Intention::Decommission { node: 1, may_lose_replicas: false }, ProblemKind::Refused),
+        (Intention::Decommission { node: 9, may_lose_replicas: false }, ProblemKind::NotFound),
         (Intention::RetireBroker(HOME.into()), ProblemKind::Refused),
         (Intention::RetireBroker("b".into()), ProblemKind::NotFound),
     ] {
         assert_eq!(cluster.begin(intention.clone()), Err(kind), "{intention:?}");
     }
     cluster.begin(add_broker(1)).unwrap();
-    assert_eq!(cluster.begin(Intention::Rebalance), Err(ProblemKind::Refused), "one change runs at a time");
+    assert_eq!(
+        cluster.begin(Intention::Rebalance { replicas_min: 0 }),
+        Err(ProblemKind::Refused),
+        "one change runs at a time"
+    );
 }
 
 #[test]
@@ -301,9 +309,9 @@ fn learner_of_the_home_gets_a_learner_of_each_new_broker_group_and_no_voter() {
     home.seats.insert(4, seat(4, false));
     home.desired_roles.insert(4, DesiredRole::Learner);
     cluster.add_brokers(1..3);
-    cluster.run(Intention::Rebalance);
+    cluster.run(Intention::Rebalance { replicas_min: 0 });
     assert!(cluster.groups.values().all(|group| group.seats.get(&4).is_some_and(|seat| !seat.votes)));
-    cluster.run(Intention::Decommission(4));
+    cluster.run(Intention::Decommission { node: 4, may_lose_replicas: false });
     assert!(cluster.groups.values().all(|group| group.seats.len() == 3));
     assert_eq!(cluster.layout.change.unwrap().state(), StepState::Done);
 }
@@ -327,7 +335,7 @@ fn rebalance_gives_back_what_a_restore_or_an_absent_learner_has_left_out() {
     assert_eq!(cluster.layout.findings().len(), 2);
 
     cluster.voters_min = 1;
-    assert_eq!(copies(&cluster.run(Intention::Rebalance)), 3);
+    assert_eq!(copies(&cluster.run(Intention::Rebalance { replicas_min: 0 })), 3);
     assert_eq!(cluster.groups["broker-1"].voters(), [1, 2, 3].into());
     cluster.layout.follow(&cluster.groups);
     assert!(cluster.layout.findings().is_empty());
@@ -340,12 +348,15 @@ fn broker_group_without_a_leader_holds_up_only_the_changes_that_need_it() {
     cluster.add_brokers(1..2);
     cluster.groups.remove("broker-1");
     cluster.down = [4, 5, 6].into();
-    assert_eq!(cluster.begin(Intention::Decommission(4)), Err(ProblemKind::Unavailable));
+    assert_eq!(
+        cluster.begin(Intention::Decommission { node: 4, may_lose_replicas: false }),
+        Err(ProblemKind::Unavailable)
+    );
     cluster.add_brokers(2..3);
-    assert_eq!(cluster.run(Intention::Rebalance), []);
+    assert_eq!(cluster.run(Intention::Rebalance { replicas_min: 0 }), []);
     cluster.run(Intention::RetireBroker("broker-1".into()));
     assert!(cluster.layout.groups["broker-1"].keeps_data);
-    cluster.run(Intention::Decommission(4));
+    cluster.run(Intention::Decommission { node: 4, may_lose_replicas: false });
 }
 
 #[test]
@@ -355,7 +366,10 @@ fn cluster_with_an_archive_uses_neither_a_node_without_it_nor_a_retired_name() {
     cluster.join(4, 0);
     cluster.add_brokers(1..2);
     assert_eq!(cluster.groups["broker-1"].voters(), [1, 2, 3].into());
-    assert_eq!(cluster.begin(Intention::Decommission(1)), Err(ProblemKind::Refused));
+    assert_eq!(
+        cluster.begin(Intention::Decommission { node: 1, may_lose_replicas: false }),
+        Err(ProblemKind::Refused)
+    );
     cluster.run(Intention::RetireBroker("broker-1".into()));
     assert!(!cluster.layout.groups["broker-1"].keeps_data);
     assert_eq!(cluster.begin(add_broker(1)), Err(ProblemKind::Exists));

@@ -71,7 +71,11 @@ impl LocalMember {
     ///
     /// # Errors
     /// It is unknown whether it was resent.
-    fn resent_ms(&self, group: &str, dead_letter: &RecordView<'_>) -> Result<Option<i64>, Problem> {
+    pub(super) fn resent_ms(
+        &self,
+        group: &str,
+        dead_letter: &RecordView<'_>,
+    ) -> Result<Option<i64>, Problem> {
         let physical_offset = dead_letter.physical_offset().cast_unsigned();
         let own_id = OffsetMessageId { store_host: dead_letter.store_host(), physical_offset }.format();
         let id = dead_letter
@@ -196,11 +200,16 @@ impl LocalMember {
     pub(super) async fn resend_dead_letters(&self, resend: ResendDeadLetters) -> Result<ResentPart, Problem> {
         let group = self.existing_group(&resend.group)?;
         let broker = self.broker();
+        if self.state().handover.change().is_some() {
+            let reason =
+                "it is being retired, and other broker groups get its dead letters: resend them afterwards";
+            return Err(ProblemKind::Refused.with(reason));
+        }
         if group.lite().is_none() {
             broker.consumer_groups().create_retry_topic(&group.name).await.map_err(problem_of)?;
         }
         // An action has to find the copies of all earlier ones in the index.
-        let _turn = self.resend_lock.lock().await;
+        let _turn = self.lasting.resend_lock.lock().await;
         if !broker.replica().wait_until_visible().await {
             return Err(ProblemKind::Unavailable.with("the broker is behind with its index"));
         }

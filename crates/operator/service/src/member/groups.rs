@@ -46,7 +46,7 @@ impl LocalMember {
         Ok(Page::first_of(listed?, size, Listed::key))
     }
 
-    fn group_summary(&self, group: &SubscriptionGroup) -> Result<GroupSummary, Problem> {
+    pub(super) fn group_summary(&self, group: &SubscriptionGroup) -> Result<GroupSummary, Problem> {
         let (children, _) = self.progress_in_children(group, 0).map_err(unreadable)?;
         Ok(self.summary_with(group, children))
     }
@@ -189,6 +189,7 @@ impl LocalMember {
                 .map(|(topic, queue, _)| self.backlog(name, topic, *queue).in_flight())
                 .sum::<u64>()
                 + children.in_flight,
+            held_topics: self.held_topics(name),
             popped_topics: own_topics.filter(is_popped).cloned().collect(),
             summary: self.thorough(self.summary_with(&group, children)),
             // The reads of all devices are counted together.

@@ -10,7 +10,7 @@ use raftmq_api::{Problem, ProblemKind};
 use raftmq_broker::archive::on_thread_with_loads;
 use raftmq_broker::clients::Connection;
 use raftmq_broker::leader::Leadership;
-use raftmq_broker::state::{State, SubscriptionGroup, Topic};
+use raftmq_broker::state::{Journal, State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
 use raftmq_front::{BrokerServer, Refusal, RefusalReason};
 use raftmq_raft::{DesiredRole, GroupStatus, LowLevelCause, MissingFeatureLevel};
@@ -26,13 +26,21 @@ const ARCHIVE_WAIT: Duration = Duration::from_secs(1);
 /// One that has no answer without the archive waits this much longer.
 const NEEDED_ARCHIVE_WAIT: Duration = Duration::from_secs(3);
 
-/// The history and the lock for resending, which outlast the restart of a member.
-type LastingParts = (Arc<Mutex<History>>, Arc<AsyncMutex<()>>);
+/// The parts that outlast the restart of a member.
+#[derive(Default)]
+pub(super) struct LastingParts {
+    history: Arc<Mutex<History>>,
+    pub(super) resend_lock: AsyncMutex<()>,
+    /// The changes of the journal are made one at a time.
+    pub(super) journal_turn: AsyncMutex<()>,
+    /// The broker groups that have missed changes of the journal, as this node last saw them while it led the home.
+    pub(super) behind: Mutex<Vec<String>>,
+}
 
 pub(crate) struct Members {
     pub(crate) node: Arc<NodeParts>,
     /// By broker name.
-    lasting: Mutex<BTreeMap<String, LastingParts>>,
+    lasting: Mutex<BTreeMap<String, Arc<LastingParts>>>,
     queries: Arc<Semaphore>,
 }
 
@@ -46,12 +54,12 @@ impl Members {
     pub(crate) fn running(&self, broker: &str) -> Option<LocalMember> {
         let server =
             self.node.members().iter().find(|member| member.broker_name() == broker)?.server().ok()?;
-        let (history, resend_lock) = self.lasting.lock().entry(broker.to_owned()).or_default().clone();
+        let lasting = self.lasting.lock().entry(broker.to_owned()).or_default().clone();
         Some(LocalMember {
             node: self.node.clone(),
             server,
-            history,
-            resend_lock,
+            history: lasting.history.clone(),
+            lasting,
             queries: self.queries.clone(),
         })
     }
@@ -63,12 +71,12 @@ pub(crate) struct LocalMember {
     pub(super) node: Arc<NodeParts>,
     pub(crate) server: BrokerServer,
     pub(super) history: Arc<Mutex<History>>,
-    pub(super) resend_lock: Arc<AsyncMutex<()>>,
+    pub(super) lasting: Arc<LastingParts>,
     queries: Arc<Semaphore>,
 }
 
 impl LocalMember {
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.server.config().broker_name
     }
 
@@ -78,6 +86,10 @@ impl LocalMember {
 
     pub(super) fn state(&self) -> &State {
         self.server.state()
+    }
+
+    pub(crate) fn journal(&self) -> &Journal {
+        &self.state().journal
     }
 
     pub(crate) fn status(&self) -> GroupStatus {
@@ -98,6 +110,10 @@ impl LocalMember {
         let is_former =
             self.is_outside_group(&self.status()) && !self.broker().replica().group().shares_client_address();
         is_former.then(|| self.server.config().advertise.clone())
+    }
+
+    pub(crate) fn set_behind(&self, brokers: Vec<String>) {
+        *self.lasting.behind.lock() = brokers;
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `local` | the member, and the errors that all parts share |
+//! | `actions` | passes each action to its part |
 //! | `topics`, `groups`, `clients`, `users` | lists, details and changes |
 //! | `backlog`, `offsets` | unconsumed messages; resets |
 //! | `messages`, `message_details`, `dead_letters`, `timeline`, `traces` | stored messages |
@@ -12,14 +13,19 @@
 //! | `retention` | the consequences of a retention time |
 //! | `archive` | the state of the archive; its predecessors |
 //! | `layout` | the stored layout of the cluster, and the facts that its changes need |
+//! | `journal` | the changes that apply to all broker groups |
+//! | `reshaping`, `handover` | changes of the queues of topics; the emptying of a broker group |
 //! | `report` | the member's state |
 //! | `settings`, `membership` | replicated settings; changes of members and leadership |
 
+mod actions;
 mod archive;
 mod backlog;
 mod clients;
 mod dead_letters;
 mod groups;
+mod handover;
+mod journal;
 mod layout;
 mod leases;
 mod lite_topics;
@@ -30,6 +36,7 @@ mod messages;
 mod offsets;
 mod pending;
 mod report;
+mod reshaping;
 mod retention;
 mod settings;
 mod timeline;
@@ -40,18 +47,13 @@ mod users;
 use raftmq_api::{Problem, ProblemKind, Request};
 use raftmq_message::kv::KvChange;
 use raftmq_remoting::Command;
-use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::call::{Answer, Call};
+use actions::{json_of, not_of_member};
 pub(crate) use local::{LocalMember, Members};
 pub(crate) use messages::direction_of;
 pub(crate) use timeline::traced_event;
-use users::edit_user;
-
-fn json_of(result: Result<impl Serialize, Problem>) -> Result<Value, Problem> {
-    result.map(|output| json!(output))
-}
 
 impl LocalMember {
     pub(crate) async fn execute(self, call: Call) -> Answer {
@@ -60,7 +62,16 @@ impl LocalMember {
             Call::StoreLayout { expected, layout } => {
                 json_of(Box::pin(self.store_layout(expected, &layout)).await)
             }
-            Call::CatchUp(value) => json_of(Box::pin(self.catch_up(value)).await),
+            Call::Decree { request, brokers } => json_of(Box::pin(self.decree(*request, brokers)).await),
+            Call::Follow { step, order } => Box::pin(self.follow(step, order)).await,
+            Call::AddQueues(added) => json_of(Box::pin(self.add_queues(*added)).await),
+            Call::PrepareBarriers(reshapings) => json_of(Box::pin(self.prepare_barriers(reshapings)).await),
+            Call::SwitchTopics(id) => json_of(Box::pin(self.switch_topics(id)).await),
+            Call::AdvanceBarriers { id, stage } => json_of(Box::pin(self.advance_barriers(id, stage)).await),
+            Call::TrimTopic(topic) => json_of(Box::pin(self.trim_topic(topic)).await),
+            Call::BeginHandover(id) => json_of(Box::pin(self.begin_handover(id)).await),
+            Call::Adopt { definitions, items } => json_of(Box::pin(self.adopt(definitions, &items)).await),
+            Call::ConfirmCargo(copied) => json_of(Box::pin(self.confirm_cargo(&copied)).await),
             Call::Inherit(definitions) => json_of(Box::pin(self.inherit(definitions)).await),
             Call::ChangeKv { namespace, key, value } => {
                 json_of(Box::pin(self.change_kv(KvChange { namespace, key, value })).await)
@@ -97,10 +108,15 @@ impl LocalMember {
             Call::Membership => return json_of(self.membership()),
             Call::NodeRecord => return Ok(json!((self.node.node_id, &self.node.record))),
             Call::Remains => return json_of(self.remains()),
-            Call::StoreLayout { .. } | Call::CatchUp(_) | Call::Inherit(_) | Call::ChangeKv { .. } => {
-                return Err(ProblemKind::Invalid.with("an action is no query"));
-            }
+            Call::Followed => return json_of(self.followed_revision()),
+            Call::HasUserChanges { after } => return json_of(self.has_user_changes_after(after)),
+            Call::Behind => return json_of(self.leadership().map(|_| self.lasting.behind.lock().clone())),
+            Call::TopicNames { after } => return json_of(self.topic_names_after(&after)),
+            Call::Shapes(topics) => return json_of(self.shapes(&topics)),
+            Call::Eras(queries) => return json_of(self.eras(&queries)),
+            Call::NextCargo => return json_of(self.next_cargo()),
             Call::Operation(request) => *request,
+            _ => return Err(ProblemKind::Invalid.with("an action is no query")),
         };
         match request {
             Request::ListTopics(list) => json_of(self.list_topics(&list)),
@@ -127,45 +143,4 @@ impl LocalMember {
             other => Err(not_of_member(&other)),
         }
     }
-
-    async fn act(&self, request: Request) -> Result<Value, Problem> {
-        // Only the leader knows for sure whether something exists. Any member knows that it lacks a key.
-        if !matches!(request, Request::PutUser(_) | Request::DeleteUser(_) | Request::ImportUsers(_)) {
-            self.leadership()?;
-        }
-        match request {
-            Request::SetMember(change) => json_of(self.set_member(&change).await),
-            Request::TransferLeadership(to) => json_of(self.transfer_leadership(to.node).await),
-            Request::FinishUpgrade(_) => json_of(self.finish_upgrade().await),
-            Request::TakeOverArchive(_) => json_of(self.take_over_archive().await),
-            Request::StepDown(from) => json_of(self.step_down(from.node).await),
-            Request::CreateTopic(new) => json_of(self.create_topic(new).await),
-            Request::ChangeTopic(change) => json_of(self.change_topic(change).await),
-            Request::DeleteTopic(old) => json_of(self.delete_topic(&old).await),
-            Request::CreateGroup(new) => json_of(self.create_group(&new).await),
-            Request::ChangeGroup(change) => json_of(self.change_group(&change).await),
-            Request::DeleteGroup(old) => json_of(self.delete_group(&old.group).await),
-            Request::ResetOffsets(reset) => json_of(self.reset_offsets(reset).await),
-            Request::CopyOffsets(copy) => json_of(self.copy_offsets(&copy).await),
-            Request::ResendDeadLetters(resend) => json_of(self.resend_dead_letters(resend).await),
-            Request::SetRequestMode(set) => json_of(self.set_request_mode(&set).await),
-            Request::CancelDelayed(cancel) => json_of(self.cancel_delayed(cancel).await),
-            Request::EndLease(end) => json_of(self.end_lease(end).await),
-            Request::EndTransaction(end) => json_of(self.end_transaction(&end).await),
-            Request::ChangeSetting(change) => json_of(self.change_setting(&change).await),
-            Request::ImportUsers(import) => json_of(self.import_users(&import.plain_acl).await),
-            Request::CopyUsers(copy) => json_of(self.copy_users(&copy.from).await),
-            Request::PutUser(user) => {
-                json_of(self.change_users(|editor| Ok(vec![edit_user(&user, editor)?])).await)
-            }
-            Request::DeleteUser(old) => {
-                json_of(self.change_users(|editor| Ok(vec![editor.delete_user(&old.name)?])).await)
-            }
-            other => Err(not_of_member(&other)),
-        }
-    }
-}
-
-fn not_of_member(request: &Request) -> Problem {
-    ProblemKind::Invalid.with(format!("a single member does not execute {}", request.spec().name))
 }

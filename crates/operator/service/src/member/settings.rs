@@ -1,12 +1,12 @@
 //! The replicated settings of a broker.
 
 use raftmq_api::*;
-use raftmq_broker::queue::QueueKind;
 use raftmq_broker::state::SubscriptionGroup;
 use serde_json::json;
 
 use super::local::{LocalMember, problem_of};
 use crate::definitions::Definitions;
+use crate::journal_entry::{Content, RecordedChange, SETTING_SUBJECT};
 
 impl LocalMember {
     /// Returns each setting of the broker group, with true if an operator has changed it at run time.
@@ -23,12 +23,24 @@ impl LocalMember {
         Page::whole(self.described_settings().into_iter().map(of_broker).collect())
     }
 
+    /// Returns the values that the journal has for the whole cluster.
+    fn cluster_settings(&self) -> impl Iterator<Item = Setting> {
+        self.journal().with_prefix(SETTING_SUBJECT).into_iter().filter_map(|entry| {
+            let Content::Operation(request) = RecordedChange::of(&entry).ok()?.content else { return None };
+            let Request::ChangeSetting(change) = *request else { return None };
+            let (name, value) = self.node.settings.to_rocketmq(&change.key, &change.value).ok()?;
+            self.node.settings.of_broker(name, &value, true)
+        })
+    }
+
     pub(super) fn definitions(&self) -> Definitions {
         let mut definitions = Definitions::default();
         for (setting, is_changed) in self.described_settings() {
             definitions.changed_settings.extend(is_changed.then(|| setting.key.clone()));
             definitions.settings.insert(setting.key, setting.value);
         }
+        definitions.cluster_settings =
+            self.cluster_settings().map(|setting| (setting.key, setting.value)).collect();
         let describe = |group: &SubscriptionGroup| {
             let SubscriptionGroup {
                 consume_enable,
@@ -45,9 +57,7 @@ impl LocalMember {
         let groups = groups.iter().map(|group| (group.name.clone(), describe(group)));
         definitions.groups = groups.filter(|(_, settings)| *settings != default).collect();
         for topic in self.state().topics.all() {
-            if QueueKind::of_topic(&topic.name) == QueueKind::Ordinary
-                && !self.server.is_system_topic(&topic.name)
-            {
+            if self.is_application_topic(&topic.name) {
                 definitions
                     .topics
                     .insert(topic.name.clone(), json!([topic.order, topic.attributes]).to_string());

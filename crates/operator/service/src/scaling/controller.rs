@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::home::Home;
 use crate::brokers::Brokers;
-use crate::call::Call;
+use crate::call::{Call, JournalStep, Order};
 use crate::layout::{Action, Layout, Memory};
 use crate::member::LocalMember;
 
@@ -70,6 +70,11 @@ async fn take_round(
     let actions = layout.advance(&memberships, &mut run.memory, run.began.elapsed());
     store_if_changed(home, &stored, layout).await?;
     let results = join_all(actions.iter().map(|(broker, action)| act(home, leader, broker, *action))).await;
+    if let Some(running) = &mut run.memory.job
+        && let Some(job) = running.due.take()
+    {
+        running.report = Some(Box::pin(home.run_job(&job)).await);
+    }
     run.memory.failures.clear();
     for ((broker, action), result) in actions.into_iter().zip(results) {
         match result {
@@ -107,8 +112,12 @@ async fn act(home: &Home<'_>, leader: &LocalMember, broker: &str, action: Action
         Action::TransferTo(node) => vec![Call::of(TransferLeadership { broker: name, node })],
         Action::StepDown(node) => vec![Call::of(StepDown { node, broker: Some(name) })],
         Action::Inherit => {
+            // The definitions contain the changes of the journal up to this revision, and the later ones are repeated.
+            let step = JournalStep { previous: 0, revision: leader.journal().followed() };
             let definitions = leader.inheritance();
-            definitions.chunks(DEFINITIONS_PER_REQUEST_MAX).map(|part| Call::Inherit(part.to_vec())).collect()
+            let copies =
+                definitions.chunks(DEFINITIONS_PER_REQUEST_MAX).map(|part| Call::Inherit(part.to_vec()));
+            copies.chain([Call::Follow { step, order: Order::Inherited }]).collect()
         }
     };
     for call in calls {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftmq_api::{Problem, ProblemKind, split_answer};
+use raftmq_api::{Problem, ProblemKind};
 use raftmq_broker::state::LayoutTable;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
@@ -45,8 +45,7 @@ impl<'a> Home<'a> {
     }
 
     pub(super) async fn call<T: DeserializeOwned>(&self, broker: &str, call: &Call) -> Result<T, Problem> {
-        let answer = self.brokers.execute(&self.directory, broker, call).await;
-        Ok(split_answer(&answer.map_err(|problem| problem.kind.with(format!("{broker}: {problem}")))?)?.0)
+        self.brokers.call(&self.directory, broker, call).await
     }
 
     /// Returns the layout as the home's leader has it.

@@ -5,16 +5,22 @@
 //! | `home` | reads and stores the layout, and asks the broker groups for their members |
 //! | `operations` | shows the layout, and begins or cancels a change |
 //! | `controller` | takes the steps of the running change, on the node that leads the home |
-//! | `catch_up` | repeats the changes that a broker group has missed |
+//! | `topic_plans`, `jobs`, `shapes` | plan and take the steps that move topics and messages |
+//! | `barriers` | lets orderly consumers go on after such steps |
+//! | `journal` | records the changes for all broker groups, and repeats those that one has missed |
 //! | `follower` | enters this node in the layout, and keeps this node's copy current |
 
-mod catch_up;
+mod barriers;
 mod controller;
 mod follower;
 mod home;
+mod jobs;
+pub(crate) mod journal;
 mod operations;
+mod shapes;
+mod topic_plans;
 
-pub(crate) use catch_up::{catch_up, record_missed};
+pub(crate) use barriers::lift_barriers;
 pub(crate) use controller::control;
 pub(crate) use follower::Follower;
 pub(crate) use home::Home;

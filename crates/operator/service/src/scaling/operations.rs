@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use raftmq_api::text::counted;
 use raftmq_api::*;
 
 use super::home::{Home, with_retries};
-use crate::call::{Call, Remains};
+use super::topic_plans::TopicPlan;
 use crate::fan_out::FanOut;
-use crate::layout::{Intention, Layout, Survey, no_leader};
+use crate::layout::{Intention, Layout, Survey};
 
 impl Home<'_> {
     pub(crate) async fn show(&self, fan_out: &FanOut<'_>) -> Result<ClusterLayout, Problem> {
@@ -37,17 +36,9 @@ impl Home<'_> {
         let survey = self.current_survey().await?;
         let id = self.next_revision(&survey.layout);
         let mut plan = survey.plan(intention, id)?;
-        if let Intention::RetireBroker(broker) = intention {
-            if survey.memberships.contains_key(broker) {
-                plan.notes.extend(losses(broker, &self.call(broker, &Call::Remains).await?)?);
-            } else if matches!(request, Request::RetireBroker(RetireBroker { force: true, .. })) {
-                plan.notes.push(format!(
-                    "{broker} has no leader, so all its messages are given up, consumed or not. Nodes that return keep its data until its name is used again."
-                ));
-            } else {
-                return Err(no_leader(broker));
-            }
-        }
+        let TopicPlan { jobs, notes } = Box::pin(self.plan_topics(&survey, request, id)).await?;
+        plan.prepend(jobs);
+        plan.notes.extend(notes);
         let brokers: BTreeSet<_> =
             plan.tasks.iter().filter_map(|task| Some(task.broker()?.to_owned())).collect();
         let is_action = request.effect().is_some();
@@ -81,35 +72,6 @@ impl Home<'_> {
         with_retries(|| Box::pin(attempt())).await?;
         Ok(Done { message: request.outcome(""), brokers: vec![self.name.clone()] })
     }
-}
-
-/// Says what is deleted with a broker group.
-///
-/// # Errors
-/// The broker group has not been drained.
-fn losses(broker: &str, remains: &Remains) -> Result<Vec<String>, Problem> {
-    let obstacle = if remains.takes_sends {
-        Some(format!(
-            "still takes sends: run `raftmq cluster drain {broker}` and `raftmq migrate finish` first"
-        ))
-    } else if let Some(group) = &remains.lagging_group {
-        Some(format!(
-            "has messages that the consumer group {group} has not consumed: let it catch up, or reset its offsets"
-        ))
-    } else {
-        remains.has_transactions.then(|| "has open transactions: see `raftmq transaction list`".to_owned())
-    };
-    if let Some(obstacle) = obstacle {
-        return Err(ProblemKind::Refused.with(format!("{broker} {obstacle}")));
-    }
-    let carry = "are lost, unless `raftmq migrate finish --carry` has copied them.";
-    let mut losses = vec![format!(
-        "{broker} has {}, which no consumer group is waiting for.",
-        counted(remains.messages, "message")
-    )];
-    losses.extend(remains.has_delayed.then(|| format!("The delayed messages of {broker} {carry}")));
-    losses.extend((remains.dead_letters > 0).then(|| format!("The dead letters of {broker} {carry}")));
-    Ok(losses)
 }
 
 fn describe(Survey { layout, memberships, up, .. }: &Survey) -> ClusterLayout {

@@ -14,7 +14,11 @@ pub(super) async fn layout(visit: &mut Visit) -> Result<View, Problem> {
     let actions = visit.may(Rebalance::default()).then_some("Actions");
     let decommission = |at: usize| {
         let node = layout.nodes[at].node;
-        visit.button("Decommission", &format!("node {node}"), DecommissionNode { node, preview: false })
+        visit.button(
+            "Decommission",
+            &format!("node {node}"),
+            DecommissionNode { node, ..DecommissionNode::default() },
+        )
     };
     let retire = |at: usize| {
         let broker = layout.brokers[at].broker.clone();

@@ -115,6 +115,10 @@ pub(super) async fn topic(visit: &mut Visit, get: GetTopic) -> Result<View, Prob
                     (select_name("Broker", "broker", "all", &topic.summary.brokers, None))
                     (input("Attributes", "attributes").lines().hint("One NAME=VALUE on each line; NAME= removes one"))
                 }))
+                (visit.form("Resize the topic", ResizeTopic { topic: name.clone(), ..Default::default() }, &["topic"], html! {
+                    (input("Queues", "queues").number().required())
+                }))
+                (visit.button("Spread the topic", "", SpreadTopic { topic: name.clone(), ..Default::default() }))
             }
             (visit.button("Delete the topic", "", DeleteTopic { topic: name.clone(), ..Default::default() }))
         }

@@ -1,0 +1,161 @@
+//! The operations with which a cluster changes the queues of a topic and keeps the order of each key. `state/barriers.rs`
+//! describes the idea. The operators' service calls these operations on all broker groups that have the topic.
+
+use std::time::Duration;
+
+use raftmq_raft::Purpose;
+use raftmq_store::StoreError;
+
+use super::Broker;
+use crate::clients::Connection;
+use crate::consume::owed::{Backlog, LiteLag, is_bound};
+use crate::error::Error;
+use crate::leader::{Entry, Leadership};
+use crate::metadata::perm;
+use crate::queue::reader::QueueReader;
+use crate::state::{Barrier, BarrierCommand, Barriers, Era, Reshaping, Stage, Topic};
+
+/// A send gets its queue just before it is proposed. After this time, all sends that got their queues under an earlier
+/// stage are in the log.
+const SENDS_IN_PROGRESS_TIME: Duration = Duration::from_millis(500);
+
+impl<C: Connection> Broker<C> {
+    /// Returns the consumer groups that keep their progress in a topic on this broker group.
+    pub fn readers_of(&self, topic: &str) -> Vec<String> {
+        let mut groups = self.groups_of_topic(topic);
+        groups.retain(|group| {
+            self.replica.state().offsets.has_begun(group, topic)
+                || is_bound(&self.replica, group, topic)
+                || self.locks.has_locks(group)
+        });
+        groups
+    }
+
+    /// Returns a consumer group with a connected broadcasting consumer that has not read all queues of a topic that take no
+    /// more sends.
+    pub fn lagging_broadcaster(&self, topic: &Topic) -> Option<String> {
+        let name = &topic.name;
+        let lags = |group: &str, connection: u64| {
+            (topic.sent_queues()..topic.read_queues).any(|queue_id| {
+                let (first, end) = self.queues.offset_bounds(name, queue_id);
+                first < end && !self.traffic().has_pulled_up_to(group, name, queue_id, connection, end)
+            })
+        };
+        self.clients.groups_subscribing(name).into_iter().find(|group| {
+            let connections =
+                self.clients.consumer_clients(group).into_iter().map(|client| client.connection.id());
+            let mut broadcasting = connections.filter(|id| self.clients.broadcaster_id(group, *id).is_some());
+            broadcasting.any(|connection| lags(group, connection))
+        })
+    }
+
+    /// Lets consumer groups begin a topic at its first messages, unless they have begun it. A consumer that finds no offset
+    /// on a further broker group could otherwise start at the end of its queues.
+    ///
+    /// # Errors
+    /// The offsets are not stored.
+    pub async fn begin_topic(&self, topic: &str, groups: &[String]) -> Result<(), Error> {
+        let state = self.replica.state();
+        let queues = state.topics.existing_topic(topic)?.read_queues;
+        let is_new = |group: &&String| {
+            state.groups.has(group)
+                && !state.offsets.has_begun(group, topic)
+                && !is_bound(&self.replica, group, topic)
+        };
+        for group in groups.iter().filter(is_new) {
+            for queue_id in 0..queues {
+                self.offsets.commit_offset(
+                    group,
+                    topic,
+                    queue_id,
+                    self.queues.offset_bounds(topic, queue_id).0,
+                )?;
+            }
+        }
+        self.flush_offsets().await;
+        Ok(())
+    }
+
+    /// Stores the barrier for a change whose new routes do not exist yet.
+    ///
+    /// # Errors
+    /// This member is not the leader, or an upgrade is not finished.
+    pub async fn prepare_barrier(&self, reshaping: Reshaping) -> Result<(), Error> {
+        self.change_barriers(|log_end| BarrierCommand::Prepare { reshaping, log_end }).await
+    }
+
+    /// Advances all barriers of a change to a stage.
+    ///
+    /// # Errors
+    /// This member is not the leader.
+    pub async fn advance_barriers(&self, id: u64, stage: Stage) -> Result<(), Error> {
+        for next in [Stage::Switched, Stage::Renewed, Stage::Closed].into_iter().filter(|next| *next <= stage)
+        {
+            let barriers = self.replica.state().barriers.all();
+            if barriers.iter().any(|barrier| barrier.reshaping.id == id && barrier.stage < next) {
+                if next != Stage::Renewed {
+                    tokio::time::sleep(SENDS_IN_PROGRESS_TIME).await;
+                }
+                self.change_barriers(|log_end| BarrierCommand::Advance { id, stage: next, log_end }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets consumer groups consume up to these eras of a barrier.
+    ///
+    /// # Errors
+    /// This member is not the leader.
+    pub async fn release_readers(&self, barrier: &Barrier, readers: Vec<(String, Era)>) -> Result<(), Error> {
+        let Reshaping { id, ref topic, .. } = barrier.reshaping;
+        self.change_barriers(|_| BarrierCommand::Release { id, topic: topic.clone(), readers }).await
+    }
+
+    async fn change_barriers(&self, command: impl FnOnce(u64) -> BarrierCommand) -> Result<(), Error> {
+        let leadership = Leadership::current(&self.replica)?;
+        let command = command(self.replica.store().max_physical_offset());
+        leadership
+            .write(Entry::command::<Barriers>(Purpose::Consumption, &command)?)
+            .in_time()
+            .await
+            .map(drop)
+    }
+
+    /// Returns the first era of a barrier that a consumer group has not consumed on this broker group. May block on the disk.
+    ///
+    /// # Errors
+    /// A queue cannot be read now.
+    pub fn first_unconsumed_era(&self, barrier: &Barrier, group: &str) -> Result<Era, StoreError> {
+        for era in [Era::Old, Era::Mixed] {
+            if !self.has_consumed(barrier, group, era)? {
+                return Ok(era);
+            }
+        }
+        Ok(Era::New)
+    }
+
+    fn has_consumed(&self, barrier: &Barrier, group: &str, era: Era) -> Result<bool, StoreError> {
+        let replica = &self.replica;
+        let name = &barrier.reshaping.topic;
+        // Nobody waits for messages that the consumer group cannot get.
+        let topic = replica.state().topics.get(name).filter(|topic| topic.perm & perm::READ != 0);
+        let Some((topic, settings)) = topic.zip(replica.state().groups.get(group)) else { return Ok(true) };
+        let dispatched = replica.store().dispatched_physical_offset();
+        if let Some(lite) = settings.lite().filter(|lite| lite.parent == name) {
+            let end = barrier.end_of(era, 0);
+            return Ok(end <= dispatched
+                && LiteLag::of(replica, lite)?.oldest.is_none_or(|oldest| oldest.physical_offset >= end));
+        }
+        for queue_id in 0..topic.read_queues {
+            let end = barrier.end_of(era, queue_id);
+            if end > dispatched {
+                return Ok(false);
+            }
+            let first_later = QueueReader::new(replica, name, queue_id).offset_from(end)?;
+            if Backlog::replicated(replica, group, name, queue_id).lag_below(first_later) > 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,55 @@
+//! Passes each action of an operator to the part of a member that executes it.
+
+use raftmq_api::{Problem, ProblemKind, Request};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::local::LocalMember;
+use super::users::edit_user;
+
+pub(super) fn json_of(result: Result<impl Serialize, Problem>) -> Result<Value, Problem> {
+    result.map(|output| json!(output))
+}
+
+impl LocalMember {
+    pub(super) async fn act(&self, request: Request) -> Result<Value, Problem> {
+        // Only the leader knows for sure whether something exists. Any member knows that it lacks a key.
+        if !matches!(request, Request::PutUser(_) | Request::DeleteUser(_) | Request::ImportUsers(_)) {
+            self.leadership()?;
+        }
+        match request {
+            Request::SetMember(change) => json_of(self.set_member(&change).await),
+            Request::TransferLeadership(to) => json_of(self.transfer_leadership(to.node).await),
+            Request::FinishUpgrade(_) => json_of(self.finish_upgrade().await),
+            Request::TakeOverArchive(_) => json_of(self.take_over_archive().await),
+            Request::StepDown(from) => json_of(self.step_down(from.node).await),
+            Request::CreateTopic(new) => json_of(self.create_topic(new).await),
+            Request::ChangeTopic(change) => json_of(self.change_topic(change).await),
+            Request::DeleteTopic(old) => json_of(self.delete_topic(&old).await),
+            Request::CreateGroup(new) => json_of(self.create_group(&new).await),
+            Request::ChangeGroup(change) => json_of(self.change_group(&change).await),
+            Request::DeleteGroup(old) => json_of(self.delete_group(&old.group).await),
+            Request::ResetOffsets(reset) => json_of(self.reset_offsets(reset).await),
+            Request::CopyOffsets(copy) => json_of(self.copy_offsets(&copy).await),
+            Request::ResendDeadLetters(resend) => json_of(self.resend_dead_letters(resend).await),
+            Request::SetRequestMode(set) => json_of(self.set_request_mode(&set).await),
+            Request::CancelDelayed(cancel) => json_of(self.cancel_delayed(cancel).await),
+            Request::EndLease(end) => json_of(self.end_lease(end).await),
+            Request::EndTransaction(end) => json_of(self.end_transaction(&end).await),
+            Request::ChangeSetting(change) => json_of(self.change_setting(&change).await),
+            Request::ImportUsers(import) => json_of(self.import_users(&import.plain_acl).await),
+            Request::CopyUsers(copy) => json_of(self.copy_users(&copy.from).await),
+            Request::PutUser(user) => {
+                json_of(self.change_users(|editor| Ok(vec![edit_user(&user, editor)?])).await)
+            }
+            Request::DeleteUser(old) => {
+                json_of(self.change_users(|editor| Ok(vec![editor.delete_user(&old.name)?])).await)
+            }
+            other => Err(not_of_member(&other)),
+        }
+    }
+}
+
+pub(super) fn not_of_member(request: &Request) -> Problem {
+    ProblemKind::Invalid.with(format!("a single member does not execute {}", request.spec().name))
+}

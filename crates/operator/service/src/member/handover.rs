@@ -1,0 +1,222 @@
+//! One member's part in the retirement of a broker group: it gives its delayed messages and dead letters away, or takes them.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use raftmq_api::{ListTransactions, Problem, ProblemKind};
+use raftmq_broker::metadata::{Definition, perm};
+use raftmq_broker::produce::delay::waiting::WaitingMessages;
+use raftmq_broker::produce::send::RecordBuffer;
+use raftmq_broker::queue::reader::QueueReader;
+use raftmq_broker::state::HandoverCommand;
+use raftmq_message::properties::names;
+use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC};
+use raftmq_message::{RecordView, timer};
+use tokio::time::sleep;
+
+use super::local::{LocalMember, problem_of};
+use super::messages::unreadable;
+use crate::call::{Cargo, CargoItem, Remains};
+
+/// One piece of cargo has about this many bytes, which also fit into one log entry.
+const CARGO_BYTES: usize = 128 << 10;
+const DEAD_LETTERS_PER_CARGO_MAX: usize = 256;
+/// Delayed messages keep arriving until a handover begins, so consumers that keep up may always have a lag of this age.
+const FRESH_LAG_MS: u64 = 1_000;
+/// The sends that were admitted before a handover are in the log after this time.
+const SENDS_IN_PROGRESS_TIME: Duration = Duration::from_millis(500);
+
+impl LocalMember {
+    /// Returns the id of the change for which this broker group refuses all sends.
+    pub(crate) fn handover(&self) -> Option<u64> {
+        self.state().handover.change()
+    }
+
+    pub(super) async fn begin_handover(&self, change: u64) -> Result<(), Problem> {
+        self.broker().change_handover(&HandoverCommand::Begin(change)).await.map_err(problem_of)?;
+        self.set_permission(perm::READ).await?;
+        sleep(SENDS_IN_PROGRESS_TIME).await;
+        Ok(())
+    }
+
+    /// Lets the broker group take sends again, after its retirement was cancelled.
+    pub(crate) async fn end_handover(&self) -> Result<(), Problem> {
+        self.set_permission(perm::READ_WRITE).await?;
+        self.broker().change_handover(&HandoverCommand::End).await.map_err(problem_of)
+    }
+
+    async fn set_permission(&self, bits: u32) -> Result<(), Problem> {
+        self.server.change_settings(&[("brokerPermission", &bits.to_string())]).await.map_err(problem_of)
+    }
+
+    /// Finds what keeps this broker group from being deleted. May block on disk reads.
+    pub(super) fn remains(&self) -> Result<Remains, Problem> {
+        self.leadership()?;
+        // A transaction that is committed meanwhile shows as a lag.
+        let transactions =
+            self.list_transactions(&ListTransactions { limit: Some(1), ..Default::default() })?;
+        let groups = self.state().groups.all();
+        let summaries: Vec<_> =
+            groups.iter().map(|group| self.group_summary(group)).collect::<Result<_, _>>()?;
+        let oldest = summaries.into_iter().filter(|group| group.lag > 0).max_by_key(|group| group.lag_ms);
+        let topics = self.state().topics.all();
+        let of_applications = topics.iter().filter(|topic| self.is_application_topic(&topic.name));
+        let broadcaster = of_applications.clone().find_map(|topic| self.broker().lagging_broadcaster(topic));
+        let has_transactions = !transactions.items.is_empty();
+        let has_old_lag = oldest.as_ref().is_some_and(|group| group.lag_ms > FRESH_LAG_MS);
+        Ok(Remains {
+            is_handing_over: self.handover().is_some(),
+            is_nearly_empty: !has_old_lag && !has_transactions && broadcaster.is_none(),
+            lagging_group: broadcaster.or(oldest.map(|group| group.name)),
+            has_transactions,
+            messages: of_applications.map(|topic| self.broker().message_count(topic)).sum(),
+        })
+    }
+
+    /// Returns the next delayed messages or dead letters that no other broker group has yet. May block on disk reads.
+    pub(super) fn next_cargo(&self) -> Result<Option<Cargo>, Problem> {
+        self.leadership()?;
+        let topics = self.state().topics.all();
+        let is_delayed = |name: &str| [SCHEDULE_TOPIC, TIMER_TOPIC].contains(&name);
+        let delayed = topics.iter().filter(|topic| is_delayed(&topic.name));
+        // Delayed messages go first, because they may be due.
+        for topic in delayed.chain(topics.iter().filter(|topic| topic.name.starts_with(DLQ_PREFIX))) {
+            for queue_id in 0..topic.queues() {
+                let end = self.broker().queues().offset_bounds(&topic.name, queue_id).1;
+                let offsets = self.state().handover.next_offset(&topic.name, queue_id)..end;
+                if offsets.is_empty() {
+                    continue;
+                }
+                let (items, next_offset) = match topic.name.strip_prefix(DLQ_PREFIX) {
+                    Some(group) => self.dead_letters_for_cargo(group, &topic.name, queue_id, offsets)?,
+                    None => self.delayed_for_cargo(&topic.name, queue_id, offsets)?,
+                };
+                let definitions = self.definitions_for(&items);
+                return Ok(Some(Cargo {
+                    topic: topic.name.clone(),
+                    queue_id,
+                    next_offset,
+                    items,
+                    definitions,
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn delayed_for_cargo(
+        &self,
+        topic: &str,
+        queue_id: u32,
+        mut offsets: Range<u64>,
+    ) -> Result<(Vec<CargoItem>, u64), Problem> {
+        let level = (topic == SCHEDULE_TOPIC).then_some(queue_id + 1);
+        offsets.start =
+            offsets.start.max(level.map_or(0, |level| self.state().delay.next_offset_of_level(level)));
+        let waiting =
+            WaitingMessages::read(self.broker().replica(), topic, queue_id, offsets).map_err(problem_of)?;
+        let mut items = Vec::new();
+        for slice in &waiting.records {
+            let record = parse(slice)?;
+            let due_ms = match level {
+                Some(level) => record
+                    .store_timestamp_ms()
+                    .saturating_add(self.server.config().delay_levels.delay_ms(level)),
+                None => timer::due_ms(record.properties()),
+            };
+            items.push(item_of(&record, record.real_topic(), Some(due_ms)));
+        }
+        Ok((items, waiting.next_offset))
+    }
+
+    /// Leaves out the dead letters that were resent, because the next broker group could not tell that.
+    fn dead_letters_for_cargo(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        offsets: Range<u64>,
+    ) -> Result<(Vec<CargoItem>, u64), Problem> {
+        let queue = QueueReader::new(self.broker().replica(), topic, queue_id);
+        let first = offsets.start.max(self.broker().queues().offset_bounds(topic, queue_id).0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        for (examined, offset) in (first..offsets.end).enumerate() {
+            if examined == DEAD_LETTERS_PER_CARGO_MAX || bytes >= CARGO_BYTES {
+                return Ok((items, offset));
+            }
+            let Some(slice) = queue.message_at(offset).map_err(unreadable)? else { continue };
+            let record = parse(&slice)?;
+            if !matches!(self.resent_ms(group, &record), Ok(Some(_))) {
+                bytes += slice.len();
+                items.push(item_of(&record, topic, None));
+            }
+        }
+        Ok((items, offsets.end))
+    }
+
+    /// Returns the consumer groups whose retries and dead letters these are, with their topics for such messages.
+    fn definitions_for(&self, items: &[CargoItem]) -> Vec<Definition> {
+        let mut definitions = Vec::new();
+        for topic in items.iter().map(|item| &item.topic).collect::<BTreeSet<_>>() {
+            if let Some(group) = topic.strip_prefix(DLQ_PREFIX).or_else(|| topic.strip_prefix(RETRY_PREFIX)) {
+                definitions
+                    .extend(self.state().groups.get(group).map(Arc::unwrap_or_clone).map(Definition::Group));
+                definitions
+                    .extend(self.state().topics.get(topic).map(Arc::unwrap_or_clone).map(Definition::Topic));
+            }
+        }
+        definitions
+    }
+
+    pub(super) async fn confirm_cargo(&self, copied: &HandoverCommand) -> Result<(), Problem> {
+        self.broker().change_handover(copied).await.map_err(problem_of)
+    }
+
+    /// Stores the delayed messages and dead letters of another broker group.
+    pub(super) async fn adopt(
+        &self,
+        definitions: Vec<Definition>,
+        items: &[CargoItem],
+    ) -> Result<(), Problem> {
+        self.leadership()?;
+        self.inherit(definitions).await?;
+        let mut records = RecordBuffer::default();
+        let mut count = 0;
+        for (index, item) in items.iter().enumerate() {
+            let bytes = STANDARD.decode(&item.record).map_err(|error| ProblemKind::Invalid.with(error))?;
+            self.broker()
+                .send_encoder()
+                .adopt(&parse(&bytes)?, item.due_ms, &mut records)
+                .map_err(problem_of)?;
+            count += 1;
+            if items.get(index + 1).is_none_or(|next| records.bytes.len() + next.record.len() > CARGO_BYTES) {
+                let entry = std::mem::take(&mut records).bytes;
+                self.broker()
+                    .replica()
+                    .store_messages(entry, std::mem::take(&mut count))
+                    .await
+                    .map_err(problem_of)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse(bytes: &[u8]) -> Result<RecordView<'_>, Problem> {
+    RecordView::parse(bytes).map_err(|error| ProblemKind::Failed.with(error))
+}
+
+fn item_of(record: &RecordView<'_>, topic: &str, due_ms: Option<i64>) -> CargoItem {
+    let is_copy = topic.starts_with(DLQ_PREFIX) || topic.starts_with(RETRY_PREFIX);
+    CargoItem {
+        topic: topic.to_owned(),
+        origin: record.property(names::RETRY_TOPIC).filter(|_| is_copy).unwrap_or(topic).to_owned(),
+        due_ms,
+        record: STANDARD.encode(record.bytes()),
+    }
+}

@@ -1,0 +1,174 @@
+//! One member's part in the cluster's journal. The home makes each change first and records it. The other broker groups
+//! follow in the same order.
+
+use raftmq_access::Edit;
+use raftmq_api::{Problem, ProblemKind, Request};
+use raftmq_broker::metadata::OWN_SETTINGS;
+use raftmq_broker::state::{Journal, JournalCommand, JournalEntry};
+use raftmq_raft::GroupId;
+use serde_json::{Value, json};
+
+use super::local::{LocalMember, problem_of};
+use super::users::problem_of_change;
+use crate::call::{Decreed, JournalStep, Order};
+use crate::journal_entry::{ChangedUsers, Content, RecordedChange, entry_for};
+
+/// Returns true if another attempt may have another result.
+fn is_temporary(result: &Result<Value, Problem>) -> bool {
+    result
+        .as_ref()
+        .is_err_and(|problem| matches!(problem.kind, ProblemKind::Unavailable | ProblemKind::OutcomeUnknown))
+}
+
+impl LocalMember {
+    pub(crate) fn can_follow_journal(&self) -> bool {
+        self.broker().replica().group().feature_level() >= Journal::FEATURE_LEVEL
+    }
+
+    /// Returns `None` if an unfinished upgrade keeps this broker group from recording its revision.
+    pub(super) fn followed_revision(&self) -> Result<Option<u64>, Problem> {
+        self.leadership()?;
+        Ok(self.can_follow_journal().then(|| self.journal().followed()))
+    }
+
+    pub(super) fn has_user_changes_after(&self, revision: u64) -> Result<bool, Problem> {
+        self.leadership()?;
+        Ok(self.journal().first_after(revision, |entry| entry.is_kept).is_some())
+    }
+
+    async fn change_journal(&self, command: JournalCommand) -> Result<(), Problem> {
+        self.broker().change_journal(&command).await.map_err(problem_of)
+    }
+
+    /// Makes a change on the home, and enters it in the journal unless it is invalid.
+    pub(super) async fn decree(&self, request: Request, brokers: Vec<String>) -> Result<Decreed, Problem> {
+        let _turn = self.lasting.journal_turn.lock().await;
+        self.complete_announced_change().await?;
+        let entry = entry_for(&request, brokers, &*self.node.settings);
+        let entry =
+            entry.ok_or_else(|| ProblemKind::Invalid.with("the journal records no such operation"))?;
+        let previous = self.journal().followed();
+        let revision = self.now_ms().max(0).cast_unsigned().max(previous + 1);
+        self.change_journal(JournalCommand::Announce(JournalEntry { revision, ..entry })).await?;
+        let result = Box::pin(self.act(request)).await;
+        let is_entered = match &result {
+            Ok(_) => true,
+            Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => return Err(problem.clone()),
+            // Other broker groups may have the topic or the consumer group.
+            Err(problem) => problem.kind == ProblemKind::NotFound,
+        };
+        let end =
+            if is_entered { JournalCommand::Confirm(revision) } else { JournalCommand::Withdraw(revision) };
+        // The next leader completes a change that is still announced.
+        self.change_journal(end).await.map_err(|problem| ProblemKind::OutcomeUnknown.with(problem))?;
+        match result {
+            Err(problem) if problem.kind == ProblemKind::Unavailable => Err(problem),
+            result => Ok(Decreed { result, step: is_entered.then_some(JournalStep { previous, revision }) }),
+        }
+    }
+
+    /// Completes the change that an earlier leader of the home has announced, if there is one.
+    pub(crate) async fn settle_journal(&self) -> Result<(), Problem> {
+        let _turn = self.lasting.journal_turn.lock().await;
+        self.complete_announced_change().await
+    }
+
+    async fn complete_announced_change(&self) -> Result<(), Problem> {
+        self.leadership()?;
+        let Some(entry) = self.journal().announced() else { return Ok(()) };
+        let result = Box::pin(self.make_late_change(self.name(), &entry)).await;
+        match &result {
+            _ if is_temporary(&result) => result.map(drop),
+            Err(problem) if !matches!(problem.kind, ProblemKind::NotFound | ProblemKind::Exists) => {
+                self.change_journal(JournalCommand::Withdraw(entry.revision)).await
+            }
+            _ => self.change_journal(JournalCommand::Confirm(entry.revision)).await,
+        }
+    }
+
+    /// Makes the next change of the home's journal. A change that this broker group refuses for good counts as made, so that
+    /// it holds up no later one.
+    pub(super) async fn follow(&self, step: JournalStep, order: Order) -> Result<Value, Problem> {
+        let _turn = self.lasting.journal_turn.lock().await;
+        match self.followed_revision()? {
+            Some(followed) if followed >= step.revision => return Ok(Value::Null),
+            Some(followed) if followed < step.previous => {
+                return Err(ProblemKind::Unavailable.with("it is still making earlier changes"));
+            }
+            _ => {}
+        }
+        let result = match order {
+            Order::Now(request) => Box::pin(self.act(*request)).await,
+            Order::Late { home, entry } => Box::pin(self.make_late_change(&home, &entry)).await,
+            Order::Inherited => Ok(Value::Null),
+        };
+        if !is_temporary(&result)
+            && self.can_follow_journal()
+            && let Err(problem) = self.change_journal(JournalCommand::Follow(step.revision)).await
+        {
+            tracing::debug!(%problem, "the home will repeat a change whose revision is not recorded");
+        }
+        result
+    }
+
+    async fn make_late_change(&self, home: &str, entry: &JournalEntry) -> Result<Value, Problem> {
+        let RecordedChange { brokers, content } = RecordedChange::of(entry)?;
+        match content {
+            Content::Users(_) if home == self.name() => Ok(Value::Null),
+            Content::Users(users) => {
+                let copied = self.server.copy_some_users(home, |edit| is_about(edit, &users)).await;
+                copied.map(|edits| json!(edits)).map_err(problem_of_change)
+            }
+            Content::Operation(request) => {
+                let was_addressed = brokers.iter().any(|broker| broker == self.name());
+                let changed_ms = entry.revision.cast_signed();
+                let checked = request.clone();
+                let still_applies =
+                    move |member: &Self| Ok(member.still_applies(&checked, was_addressed, changed_ms));
+                if self.on_thread(still_applies).await? { self.act(*request).await } else { Ok(Value::Null) }
+            }
+        }
+    }
+
+    /// Returns false for a change that this broker group must not make later. A broker group that was added afterwards gets
+    /// no topics, and a late deletion must not destroy what the operator has never seen or has restored on purpose.
+    fn still_applies(&self, request: &Request, was_addressed: bool, changed_ms: i64) -> bool {
+        let id = self.status().group_id.and_then(|id| id.parse::<GroupId>().ok());
+        let is_original =
+            was_addressed && id.and_then(GroupId::forced_ms).is_none_or(|forced_ms| forced_ms < changed_ms);
+        match request {
+            Request::CreateTopic(_) | Request::ChangeTopic(_) => was_addressed,
+            Request::DeleteTopic(old) => is_original && !self.has_messages_since(&old.topic, changed_ms),
+            Request::DeleteGroup(old) => {
+                is_original && self.broker().clients().consumer_clients(&old.group).is_empty()
+            }
+            Request::ChangeSetting(change) => {
+                let converted = self.node.settings.to_rocketmq(&change.key, &change.value);
+                is_original || converted.is_ok_and(|(name, _)| !OWN_SETTINGS.contains(&name))
+            }
+            _ => true,
+        }
+    }
+
+    /// A message whose time cannot be read counts as new. May block on the disk.
+    fn has_messages_since(&self, topic: &str, time_ms: i64) -> bool {
+        let lookup = self.broker().queues();
+        let queues = self.existing_topic_or_light_queue(topic).map_or(0, |topic| topic.queues());
+        (0..queues).any(|queue| {
+            let (min, max) = lookup.offset_bounds(topic, queue);
+            min < max
+                && lookup.store_time_at(topic, queue, max - 1).is_none_or(|stored_ms| stored_ms > time_ms)
+        })
+    }
+}
+
+/// Returns true if an edit belongs to a change of users.
+fn is_about(edit: &Edit, users: &ChangedUsers) -> bool {
+    match (users, edit) {
+        (ChangedUsers::One(name), Edit::PutUser(user)) => user.name == *name,
+        (ChangedUsers::One(name), Edit::DeleteUser(deleted)) => deleted == name,
+        (ChangedUsers::Imported, Edit::PutUser(_) | Edit::SetTrustedAddresses(_))
+        | (ChangedUsers::All, _) => true,
+        _ => false,
+    }
+}

@@ -1,0 +1,192 @@
+//! Runs the steps of a change that move topics and messages. Each step can be repeated from its start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftmq_api::{ChangeTopic, Problem, TopicPermission};
+use raftmq_broker::state::{HandoverCommand, Stage};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::home::Home;
+use super::shapes::Shapes;
+use crate::call::{AddedQueues, Call, Cargo, CargoItem, Remains};
+use crate::layout::{Aim, Job, JobReport, Phase, Reshape};
+
+/// One round of a handover copies messages for this long, and then looks whether the change was cancelled.
+const COPYING_TIME_MAX: Duration = Duration::from_secs(2);
+
+impl Home<'_> {
+    pub(super) async fn run_job(&self, job: &Job) -> JobReport {
+        let waits_for = match job {
+            Job::Reshape(reshape, phase) => self.reshape(reshape, *phase).await.map(|()| None),
+            Job::Trim { topic, brokers } => self.trim(topic, brokers).await,
+            Job::HandOver(reshape) => Box::pin(self.hand_over(reshape)).await,
+        };
+        match waits_for {
+            Ok(None) => JobReport::Done,
+            Ok(Some(reason)) => JobReport::Waits(reason),
+            Err(problem) => JobReport::Failed(problem.to_string()),
+        }
+    }
+
+    async fn reshape(&self, reshape: &Reshape, phase: Phase) -> Result<(), Problem> {
+        let id = reshape.id;
+        let on_one = async |broker: &String| match phase {
+            Phase::Switch => loop {
+                if self.call(broker, &Call::SwitchTopics(id)).await? {
+                    return Ok(());
+                }
+            },
+            _ => self.tell(broker, Call::AdvanceBarriers { id, stage: Stage::Closed }).await,
+        };
+        match phase {
+            Phase::AddQueues => Box::pin(self.add_queues(reshape)).await.map(drop),
+            Phase::Prepare { .. } => Box::pin(self.prepare(reshape)).await,
+            // The broker groups switch at the same time, so that routes in between exist only for a moment.
+            Phase::Switch | Phase::Close { .. } => {
+                join_all(reshape.brokers.iter().map(on_one)).await.into_iter().collect()
+            }
+        }
+    }
+
+    async fn tell(&self, broker: &str, call: Call) -> Result<(), Problem> {
+        self.call::<Value>(broker, &call).await.map(drop)
+    }
+
+    /// Creates the new queues. It also lets each reader of a topic begin that topic on all broker groups, so that its lag counts
+    /// there. Returns the topics that get further queues for sends.
+    async fn add_queues(&self, reshape: &Reshape) -> Result<Vec<String>, Problem> {
+        let mut growing = Vec::new();
+        let mut after = String::new();
+        while let Some(topics) = self.next_shapes(reshape, &mut after).await? {
+            for shapes in topics {
+                let Some(shape) = shapes.merged() else { continue };
+                for broker in &reshape.brokers {
+                    // The heir also gets the definition of a topic that takes no sends anywhere.
+                    let inherits = matches!(&reshape.aim, Aim::Bequeath { heir, .. } if heir == broker)
+                        && shapes.0.len() == 1;
+                    let queues = match (shapes.after(reshape, broker), shapes.0.get(broker)) {
+                        (queues, _) if queues > shapes.before(broker) => queues,
+                        _ if inherits => shape.topic.read_queues,
+                        (_, Some(own)) if own.readers.len() < shape.readers.len() => own.topic.read_queues,
+                        _ => continue,
+                    };
+                    self.tell(
+                        broker,
+                        Call::AddQueues(Box::new(AddedQueues { shape: shape.clone(), queues })),
+                    )
+                    .await?;
+                }
+                growing.extend(shapes.changes(reshape).then_some(shape.topic.name));
+            }
+        }
+        Ok(growing)
+    }
+
+    async fn prepare(&self, reshape: &Reshape) -> Result<(), Problem> {
+        self.add_queues(reshape).await?;
+        let mut after = String::new();
+        while let Some(topics) = self.next_shapes(reshape, &mut after).await? {
+            let mut by_broker = BTreeMap::<_, Vec<_>>::new();
+            for (broker, reshaping) in topics.iter().flat_map(|shapes| shapes.reshapings(reshape)) {
+                by_broker.entry(broker).or_default().push(reshaping);
+            }
+            for (broker, reshapings) in by_broker {
+                self.tell(&broker, Call::PrepareBarriers(reshapings)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn trim(&self, topic: &str, brokers: &BTreeSet<String>) -> Result<Option<String>, Problem> {
+        for broker in brokers {
+            if let Some(group) =
+                self.call::<Option<String>>(broker, &Call::TrimTopic(topic.to_owned())).await?
+            {
+                return Ok(Some(consumption_by(&group, broker)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns what the handover waits for.
+    async fn hand_over(&self, reshape: &Reshape) -> Result<Option<String>, Problem> {
+        let Aim::Bequeath { from, heir } = &reshape.aim else { return Ok(None) };
+        let remains: Remains = self.call(from, &Call::Remains).await?;
+        if !remains.is_handing_over {
+            // While a message exists on two broker groups, it cannot be recalled or resent, and a cancellation doubles it.
+            if !remains.is_nearly_empty {
+                return Ok(obstacle(from, remains));
+            }
+            // These topics were created on the old broker group alone while it was being retired.
+            for topic in self.add_queues(reshape).await? {
+                let change =
+                    ChangeTopic { topic, permission: Some(TopicPermission::Both), ..ChangeTopic::default() };
+                self.tell(heir, Call::of(change)).await?;
+            }
+            let remains: Remains = self.call(from, &Call::Remains).await?;
+            if !remains.is_nearly_empty {
+                return Ok(obstacle(from, remains));
+            }
+            self.tell(from, Call::BeginHandover(reshape.id)).await?;
+        }
+        let before = obstacle(from, self.call(from, &Call::Remains).await?);
+        let deadline = Instant::now() + COPYING_TIME_MAX;
+        let mut has_copied = false;
+        while let Some(cargo) = self.call::<Option<Cargo>>(from, &Call::NextCargo).await? {
+            has_copied = true;
+            self.ship(reshape, from, heir, cargo).await?;
+            if Instant::now() >= deadline {
+                break;
+            }
+        }
+        // A consumer's failure turns a lag into a retry, and a commit turns a transaction into a lag. So the broker group is
+        // empty only if nothing was found before, during and after the search for cargo.
+        match before {
+            Some(obstacle) => Ok(Some(obstacle)),
+            None if has_copied => Ok(Some("the copies".to_owned())),
+            None => Ok(obstacle(from, self.call(from, &Call::Remains).await?)),
+        }
+    }
+
+    /// Copies each message to a broker group that takes the sends of its topic, and records that on the old broker group.
+    async fn ship(&self, reshape: &Reshape, from: &str, heir: &String, cargo: Cargo) -> Result<(), Problem> {
+        let Cargo { topic, queue_id, next_offset, items, definitions } = cargo;
+        let origins: BTreeSet<_> = items.iter().map(|item| item.origin.clone()).collect();
+        let mut others = reshape.brokers.clone();
+        others.retain(|broker| broker != from && !origins.is_empty());
+        let shapes = self.shapes(&others, origins.into_iter().collect()).await?;
+        let mut by_broker = BTreeMap::<_, Vec<CargoItem>>::new();
+        for item in items {
+            let of_origin = shapes.get(&item.origin).filter(|shapes| shapes.before(heir) == 0);
+            let broker = of_origin.and_then(first_broker).unwrap_or(heir);
+            by_broker.entry(broker).or_default().push(item);
+        }
+        for (broker, items) in by_broker {
+            self.tell(broker, Call::Adopt { definitions: definitions.clone(), items }).await?;
+        }
+        self.tell(from, Call::ConfirmCargo(HandoverCommand::Copied { topic, queue_id, next_offset })).await
+    }
+}
+
+/// Returns a broker group that has a topic, and prefers one that takes its sends.
+fn first_broker(shapes: &Shapes) -> Option<&String> {
+    shapes.writable_brokers().chain(shapes.0.keys()).next()
+}
+
+fn consumption_by(group: &str, broker: &str) -> String {
+    format!(
+        "the consumer group {group} to catch up on {broker}; `raftmq group show {group}` says why it lags; if it is out of use, delete it"
+    )
+}
+
+fn obstacle(broker: &str, remains: Remains) -> Option<String> {
+    match remains.lagging_group {
+        Some(group) => Some(consumption_by(&group, broker)),
+        None => remains
+            .has_transactions
+            .then(|| format!("the open transactions of {broker}; see `raftmq transaction list`")),
+    }
+}

@@ -1,0 +1,235 @@
+//! Makes the home the one authority for the users, settings, topics and consumer groups of a cluster. A change for the whole
+//! cluster goes to the home first, which enters it in its journal. The leader of the home later repeats the entries on each
+//! broker group that has missed them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftmq_api::{Finding, Problem, ProblemKind, Request, Severity};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::home::Home;
+use crate::brokers::Brokers;
+use crate::call::{Call, Decreed, JournalStep, Order};
+use crate::fan_out::FanOut;
+use crate::journal_entry::entry_for;
+use crate::member::LocalMember;
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// A restore takes a broker group back to an earlier revision, so all broker groups are asked again after this many rounds.
+const ROUNDS_PER_CHECK: u64 = 5;
+/// One broker group that is far behind holds up the others for this long at most.
+const REPEATING_TIME_MAX: Duration = Duration::from_secs(2);
+/// The logins of a broker group that returns wait this long for an answer of the home.
+const HOME_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The broker groups that share one journal.
+struct Circle {
+    home: String,
+    followers: BTreeSet<String>,
+    has_layout: bool,
+}
+
+impl Circle {
+    /// Without a layout, these are the broker groups of this node's settings. Returns `None` if there is only one.
+    fn of(brokers: &Brokers) -> Option<Self> {
+        let node = &brokers.members.node;
+        let layout = node.layout();
+        let (home, mut followers): (_, BTreeSet<_>) = match &layout {
+            Some(layout) => {
+                let settled = layout.expected_groups().filter(|name| !layout.is_inheriting(name));
+                (layout.home.clone(), settled.cloned().collect())
+            }
+            None => (node.record.first_group.clone(), node.record.fixed_ports.keys().cloned().collect()),
+        };
+        followers.remove(&home);
+        let has_others =
+            layout.as_ref().map_or(!followers.is_empty(), |layout| layout.live_groups().count() > 1);
+        has_others.then_some(Self { home, followers, has_layout: layout.is_some() })
+    }
+
+    /// Without a layout, broker groups on other nodes may have another home, and then no journal is used.
+    fn decides_for(&self, brokers: &Brokers, listed: &[&str]) -> bool {
+        let follows =
+            |name: &&str| brokers.members.running(name).is_some_and(|member| member.can_follow_journal());
+        self.has_layout || listed.iter().all(follows)
+    }
+}
+
+/// Executes an action on all broker groups, through the journal if that records such actions.
+pub(crate) async fn act_everywhere(
+    fan_out: &FanOut<'_>,
+    request: &Request,
+) -> Result<Vec<(String, Value)>, Problem> {
+    let FanOut { brokers, directory, .. } = fan_out;
+    let plain = Call::of(request.clone());
+    let listed = directory.select(None)?;
+    let is_recorded = entry_for(request, Vec::new(), &*brokers.members.node.settings).is_some();
+    let circle = Circle::of(brokers).filter(|circle| is_recorded && circle.decides_for(brokers, &listed));
+    let Some(Circle { home, followers, has_layout }) = circle else {
+        return fan_out.execute(None, plain).await;
+    };
+    let names = listed.iter().map(|name| (*name).to_owned()).collect();
+    let decree = Call::Decree { request: Box::new(request.clone()), brokers: names };
+    let Decreed { result, step } = match brokers.call(directory, &home, &decree).await {
+        Ok(decreed) => decreed,
+        Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
+            return Err(problem
+                .kind
+                .with(format!("{problem}. Either all broker groups get the change or none does")));
+        }
+        Err(problem) if has_layout => {
+            return Err(problem.kind.with(format!(
+                "{problem}. Changes for the whole cluster need a leader of {home}. To change one broker group now, name it \
+                 with --broker"
+            )));
+        }
+        Err(_) => return fan_out.execute(None, plain).await,
+    };
+    if step.is_none() && result.as_ref().is_err_and(|problem| problem.kind != ProblemKind::Exists) {
+        return fan_out.combine(&plain, vec![(&home, result)]);
+    }
+    let execute = async |name: &str| match step.filter(|_| followers.contains(name)) {
+        _ if name == home => result.clone(),
+        Some(step) => {
+            let follow = Call::Follow { step, order: Order::Now(Box::new(request.clone())) };
+            brokers.execute(directory, name, &follow).await
+        }
+        None => brokers.execute(directory, name, &plain).await,
+    };
+    let results = join_all(listed.iter().map(|name| execute(name))).await;
+    let results: Vec<_> = listed.into_iter().zip(results).collect();
+    let is_late = |(name, result): &&(&str, Result<Value, Problem>)| {
+        let kind = result.as_ref().err().map(|problem| problem.kind);
+        step.is_some()
+            && followers.contains(*name)
+            && matches!(kind, Some(ProblemKind::Unavailable | ProblemKind::OutcomeUnknown))
+    };
+    let late: Vec<_> = results.iter().filter(is_late).map(|(name, _)| *name).collect();
+    fan_out.combine(&plain, results).map_err(|problem| match late.is_empty() {
+        true => problem,
+        false => ProblemKind::OutcomeUnknown.with(format!(
+            "{problem}. The cluster repeats the change on {} as soon as a leader answers there",
+            late.join(", ")
+        )),
+    })
+}
+
+/// Returns true if the journal has changes of users that a broker group of this node has not made; `None` if the home
+/// does not answer.
+pub(crate) async fn misses_user_changes(brokers: &Brokers, broker: &str) -> Option<bool> {
+    let circle = Circle::of(brokers).filter(|circle| circle.followers.contains(broker));
+    let member = brokers.members.running(broker).filter(LocalMember::can_follow_journal);
+    let Some((circle, member)) = circle.zip(member) else { return Some(false) };
+    let query = Call::HasUserChanges { after: member.journal().followed() };
+    let ask = async { brokers.call(&brokers.directory(false).await, &circle.home, &query).await };
+    match timeout(HOME_PATIENCE, ask).await.ok()? {
+        Ok(is_behind) => Some(is_behind),
+        // The leader of the home runs an earlier release, which has no journal.
+        Err(problem) => (problem.kind == ProblemKind::Refused).then_some(false),
+    }
+}
+
+/// Names the broker groups that the leader of the home has not seen at the end of its journal.
+pub(crate) async fn findings(fan_out: &FanOut<'_>) -> Vec<Finding> {
+    let Some(circle) = Circle::of(fan_out.brokers) else { return Vec::new() };
+    let behind = fan_out.brokers.call::<Vec<String>>(&fan_out.directory, &circle.home, &Call::Behind).await;
+    let finding = |broker: String| {
+        let text = format!("{broker} has missed changes of users, settings, topics or consumer groups.");
+        let remedy = "Start its nodes. It gets these changes as soon as it has a leader.";
+        Finding { broker: Some(broker), ..Finding::new(Severity::Warning, text, remedy) }
+    };
+    behind.unwrap_or_default().into_iter().map(finding).collect()
+}
+
+/// What the leader of the home passes from one round to the next.
+#[derive(Default)]
+struct Progress {
+    rounds: u64,
+    /// The end of the journal in the last round. The node that got a newer change is still passing it on, and needs the results.
+    settled: Option<u64>,
+    /// The revisions that the broker groups have reported.
+    followed: BTreeMap<String, u64>,
+}
+
+/// Runs until the future is dropped. It has nothing to do unless this node leads the home of several broker groups.
+pub(crate) async fn repeat_missed_changes(brokers: &Brokers) {
+    let mut progress = Progress::default();
+    loop {
+        let circle = Circle::of(brokers);
+        let leader = circle
+            .as_ref()
+            .and_then(|circle| brokers.members.running(&circle.home))
+            .filter(LocalMember::is_leader);
+        match circle.zip(leader) {
+            Some((circle, leader)) => Box::pin(progress.take_round(brokers, &circle, &leader)).await,
+            None => progress = Progress::default(),
+        }
+        sleep(brokers.members.node.world.clock.until_next_tick(ROUND_INTERVAL)).await;
+    }
+}
+
+impl Progress {
+    async fn take_round(&mut self, brokers: &Brokers, circle: &Circle, leader: &LocalMember) {
+        if leader.journal().announced().is_some()
+            && let Err(problem) = leader.settle_journal().await
+        {
+            tracing::debug!(%problem, "a change of the journal stays announced for now");
+        }
+        let end = leader.journal().followed();
+        let Some(settled) = self.settled.replace(end).filter(|settled| *settled > 0) else { return };
+        self.rounds += 1;
+        let is_behind = |followed: &BTreeMap<String, u64>, name: &String| {
+            followed.get(name).is_none_or(|known| *known < settled)
+        };
+        let is_check = self.rounds.is_multiple_of(ROUNDS_PER_CHECK);
+        let asked: Vec<_> =
+            circle.followers.iter().filter(|name| is_check || is_behind(&self.followed, name)).collect();
+        if !asked.is_empty() {
+            let home = Home::named(brokers, circle.home.clone()).await;
+            let reached = join_all(asked.iter().map(|name| repeat_on(&home, leader, name, settled))).await;
+            let reached = asked.into_iter().zip(reached);
+            self.followed.extend(reached.filter_map(|(name, revision)| Some((name.clone(), revision?))));
+        }
+        leader.set_behind(
+            circle.followers.iter().filter(|name| is_behind(&self.followed, name)).cloned().collect(),
+        );
+    }
+}
+
+/// Repeats the entries up to the revision `end` on a broker group. Returns the revision that it has reached, or `None` if
+/// it does not answer.
+async fn repeat_on(home: &Home<'_>, leader: &LocalMember, broker: &str, end: u64) -> Option<u64> {
+    let Some(mut previous) = home.call::<Option<u64>>(broker, &Call::Followed).await.ok()? else {
+        return Some(end);
+    };
+    let deadline = Instant::now() + REPEATING_TIME_MAX;
+    while Instant::now() < deadline {
+        let Some(entry) =
+            leader.journal().first_after(previous, |_| true).filter(|entry| entry.revision <= end)
+        else {
+            return Some(previous.max(end));
+        };
+        let step = JournalStep { previous, revision: entry.revision };
+        let order = Order::Late { home: home.name.clone(), entry: Box::new((*entry).clone()) };
+        match home
+            .call::<Value>(broker, &Call::Follow { step, order })
+            .await
+            .map_err(|problem| (problem.kind, problem))
+        {
+            Ok(_) | Err((ProblemKind::NotFound | ProblemKind::Exists, _)) => {}
+            Err((ProblemKind::Unavailable | ProblemKind::OutcomeUnknown, _)) => break,
+            Err((_, problem)) => {
+                tracing::warn!(
+                    event = "setting-differs",
+                    subject = entry.subject,
+                    "a missed change is refused: {problem}"
+                );
+            }
+        }
+        previous = entry.revision;
+    }
+    Some(previous)
+}

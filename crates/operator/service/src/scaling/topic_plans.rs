@@ -1,0 +1,209 @@
+//! Plans the parts of a change that concern topics: a resize, a spread, and the emptying of a broker group.
+
+use std::collections::BTreeSet;
+
+use raftmq_api::text::{counted, quoted};
+use raftmq_api::{Problem, ProblemKind, Request, ResizeTopic, RetireBroker, SpreadTopic};
+use raftmq_broker::Limits;
+
+use super::home::Home;
+use super::shapes::Shapes;
+use crate::call::{Call, Remains};
+use crate::layout::{Aim, Job, Reshape, Survey, no_leader};
+
+const SINGLE_PRODUCER_NOTE: &str = "Orderly consumers keep the order in which each producer sends a key. Messages of different \
+                                    producers can change places if both are sent between the two marks.";
+
+/// The jobs with which a change begins, and what the operator should know about them.
+#[derive(Default)]
+pub(super) struct TopicPlan {
+    pub(super) jobs: Vec<Job>,
+    pub(super) notes: Vec<String>,
+}
+
+impl Home<'_> {
+    /// The barriers of the change get the id `id`, and the one after it.
+    pub(super) async fn plan_topics(
+        &self,
+        survey: &Survey,
+        request: &Request,
+        id: u64,
+    ) -> Result<TopicPlan, Problem> {
+        let brokers: BTreeSet<_> = survey.layout.expected_groups().cloned().collect();
+        let reshape = |aim, keeps_order| Reshape { id, aim, brokers: brokers.clone(), keeps_order };
+        let known = |name: &String| match brokers.contains(name) {
+            true => Ok(name.clone()),
+            false => Err(ProblemKind::NotFound.with(format!(
+                "the layout has no broker group {}: `raftmq cluster layout` lists them",
+                quoted(name)
+            ))),
+        };
+        match request {
+            Request::ResizeTopic(ResizeTopic { topic, queues, ignore_order, .. }) => {
+                let max = Limits::default().queues_per_topic;
+                if !(1..=max).contains(queues) {
+                    return Err(ProblemKind::Invalid.with(format!("choose from 1 to {max} queues")));
+                }
+                let aim = Aim::Resize { topic: topic.clone(), queues: *queues };
+                self.plan_one_topic(survey, topic, reshape(aim, !ignore_order)).await
+            }
+            Request::SpreadTopic(SpreadTopic { topic, to, ignore_order, .. }) => {
+                let to = if to.is_empty() {
+                    brokers.clone()
+                } else {
+                    to.iter().map(known).collect::<Result<_, _>>()?
+                };
+                self.plan_one_topic(
+                    survey,
+                    topic,
+                    reshape(Aim::Spread { topic: topic.clone(), to }, !ignore_order),
+                )
+                .await
+            }
+            Request::RetireBroker(RetireBroker { broker, force, .. })
+                if !survey.memberships.contains_key(broker) =>
+            {
+                let note = format!(
+                    "{broker} has no leader, so all its messages are given up, consumed or not. Nodes that return keep its data until its name is used again."
+                );
+                force
+                    .then(|| TopicPlan { jobs: Vec::new(), notes: vec![note] })
+                    .ok_or_else(|| no_leader(broker))
+            }
+            Request::RetireBroker(RetireBroker { broker, to, .. }) => {
+                let heir = to.as_ref().map_or_else(|| Ok(self.name.clone()), known)?;
+                if heir == *broker {
+                    return Err(ProblemKind::Invalid
+                        .with(format!("{broker} cannot get its own topics: name another broker group")));
+                }
+                let bequest = reshape(Aim::Bequeath { from: broker.clone(), heir }, true);
+                let leave = Reshape { id: id + 1, ..reshape(Aim::Leave(broker.clone()), true) };
+                Box::pin(self.plan_retirement(survey, broker, bequest, leave)).await
+            }
+            _ => Ok(TopicPlan::default()),
+        }
+    }
+
+    async fn plan_one_topic(
+        &self,
+        survey: &Survey,
+        topic: &str,
+        mut reshape: Reshape,
+    ) -> Result<TopicPlan, Problem> {
+        let shapes = self.shapes(&reshape.brokers, vec![topic.to_owned()]).await?.remove(topic);
+        let shapes = shapes.ok_or_else(|| {
+            ProblemKind::NotFound.with(format!(
+                "there is no topic {} of an application: `raftmq topic list` lists them",
+                quoted(topic)
+            ))
+        })?;
+        let is_resize = matches!(reshape.aim, Aim::Resize { .. });
+        if shapes.writable_brokers().next().is_none() {
+            return Err(
+                ProblemKind::Refused.with(format!("{topic} takes no sends: change its permission first"))
+            );
+        } else if is_resize && shapes.0.values().any(|shape| shape.topic.has_priorities()) {
+            return Err(ProblemKind::Refused.with(format!(
+                "the queues of {topic} are its priorities: use `raftmq topic change --queues`"
+            )));
+        }
+        let all = reshape.clone();
+        reshape.brokers.retain(|broker| shapes.0.contains_key(broker) || shapes.after(&all, broker) > 0);
+        let adds_queues =
+            reshape.brokers.iter().any(|broker| shapes.after(&reshape, broker) > shapes.before(broker));
+        let has_surplus = |broker: &&String| {
+            is_resize && shapes.0[*broker].topic.read_queues > shapes.after(&reshape, broker)
+        };
+        let trimmed: BTreeSet<_> = shapes.writable_brokers().filter(has_surplus).cloned().collect();
+        let mut plan = TopicPlan::default();
+        if shapes.changes(&reshape) {
+            plan.notes.push(order_note(&shapes, &reshape, survey.layout.route_seconds()));
+            plan.jobs = reshape.jobs(adds_queues, survey.layout.route_seconds());
+        }
+        if !trimmed.is_empty() {
+            plan.notes.push("Nobody can read the messages of the removed queues again, unless you add these queues again.".to_owned());
+            plan.jobs.push(Job::Trim { topic: topic.to_owned(), brokers: trimmed });
+        }
+        Ok(plan)
+    }
+
+    async fn plan_retirement(
+        &self,
+        survey: &Survey,
+        broker: &str,
+        bequest: Reshape,
+        leave: Reshape,
+    ) -> Result<TopicPlan, Problem> {
+        let seconds = survey.layout.route_seconds();
+        let mut moved = 0;
+        let mut left = 0;
+        let mut unordered = Vec::new();
+        let mut after = String::new();
+        while let Some(topics) = self.next_shapes(&leave, &mut after).await? {
+            for shapes in topics.iter().filter(|shapes| shapes.before(broker) > 0) {
+                left += 1;
+                moved += u64::from(shapes.writable_brokers().count() == 1);
+                let has_window = shapes.shared_brokers(&leave).len() > 1;
+                unordered.extend(
+                    shapes.0.get(broker).filter(|_| has_window).map(|shape| shape.topic.name.clone()),
+                );
+            }
+        }
+        let mut plan = TopicPlan::default();
+        if let (1.., Aim::Bequeath { heir, .. }) = (moved, &bequest.aim) {
+            plan.notes.push(format!(
+                "{heir} gets the sends of {} that only {broker} takes.",
+                counted(moved, "topic")
+            ));
+            plan.jobs.extend(bequest.clone().jobs(true, seconds));
+        }
+        if left > 0 {
+            plan.jobs.extend(leave.jobs(false, seconds));
+        }
+        plan.jobs.push(Job::HandOver(bequest));
+        plan.notes.extend((left > unordered.len()).then(|| SINGLE_PRODUCER_NOTE.to_owned()));
+        plan.notes.extend(unordered.first().map(|first| {
+            let topics = counted(unordered.len() as u64, "topic");
+            format!("Several broker groups keep {topics}, such as {first}. {}", window_note(seconds))
+        }));
+        let Remains { messages, lagging_group, .. } = self.call(broker, &Call::Remains).await?;
+        plan.notes.push(format!(
+            "{broker} is deleted with its {} when all consumer groups have consumed them. This includes messages that no \
+             consumer group reads.",
+            counted(messages, "message")
+        ));
+        plan.notes.extend(
+            lagging_group
+                .map(|group| format!("The consumer group {group} has not consumed all of them yet.")),
+        );
+        Ok(plan)
+    }
+}
+
+fn order_note(shapes: &Shapes, reshape: &Reshape, seconds: u64) -> String {
+    let changed =
+        reshape.brokers.iter().filter(|broker| shapes.after(reshape, broker) != shapes.before(broker));
+    match shapes.shared_brokers(reshape)[..] {
+        _ if !reshape.keeps_order => "Consumers may get the messages of a key out of order.".to_owned(),
+        [only] => {
+            let funnel =
+                format!(" For about {seconds} s, {only} stores all its sends to this topic in queue 0.");
+            let funnels = shapes.reshapings(reshape).iter().any(|(_, reshaping)| reshaping.funnels);
+            let promise = match changed.collect::<Vec<_>>()[..] {
+                [broker] if broker == only => "Orderly consumers keep the order of each key.",
+                [_] => SINGLE_PRODUCER_NOTE,
+                _ => {
+                    "Several broker groups get the topic, so a producer that asks for its route during the switch can break the order of its keys."
+                }
+            };
+            format!("{promise}{}", if funnels { &funnel } else { "" })
+        }
+        _ => format!("Several broker groups have this topic. {}", window_note(seconds)),
+    }
+}
+
+fn window_note(seconds: u64) -> String {
+    format!(
+        "So two messages of a key can change places if both are sent between the two marks, which are about {seconds} s apart."
+    )
+}
