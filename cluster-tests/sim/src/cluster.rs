@@ -159,6 +159,8 @@ pub(crate) enum StartMode {
     Discover,
     /// The node joins the first group through the admin API of the given host (`--join`).
     Join(HostId),
+    /// The node joins the whole cluster through the given host, and gets its replicas from the layout.
+    JoinCluster(HostId),
 }
 
 /// A simulated node.
@@ -836,7 +838,7 @@ impl Cluster {
         let peers = match &node.start_mode {
             StartMode::Bootstrap(founders) => founders.clone(),
             StartMode::Discover => (0..MEMBER_COUNT).chain([node.identity]).collect(),
-            StartMode::Join(_) => Vec::new(),
+            StartMode::Join(_) | StartMode::JoinCluster(_) => Vec::new(),
         };
         let host_of = |peer| if peer == node.identity { member } else { peer };
         let peers: Vec<_> =
@@ -853,6 +855,7 @@ impl Cluster {
             ("--namesrv", self.options.name_servers.clone()),
             match node.start_mode {
                 StartMode::Join(member) => ("--join", format!("{}:8081", host_ip(member))),
+                StartMode::JoinCluster(node) => ("--join-cluster", format!("{}:8081", host_ip(node))),
                 _ => ("--peers", peers.join(",")),
             },
             ("--segment-size", self.options.segment_bytes.to_string()),
@@ -861,7 +864,7 @@ impl Cluster {
         }
         line.push("--no-secret".to_owned());
         match node.start_mode {
-            StartMode::Join(_) => {}
+            StartMode::Join(_) | StartMode::JoinCluster(_) => {}
             StartMode::Discover => line.push("--never-lead".to_owned()),
             StartMode::Bootstrap(_) => {
                 line.push("--found".to_owned());

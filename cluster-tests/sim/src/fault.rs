@@ -125,10 +125,12 @@ pub enum FaultKind {
     Archive,
     /// Other programs take the blocks or inodes of any disks, which several broker groups may share.
     Neighbours,
+    /// An operator adds and retires broker groups, moves replicas and resizes a topic, while nodes and links fail.
+    Scaling,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 50] = [
         Self::Kill,
         Self::PowerLoss,
         Self::PowerLossBehind,
@@ -178,6 +180,7 @@ impl FaultKind {
         Self::LongDelays,
         Self::Archive,
         Self::Neighbours,
+        Self::Scaling,
     ];
 
     /// Returns true if this kind has a run of its own, in which one program makes all requests and faults.
@@ -191,6 +194,7 @@ impl FaultKind {
                 | Self::LongDelays
                 | Self::Archive
                 | Self::Neighbours
+                | Self::Scaling
         )
     }
 

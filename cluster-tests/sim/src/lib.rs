@@ -21,6 +21,7 @@
 //! | `membership` | runs in which the group's members change: replacement, forced recovery, copies, backups |
 //! | `equal_logs` | checks that all members end up with the same log |
 //! | `neighbours` | runs in which other programs and other broker groups take the space of the disks |
+//! | `scaling` | runs in which an operator grows and shrinks the cluster |
 //! | `nemesis` | chooses random faults from the seed and injects them |
 //! | `programs` | the programs that use the cluster in normal runs |
 //! | `pop_programs` | the programs that pop and recall, in both kinds of runs |
@@ -63,6 +64,7 @@ mod promise;
 mod report;
 mod retention;
 mod revocation;
+mod scaling;
 mod scenario;
 mod security;
 mod space;

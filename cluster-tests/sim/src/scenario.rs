@@ -36,6 +36,7 @@ use crate::promise::{Breaches, Promise};
 use crate::report::{Report, ScenarioOptions};
 use crate::retention::{DELETION_DELAY_MAX, ExpiryAllowance};
 use crate::revocation::revoke_and_send;
+use crate::scaling;
 use crate::security::SECRET_PREFIX;
 use crate::watermark_check::WatermarkCheck;
 
@@ -83,6 +84,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     if let Some(kind) = options.kinds.get(drawn as usize).filter(|kind| kind.has_script()) {
         return match kind {
             FaultKind::Neighbours => neighbours::run(seed, options),
+            FaultKind::Scaling => scaling::run(seed, options),
             _ => run_script(seed, options, *kind),
         };
     }
