@@ -18,7 +18,7 @@ use std::time::Duration;
 use raftmq_access::{AccessControl, Directory};
 use raftmq_front::UsersByGroup;
 use raftmq_raft::{DesiredRole, GroupStatus};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::member::{Member, RunningMember};
 
@@ -26,6 +26,8 @@ use crate::node::member::{Member, RunningMember};
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// A member whose table is not in use checks at this interval whether the table is current again.
 const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// A member whose broker group has a leader gets this long to apply its log, before its broker group is compared with the journal.
+const APPLYING_TIME_MAX: Duration = Duration::from_millis(200);
 /// After its start, a node looks for a leader for this long before it trusts the users on its own disk.
 const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
 
@@ -83,11 +85,15 @@ impl MemberLogins<'_> {
         loop {
             if let Ok(RunningMember { group, server }) = self.member.running()
                 && server.follows_users()
-                && !self.is_behind_cluster().await
             {
+                // Only the applied log tells whether the broker group follows the cluster's journal.
                 group.wait_until_applied(group.status().last_index).await;
+                let is_behind = self.is_behind_cluster().await;
                 let fetched = self.member.config().stand_in_users.get().unwrap_or_default();
-                if server.follows_users() && server.state().users.directory().version() >= fetched.version() {
+                if !is_behind
+                    && server.follows_users()
+                    && server.state().users.directory().version() >= fetched.version()
+                {
                     return;
                 }
             }
@@ -101,6 +107,15 @@ impl MemberLogins<'_> {
         // During the lookup, the broker group may catch up, or it may get a leader that is behind.
         let is_behind_before = self.is_behind_cluster().await;
         let found = self.member.process().user_lookup().look_up(config, &self.member.name_servers()).await;
+        if let Some(running) =
+            self.member.running().ok().filter(|_| found.answered.contains_key(self.member.name()))
+        {
+            let _ = timeout(
+                APPLYING_TIME_MAX,
+                running.group.wait_until_applied(running.group.status().last_index),
+            )
+            .await;
+        }
         let is_behind = is_behind_before || self.is_behind_cluster().await;
         config.stand_in_users.replace(self.choose_users(&found, is_behind));
         sleep(REFRESH_INTERVAL).await;
