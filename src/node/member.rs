@@ -223,12 +223,16 @@ impl Member {
     /// a change of the layout is adding or removing it.
     pub(crate) fn is_in_transit(&self) -> bool {
         let own = self.config().node_id;
-        let is_moving = self.resources.layout.borrow().as_ref().is_some_and(|layout| {
-            let is_released =
-                layout.groups.get(self.name()).is_some_and(|group| group.released.contains(&own));
-            is_released || layout.is_moving(self.name(), own)
-        });
-        is_moving || self.running().is_ok_and(|running| running.group.awaits_founding())
+        let is_moving =
+            self.resources.layout.borrow().as_ref().is_some_and(|layout| layout.is_moving(self.name(), own));
+        is_moving || self.is_released() || self.running().is_ok_and(|running| running.group.awaits_founding())
+    }
+
+    /// Returns true if a change of the layout has removed this node from the broker group.
+    fn is_released(&self) -> bool {
+        let layout = self.resources.layout.borrow();
+        let group = layout.as_ref().and_then(|layout| layout.groups.get(self.name()));
+        group.is_some_and(|group| group.released.contains(&self.config().node_id))
     }
 
     /// Returns true if the member has ended or failed to start, and no restart is known to help.
@@ -389,7 +393,7 @@ impl Member {
                 group = self.name(),
                 "this node does not serve the group: {reason}"
             );
-        } else if is_new && self.resources.restarts_members() {
+        } else if is_new && self.resources.restarts_members() && !self.is_released() {
             tracing::error!(
                 event = "member-stopped",
                 group = self.name(),
