@@ -230,7 +230,10 @@ fn every_operation_answers_as_the_description_says() {
     let plan = call("POST /brokers", json!({ "broker": "broker-c", "replicas": 1, "preview": true }), 200);
     assert!(plan["change"].is_null() && plan["steps"][0].is_string(), "{plan}");
     call("POST /layout/rebalance", json!({ "preview": true }), 200);
-    call("POST /brokers/broker-b/retire", json!({}), 409);
+    call("POST /brokers/broker-a/retire", json!({}), 409);
+    call("POST /brokers/broker-b/retire", json!({ "preview": true }), 200);
+    call("POST /topics/Missing/resize", json!({ "queues": 2, "preview": true }), 404);
+    call("POST /topics/Missing/spread", json!({ "preview": true }), 404);
     call("POST /nodes/3/decommission", json!({}), 409);
     call("POST /layout/cancel", json!({}), 404);
 

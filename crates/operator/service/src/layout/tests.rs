@@ -398,10 +398,10 @@ fn broker_group_from_the_settings_keeps_its_port_and_new_ones_avoid_it() {
         node.fixed_ports.extend([("b".to_owned(), 11_010), ("c".to_owned(), 11_007)]);
     }
     cluster.groups.extend(["b", "c"].map(|name| (name.to_owned(), founded(&[1, 2, 3].into()))));
-    cluster.add_brokers(1..2);
+    cluster.add_brokers(1..3);
     cluster.join(4, 0);
     let port = |name: &str| cluster.layout.nodes[&4].port_of(name, cluster.layout.groups[name].slot);
-    assert_eq!(["b", "c", "broker-1"].map(port), [11_010, 11_000, 11_015].map(Some));
+    assert_eq!(["b", "c", "broker-1", "broker-2"].map(port), [11_010, 12_000, 11_000, 11_015].map(Some));
 }
 
 #[test]
