@@ -120,11 +120,11 @@ impl SecuredCluster {
     }
 }
 
-const ACCEPTED: Option<i32> = Some(response::SUCCESS);
+pub(super) const ACCEPTED: Option<i32> = Some(response::SUCCESS);
 const REFUSED: Option<i32> = Some(response::NO_PERMISSION);
 
 /// Makes a request that every member answers by itself, and that needs a user with a role.
-fn broker_code(address: SocketAddr, token: &str) -> Option<i32> {
+pub(super) fn broker_code(address: SocketAddr, token: &str) -> Option<i32> {
     answer_code(address, token, request::GET_BROKER_CONFIG)
 }
 

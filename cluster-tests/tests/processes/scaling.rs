@@ -12,6 +12,7 @@ use raftmq_cluster_tests::workload::Workload;
 use serde_json::{Value, json};
 
 use crate::folder::{Folder, stop, wait_until};
+use crate::logins::{ACCEPTED, broker_code};
 use crate::operators::shop::http;
 use crate::{SERVING_ACKS_MIN, TIMEOUT, light_workload};
 
@@ -317,6 +318,10 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
         cluster.succeed(1, command);
     }
     cluster.succeed(1, "settings set max_topics 800 --broker broker-b --yes");
+    let token_in = |output: &str| output.lines().find(|line| line.starts_with("dave:")).unwrap().to_owned();
+    let old_token = token_in(&cluster.succeed(1, "user add dave --role own"));
+    let broker_b = cluster.client_address(4, 10_921);
+    assert_eq!(broker_code(broker_b, &old_token), ACCEPTED);
     cluster.kill(4);
     let changes = [
         "user remove alice --yes",
@@ -340,14 +345,27 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
         }
     });
     wait_until("the finding", || cluster.succeed(2, "cluster overview").contains("has missed changes"));
-    cluster.start(&[4]);
+    let mut replaced = (0, String::new());
+    wait_until("the new secret", || {
+        replaced = cluster.run(1, "user set dave --new-secret --yes");
+        replaced.0 == 7 && replaced.1.contains("repeats the change on broker-b")
+    });
+    cluster.spawn(4, &format!("--join-cluster {}", cluster.address(1, PortKind::Admin)));
+    wait_until("the new login", || {
+        assert_ne!(broker_code(broker_b, &old_token), ACCEPTED);
+        broker_code(broker_b, &token_in(&replaced.1)) == ACCEPTED
+    });
+    cluster.wait_until_ready(4);
     wait_until("the changes", || !cluster.succeed(2, "cluster overview").contains("has missed changes"));
     let listed = |command, field: &str| {
         let items = cluster.json(4, command)["items"].as_array().unwrap().clone();
         items.iter().map(|item| json!([item[field], item["brokers"]])).collect::<Vec<_>>()
     };
     let both = json!(["broker-a", "broker-b"]);
-    assert_eq!(listed("user list", "name"), [json!(["bob", both]), json!(["carol", ["broker-b"]])]);
+    assert_eq!(
+        listed("user list", "name"),
+        [json!(["bob", both]), json!(["carol", ["broker-b"]]), json!(["dave", both])]
+    );
     assert_eq!(cluster.json(4, "user show bob --broker broker-b")["role"], "operate");
     assert_eq!(listed("group list", "name"), [json!(["local", ["broker-b"]]), json!(["new", both])]);
     assert_eq!(listed("settings list --search retention_hours --changed", "value"), [json!(["720", both])]);
@@ -490,4 +508,24 @@ fn every_node_gets_every_broker_group_of_a_target_layout() {
     assert_eq!(cluster.run(1, "cluster apply --nodes 5 --broker broker-c=10932 --yes").0, 6);
     cluster.succeed(1, "cluster apply --nodes 3 --retire broker-b --yes");
     assert_eq!(cluster.figures(1, "replicas"), [1; 3]);
+}
+
+#[test]
+fn cancelled_broker_group_leaves_older_data_with_its_name_alone() {
+    let mut cluster = Cluster::new();
+    let files = FOUNDERS.map(|node| cluster.folder.path(&format!("n{node}/groups/broker-b/identity")));
+    for file in &files {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "older data").unwrap();
+    }
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "cluster add-broker broker-b --yes --detach");
+    wait_until("the first step", || cluster.succeed(1, "cluster layout").contains("to start their members"));
+    cluster.succeed(1, "cluster cancel");
+    cluster.succeed(1, "cluster layout --wait");
+    // The nodes have followed the cancellation when they have followed a later change.
+    cluster.succeed(1, "cluster add-broker broker-c --yes");
+    for file in files {
+        assert_eq!(fs::read_to_string(file).unwrap(), "older data");
+    }
 }

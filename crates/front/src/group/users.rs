@@ -161,7 +161,7 @@ impl GroupContext {
         turn.propose_in_parts(edits).await
     }
 
-    /// Like [`Self::copy_users`], but makes only the selected edits. Returns their number.
+    /// Like [`Self::copy_users`], but makes only the selected edits, which this broker group has missed. Returns their number.
     pub(crate) async fn copy_some_users(
         &self,
         source: &str,
@@ -171,7 +171,7 @@ impl GroupContext {
         edits.retain(is_selected);
         let count = edits.len();
         if count > 0 {
-            turn.propose_in_parts(edits).await?;
+            UserTurn { is_catching_up: true, ..turn }.propose_in_parts(edits).await?;
         }
         Ok(count)
     }
@@ -194,7 +194,7 @@ impl GroupContext {
         let lock = self.user_change_lock.lock().await;
         self.replica.group().wait_for_first_feature_level().await;
         let leadership = Leadership::current(&self.replica).map_err(Error::from)?;
-        Ok(UserTurn { context: self, key, leadership, _lock: lock })
+        Ok(UserTurn { context: self, key, leadership, is_catching_up: false, _lock: lock })
     }
 
     /// Asks all broker groups of the cluster for their users.
@@ -244,6 +244,8 @@ struct UserTurn<'a> {
     context: &'a GroupContext,
     key: &'a AclKey,
     leadership: Leadership,
+    /// True for a change that the broker group has missed. It may have missed later revocations too.
+    is_catching_up: bool,
     _lock: tokio::sync::MutexGuard<'a, ()>,
 }
 
@@ -332,7 +334,9 @@ impl UserTurn<'_> {
         // A full disk must not keep an operator from revoking a right.
         let outcomes = self.leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
         // The leader's own table is the newest one, so nothing has to stand in for it.
-        context.config.stand_in_users.end();
+        if !self.is_catching_up {
+            context.config.stand_in_users.end();
+        }
         context.close_revoked_connections();
         match outcomes.first::<Users>() {
             Some(true) => Ok(()),
