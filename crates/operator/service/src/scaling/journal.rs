@@ -144,7 +144,7 @@ pub(crate) async fn findings(fan_out: &FanOut<'_>) -> Vec<Finding> {
     behind.unwrap_or_default().into_iter().map(finding).collect()
 }
 
-/// What the leader of the home passes from one round to the next.
+/// The leader of the home keeps this state between rounds, so that it asks only the broker groups that are behind.
 #[derive(Default)]
 struct Progress {
     rounds: u64,
