@@ -19,7 +19,7 @@ use crate::log::segment::Segments;
 /// is being zeroed. It is twice the largest frame, because a frame can be preceded by almost its own length of padding at a
 /// segment's end.
 const MARGIN_BYTES: u64 = 2 * (FRAME_PAYLOAD_BYTES_MAX + FRAME_HEADER_BYTES) as u64;
-/// Zeros are written at most this far ahead of the log's end. [`State::distance_max`] approaches this limit as the log grows.
+/// Zeros are written at most this far ahead of the log's end. In a short log, the limit is `MARGIN_BYTES` plus the log's length.
 const ZEROED_AHEAD_BYTES: u64 = 4 * MARGIN_BYTES;
 /// Disk space is allocated at least this far ahead of the log's end. That is more than [`MARGIN_BYTES`], because a recycled
 /// segment has to be read before it is used ([`crate::log::recycled_segments`]).
@@ -34,8 +34,6 @@ const SEGMENT_BYTES_MIN: u64 = ZEROED_AHEAD_BYTES;
 const GROWTH_BYTES_MAX: u64 = CHUNK_BYTES / 3;
 /// The growth is averaged over this many steps.
 const GROWTH_STEPS: u64 = 16;
-/// A log that has not grown in this many steps, which take about half a second, has no syncs that zeros could delay.
-const IDLE_STEPS: u64 = 40;
 
 /// The value of `busy_from` while no chunk is being zeroed.
 const NO_CHUNK: u64 = u64::MAX;
@@ -57,10 +55,6 @@ struct State {
     last_end: u64,
     /// The average growth of the log between two steps, times [`GROWTH_STEPS`].
     growth: u64,
-    /// The number of steps since the log has last grown.
-    idle_steps: u64,
-    /// The log's end when the log was opened, or when it last grew too fast for zeroing. An idle log lowers this offset.
-    resumed_at: u64,
 }
 
 impl State {
@@ -69,20 +63,7 @@ impl State {
         let grown = end.saturating_sub(self.last_end);
         self.last_end = end;
         self.growth = self.growth - self.growth / GROWTH_STEPS + grown;
-        let is_fast = self.growth > GROWTH_BYTES_MAX * GROWTH_STEPS;
-        self.idle_steps = if grown == 0 { self.idle_steps + 1 } else { 0 };
-        if is_fast {
-            self.resumed_at = end;
-        } else if self.idle_steps > IDLE_STEPS {
-            self.resumed_at = self.resumed_at.saturating_sub(CHUNK_BYTES);
-        }
-        is_fast
-    }
-
-    /// Returns how far ahead of the log's end zeros may be written. The distance grows with the log, so zeros are written
-    /// at twice the log's speed at most. Catching up at once after a heavy load would delay the syncs of the next sends.
-    fn distance_max(&self, end: u64) -> u64 {
-        ZEROED_AHEAD_BYTES.min(MARGIN_BYTES + end.saturating_sub(self.resumed_at))
+        self.growth > GROWTH_BYTES_MAX * GROWTH_STEPS
     }
 }
 
@@ -149,7 +130,7 @@ impl ZeroAhead {
     ) -> Option<(u64, u64)> {
         let end = current_end();
         let from = state.zeroed_end.max((end + MARGIN_BYTES).next_multiple_of(CHUNK_BYTES));
-        if state.grows_fast(end) || from >= end + state.distance_max(end) {
+        if state.grows_fast(end) || from >= end + ZEROED_AHEAD_BYTES.min(MARGIN_BYTES + end) {
             return None;
         }
         self.busy_from.store(from, Ordering::SeqCst);
@@ -184,30 +165,6 @@ impl ZeroAhead {
         let mut state = self.state.lock();
         state.zeroed_end = to;
         state.last_end = end;
-        state.resumed_at = end;
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn zeros_catch_up_after_a_heavy_load_as_the_log_grows_or_while_it_is_idle() {
-        let mut state = State::default();
-        let end = 10 * ZEROED_AHEAD_BYTES;
-        assert!(state.grows_fast(end));
-        let mut end = end;
-        while state.grows_fast(end + 1) {
-            end += 1;
-        }
-        assert_eq!(state.distance_max(end), MARGIN_BYTES);
-        assert_eq!(state.distance_max(end + CHUNK_BYTES), MARGIN_BYTES + CHUNK_BYTES);
-        assert_eq!(state.distance_max(2 * end), ZEROED_AHEAD_BYTES);
-        for _ in 0..IDLE_STEPS + 2 {
-            state.grows_fast(end + 1);
-        }
-        assert_eq!(state.distance_max(end), MARGIN_BYTES + 2 * CHUNK_BYTES);
     }
 }
