@@ -9,13 +9,15 @@
 //! 3. The users that the node knew last, without those that another broker group has changed since. So operators can still
 //!    examine a broker group that has lost its majority. The users of a restored group count as last known too, until
 //!    its leader has checked them, and so do those of a group that has missed changes of the cluster's journal. A node that
-//!    knows no users and has no replica of that broker group begins with the users of another one.
+//!    knows no users and has no replica of that broker group borrows the users that all other broker groups have in common.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
+use raftmq_admin::{MissedUsers, UserLag};
 use raftmq_front::UsersByGroup;
 use raftmq_raft::{DesiredRole, GroupStatus};
 use tokio::time::{Instant, sleep, timeout};
@@ -26,6 +28,8 @@ use crate::node::member::{Member, RunningMember};
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// A member whose table is not in use checks at this interval whether the table is current again.
 const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// While its broker group has missed changes, a member waits this much longer between its questions to the other nodes.
+const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(150);
 /// A member whose broker group has a leader gets this long to apply its log, before its broker group is compared with the journal.
 const APPLYING_TIME_MAX: Duration = Duration::from_millis(200);
 /// After its start, a node looks for a leader for this long before it trusts the users on its own disk.
@@ -34,17 +38,24 @@ const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
 /// Keeps the logins of a member current, until the future is dropped. Returns at once if logins are not checked.
 pub(crate) async fn keep_current(member: Arc<Member>) {
     let Some(access) = member.enforced_access() else { return };
-    MemberLogins { member: &member, access, started: Instant::now(), was_behind: AtomicBool::new(false) }
-        .keep_current()
-        .await;
+    let logins = MemberLogins {
+        member: &member,
+        access,
+        started: Instant::now(),
+        last_lag: Mutex::new(UserLag::Unconcerned),
+        has_heard_leader: AtomicBool::new(false),
+    };
+    logins.keep_current().await;
 }
 
 struct MemberLogins<'a> {
     member: &'a Member,
     access: &'a AccessControl,
     started: Instant,
-    /// The last answer of the first broker group to the question whether this broker group has missed changes of users.
-    was_behind: AtomicBool,
+    /// The last answer to the question what the broker group has missed. It stays behind until it is known to be up to date.
+    last_lag: Mutex<UserLag>,
+    /// True once a leader of the member's broker group has reported its users.
+    has_heard_leader: AtomicBool,
 }
 
 impl MemberLogins<'_> {
@@ -58,6 +69,11 @@ impl MemberLogins<'_> {
                     () = self.refresh() => {}
                 },
                 None if self.may_miss_changes() => stand_in.begin(self.member.users().unwrap_or_default()),
+                // A node that knows of missed changes may answer only later.
+                None if self.is_lag_unknown() => match self.missed_changes().await {
+                    Some(missed) => stand_in.begin(Arc::new(missed.unaffected(&self.member.login_users()))),
+                    None => sleep(REFRESH_INTERVAL).await,
+                },
                 None => sleep(REFRESH_INTERVAL).await,
             }
         }
@@ -70,14 +86,25 @@ impl MemberLogins<'_> {
             .is_ok_and(|running| running.server.follows_users() || running.server.is_between_leaders())
     }
 
-    /// Returns true if the member's broker group was away while the cluster changed users. If the first broker group has
-    /// never said so and does not answer, the clients of this one have to be served anyway.
-    async fn is_behind_cluster(&self) -> bool {
-        let answer = self.member.misses_user_changes().await;
-        answer.inspect(|is_behind| self.was_behind.store(*is_behind, Ordering::Relaxed));
-        answer.unwrap_or_else(|| {
-            self.was_behind.load(Ordering::Relaxed) || self.started.elapsed() < LEADER_SEARCH_TIME
-        })
+    fn is_lag_unknown(&self) -> bool {
+        *self.last_lag.lock() == UserLag::Unknown
+    }
+
+    /// Returns the changes of users that the member's broker group has missed. If no node that answers knows of any, the
+    /// clients of this broker group have to be served, also while the first broker group is down.
+    async fn missed_changes(&self) -> Option<MissedUsers> {
+        let lag = self.member.user_lag().await;
+        let mut last_lag = self.last_lag.lock();
+        match (lag, &*last_lag) {
+            (UserLag::Unconcerned, _) => return None,
+            (UserLag::Unknown, UserLag::Behind(_)) => {}
+            (lag, _) => *last_lag = lag,
+        }
+        match &*last_lag {
+            UserLag::Unconcerned | UserLag::UpToDate => None,
+            UserLag::Behind(missed) => Some(missed.clone()),
+            UserLag::Unknown => (self.started.elapsed() < LEADER_SEARCH_TIME).then(MissedUsers::default),
+        }
     }
 
     /// Waits until the member's table has every change, including those that the node has fetched from the leader.
@@ -88,13 +115,16 @@ impl MemberLogins<'_> {
             {
                 // Only the applied log tells whether the broker group follows the cluster's journal.
                 group.wait_until_applied(group.status().last_index).await;
-                let is_behind = self.is_behind_cluster().await;
+                let is_behind = self.missed_changes().await.is_some();
                 let fetched = self.member.config().stand_in_users.get().unwrap_or_default();
                 if !is_behind
                     && server.follows_users()
                     && server.state().users.directory().version() >= fetched.version()
                 {
                     return;
+                }
+                if is_behind {
+                    sleep(CATCH_UP_CHECK_INTERVAL).await;
                 }
             }
             sleep(RECOVERY_CHECK_INTERVAL).await;
@@ -105,7 +135,7 @@ impl MemberLogins<'_> {
     async fn refresh(&self) {
         let config = self.member.config();
         // During the lookup, the broker group may catch up, or it may get a leader that is behind.
-        let is_behind_before = self.is_behind_cluster().await;
+        let missed_before = self.missed_changes().await;
         let found = self.member.process().user_lookup().look_up(config, &self.member.name_servers()).await;
         if let Some(running) =
             self.member.running().ok().filter(|_| found.answered.contains_key(self.member.name()))
@@ -116,14 +146,20 @@ impl MemberLogins<'_> {
             )
             .await;
         }
-        let is_behind = is_behind_before || self.is_behind_cluster().await;
-        config.stand_in_users.replace(self.choose_users(&found, is_behind));
+        let has_answered = found.answered.contains_key(self.member.name());
+        let has_heard_leader =
+            self.has_heard_leader.fetch_or(has_answered, Ordering::Relaxed) || has_answered;
+        let missed = match self.member.is_idle() && !has_heard_leader {
+            true => Some(self.member.users_missed_by_any_group().await),
+            false => self.missed_changes().await.or(missed_before),
+        };
+        config.stand_in_users.replace(self.choose_users(&found, missed.as_ref()));
         sleep(REFRESH_INTERVAL).await;
     }
 
-    fn choose_users(&self, found: &UsersByGroup, is_behind: bool) -> Arc<Directory> {
-        let is_outdated =
-            is_behind || self.member.running().is_ok_and(|running| running.server.has_unchecked_users());
+    fn choose_users(&self, found: &UsersByGroup, missed: Option<&MissedUsers>) -> Arc<Directory> {
+        let is_outdated = missed.is_some()
+            || self.member.running().is_ok_and(|running| running.server.has_unchecked_users());
         let last_known = self.member.config().stand_in_users.get().filter(|known| known.version() > 0);
         let doubtful = match (found.answered.get(self.member.name()), last_known) {
             (Some(of_leader), _) if !is_outdated => return of_leader.clone(),
@@ -134,11 +170,10 @@ impl MemberLogins<'_> {
         };
         let others = found.answered.values().map(Arc::as_ref).filter(|users| users.version() > 0);
         let key = &self.access.key;
+        let Some(missed) = missed else { return Arc::new(doubtful.without_outdated(others, key)) };
         // Each change that a broker group catches up on makes its users look newer than those of the others.
-        Arc::new(match is_behind {
-            true => others.fold(Arc::unwrap_or_clone(doubtful), |kept, other| kept.shared_with(other, key)),
-            false => doubtful.without_outdated(others, key),
-        })
+        let shared = others.fold(Arc::unwrap_or_clone(doubtful), |kept, other| kept.shared_with(other, key));
+        Arc::new(if found.answered.contains_key(&missed.home) { shared } else { missed.unaffected(&shared) })
     }
 
     /// Returns the users of another broker group as the last resort of a node that has no replica of its first one.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
 use raftmq_admin::{Admin, Layout};
+use raftmq_admin::{MissedUsers, UserLag};
 use raftmq_broker::state::{KvConfigTable, State, Views};
 use raftmq_front::{
     BrokerConfig, BrokerLookup, BrokerServer, ClusterNameServers, ProcessContext, vip_address,
@@ -187,13 +188,19 @@ impl Member {
         Self { is_idle: true, state: Mutex::new(state), ..Self::new(config, resources) }
     }
 
-    /// Returns true if the cluster has changed users that this member has not; `None` while that is unknown.
-    pub(crate) async fn misses_user_changes(&self) -> Option<bool> {
-        let home = self.resources.layout.borrow().as_ref().map(|layout| layout.home.clone());
-        if home.as_ref().unwrap_or(&self.resources.args.broker_name) == self.name() {
-            return Some(false);
+    /// Finds out whether the cluster has changed users that this member has not.
+    pub(crate) async fn user_lag(&self) -> UserLag {
+        match self.resources.admin.get().and_then(Weak::upgrade) {
+            Some(admin) => admin.user_lag(self.name()).await,
+            None => UserLag::Unknown,
         }
-        self.resources.admin.get()?.upgrade()?.misses_user_changes(self.name()).await
+    }
+
+    pub(crate) async fn users_missed_by_any_group(&self) -> MissedUsers {
+        match self.resources.admin.get().and_then(Weak::upgrade) {
+            Some(admin) => admin.users_missed_by_any_group().await,
+            None => MissedUsers::default(),
+        }
     }
 
     pub(crate) fn is_idle(&self) -> bool {

@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::io::Write;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::Child;
 
+use raftmq_cluster_tests::attack::encode_request;
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::workload::Workload;
+use raftmq_remoting::codes::request;
 use serde_json::{Value, json};
 
 use crate::folder::{Folder, stop, wait_until};
@@ -376,6 +379,48 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
 }
 
 #[test]
+fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_majority() {
+    let mut cluster = Cluster { flags: "--acl --acl-key-file acl.key", ..Cluster::new() };
+    fs::write(cluster.folder.path("acl.key"), "the key of this cluster").unwrap();
+    cluster.folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "acl.key");
+    cluster.start(&FOUNDERS);
+    let add = |name: &str| {
+        let output = cluster.succeed(1, &format!("user add {name} --role own"));
+        output.lines().find(|line| line.starts_with(&format!("{name}:"))).unwrap().to_owned()
+    };
+    let kept = add("alice");
+    let revoked = add("bob");
+    cluster.start(&[4]);
+    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
+    let broker_b = cluster.client_address(4, 10_921);
+    wait_until("the first users", || broker_code(broker_b, &revoked) == ACCEPTED);
+    cluster.kill(4);
+    wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("repeats the change"));
+    wait_until("the removal at node 1", || !cluster.run(1, "user list --broker broker-a").1.contains("bob"));
+    [2, 3].into_iter().for_each(|node| cluster.kill(node));
+    let admin = cluster.address(4, PortKind::Admin);
+    let opens_http = |token: &str| {
+        let login = format!("Authorization: Bearer {token}\r\n");
+        TcpStream::connect(admin).is_ok() && http(admin, "GET /api/v1/topics", &login, "").status == 200
+    };
+    let wait_for_logins = || {
+        wait_until("the logins", || {
+            assert_ne!(broker_code(broker_b, &revoked), ACCEPTED);
+            assert!(!opens_http(&revoked));
+            broker_code(broker_b, &kept) == ACCEPTED && opens_http(&kept)
+        });
+    };
+    // A change for broker-b alone makes its users look newer than those of the cluster.
+    for name in ["carol", "dave"] {
+        cluster.spawn(4, &format!("--join-cluster {}", cluster.address(1, PortKind::Admin)));
+        wait_for_logins();
+        cluster.succeed(4, &format!("user add {name} --role view --broker broker-b"));
+        wait_for_logins();
+        cluster.kill(4);
+    }
+}
+
+#[test]
 fn broker_groups_from_flags_hold_up_no_restart_and_spread_their_leaders_over_new_voters() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);
@@ -434,6 +479,13 @@ fn retired_broker_group_hands_over_its_topics_and_delayed_messages_once_its_cons
             .find(of_broker_b)
             .is_some_and(|item| item["value"] == "both")
     });
+    // The only running consumer reads another topic, but its consumer group is still owed the messages of Orders.
+    let subscription = json!({ "topic": "Coupons", "subString": "*", "expressionType": "TAG" });
+    let consumer = json!({ "groupName": "billing", "messageModel": "CLUSTERING", "subscriptionDataSet": [subscription] });
+    let heartbeat = json!({ "clientID": "coupons", "consumerDataSet": [consumer] }).to_string();
+    let mut connection = TcpStream::connect(cluster.client_address(1, 10_921)).unwrap();
+    connection.write_all(&encode_request(request::HEART_BEAT, &json!({}), heartbeat.as_bytes())).unwrap();
+    wait_until("the consumer", || cluster.json(1, "group show billing")["consumers"] == 1);
     cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
     wait_for_consumers();
     cluster.succeed(1, "offset reset billing Orders --to last --yes");

@@ -1,5 +1,7 @@
 //! Compares the users of two broker groups. Each group encrypts a secret by itself, so the comparison needs the key.
 
+use std::collections::BTreeSet;
+
 use crate::directory::{Directory, Edit, User};
 use crate::key::AclKey;
 
@@ -11,6 +13,11 @@ impl Directory {
             |user| other.has_equal(user, key),
             |address| other.trusted_addresses().contains(address),
         )
+    }
+
+    /// Returns this directory without the users that have one of these names.
+    pub fn without_users(&self, names: &BTreeSet<String>) -> Self {
+        self.filtered(|user| !names.contains(&user.name), |_| true)
     }
 
     /// Returns this directory without everything that a later change in one of the `others` may have revoked. A directory

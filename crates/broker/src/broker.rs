@@ -3,9 +3,10 @@
 //! | module | contents |
 //! |---|---|
 //! | `services` | the parts that fronts use directly |
-//! | `metadata`, `consuming`, `messages`, `reshaping` | operations that concern several parts, or a part that fronts do not see |
+//! | `metadata`, `consuming`, `messages`, `reshaping`, `adoption` | operations that concern several parts, or a part that fronts do not see |
 //! | `tasks` | the background tasks |
 
+mod adoption;
 mod consuming;
 mod messages;
 mod metadata;
@@ -53,6 +54,8 @@ use crate::retain::group_cleaner::GroupCleaner;
 use crate::retain::retention::Retention;
 use crate::state::{State, Views};
 
+pub use adoption::Adoptee;
+pub use reshaping::{BroadcastReader, SENDS_IN_PROGRESS_TIME};
 pub use tasks::BrokerTask;
 
 #[derive(Clone, Debug)]
@@ -219,6 +222,8 @@ impl<C: Connection> Broker<C> {
                 topics: topics.clone(),
                 offsets: offsets.clone(),
                 retries: retries.clone(),
+                subscriptions: clients.clone(),
+                traffic: traffic.clone(),
             },
             topics,
             consumer_groups,

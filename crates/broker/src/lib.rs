@@ -39,7 +39,9 @@ pub mod state;
 #[cfg(test)]
 mod tests;
 
-pub use broker::{Broker, BrokerSettings, BrokerTask, OffsetCopy};
+pub use broker::{
+    Adoptee, BroadcastReader, Broker, BrokerSettings, BrokerTask, OffsetCopy, SENDS_IN_PROGRESS_TIME,
+};
 pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;
 pub use raftmq_archive as archive;

@@ -1,5 +1,6 @@
 //! Serves one Raft group to RocketMQ clients, from start to stop.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,6 +15,7 @@ use raftmq_broker::metadata::dynamic_config::DynamicConfig;
 use raftmq_broker::metadata::{GroupDeletion, RequestModeChange, TopicChange, TopicDeletion};
 use raftmq_broker::observe::report::{GroupReport, report_group};
 use raftmq_broker::retain::retention::Retention;
+use raftmq_broker::state::Topic;
 use raftmq_broker::state::{State, Views};
 use raftmq_broker::{Broker, Error};
 use raftmq_message::kv::KvChange;
@@ -24,6 +26,7 @@ use raftmq_world::{Acceptor, Stream};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::group::broadcasters::BroadcasterName;
 use crate::group::config::BrokerConfig;
 use crate::group::group_context::GroupContext;
 use crate::group::leader::{RemoteLeader, track_contact};
@@ -370,6 +373,12 @@ impl BrokerServer {
         is_selected: impl Fn(&Edit) -> bool,
     ) -> Result<usize, UserChangeError> {
         self.context.copy_some_users(source, is_selected).await
+    }
+
+    /// Returns the connected broadcasting consumers of these topics, each with true if it has finished the queues that take
+    /// no more sends.
+    pub async fn broadcaster_progress(&self, topics: &[Arc<Topic>]) -> BTreeMap<BroadcasterName, bool> {
+        self.context.broadcaster_progress(topics).await
     }
 
     /// Asks all broker groups of the cluster for their users.

@@ -51,6 +51,7 @@ mod reply;
 mod tests;
 
 pub use broker_server::{BrokerServer, VIP_PORT_DISTANCE, serve_grpc, start, vip_address};
+pub use group::broadcasters::BroadcasterName;
 pub use group::config::BrokerConfig;
 pub use group::other_groups::query_route;
 pub use group::process_context::{AdminHandler, ClusterNameServers, ProcessContext};

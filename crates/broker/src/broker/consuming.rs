@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 
 use super::Broker;
-use crate::clients::{Connection, MessageModel};
+use crate::clients::Connection;
 use crate::consume::filter::{Filter, FilterError};
 use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
@@ -13,7 +13,7 @@ use crate::consume::owed::{Fate, bound_groups, fate_of};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::stale_offsets::GroupPlace;
-use crate::state::{Broadcaster, Subscriber, SubscriptionGroup};
+use crate::state::{OffsetQuery, Subscriber, SubscriptionGroup};
 
 /// Two consumer groups that [`Broker::check_offset_copy`] has accepted.
 #[derive(Clone, Copy, Debug)]
@@ -48,19 +48,11 @@ impl<C: Connection> Broker<C> {
     }
 
     /// Notes that a client has asked for an offset of a queue. A broadcasting consumer does that when it has no offset
-    /// of its own, or when it seeks. So the offset of its next pull is not from a deleted queue with the same name.
-    pub fn note_offset_query(&self, connection: u64, topic: &str, queue_id: u32) {
+    /// of its own, or when it seeks.
+    pub fn note_offset_query(&self, connection: u64, topic: &str, queue_id: u32, query: OffsetQuery) {
         let recent = &self.replica.state().removals.recent;
-        if !recent.has(topic) {
-            return;
-        }
-        for registration in self.clients.registrations(connection) {
-            for consumer in &registration.consumers {
-                if consumer.consume_settings.model == MessageModel::Broadcasting {
-                    let client_id = &registration.client.id;
-                    recent.mark(Broadcaster { group: &consumer.group, client_id, topic, queue_id });
-                }
-            }
+        if let Some(asker) = recent.asker(connection, topic, queue_id) {
+            recent.queries.record(asker, query);
         }
     }
 

@@ -1,13 +1,15 @@
 //! The operations with which a cluster changes the queues of a topic and keeps the order of each key. `state/barriers.rs`
 //! describes the idea. The operators' service calls these operations on all broker groups that have the topic.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 
 use super::Broker;
-use crate::clients::Connection;
+use crate::clients::{Client, Connection, ConsumeType};
 use crate::consume::owed::{Backlog, LiteLag, is_bound};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
@@ -15,9 +17,20 @@ use crate::metadata::perm;
 use crate::queue::reader::QueueReader;
 use crate::state::{Barrier, BarrierCommand, Barriers, Era, Reshaping, Stage, Topic};
 
-/// A send gets its queue just before it is proposed. After this time, all sends that got their queues under an earlier
-/// stage are in the log.
-const SENDS_IN_PROGRESS_TIME: Duration = Duration::from_millis(500);
+/// A send is checked and gets its queue just before it is proposed. So this long after a change of the rules for sends,
+/// all sends from before that change are in the log.
+pub const SENDS_IN_PROGRESS_TIME: Duration = Duration::from_millis(500);
+
+/// A broadcasting consumer that may read queues which take no more sends.
+pub struct BroadcastReader<C> {
+    pub group: String,
+    pub client: Client<C>,
+    /// True if the consumer reads such a queue, and this member has not seen it at the end of that queue.
+    pub is_behind: bool,
+    /// The topics and queue ids of the other such queues with messages that the consumer has not pulled from this member. It
+    /// needs them only if its application has assigned them to it.
+    pub unseen: BTreeSet<(String, u32)>,
+}
 
 impl<C: Connection> Broker<C> {
     /// Returns the consumer groups that keep their progress in a topic on this broker group.
@@ -31,22 +44,47 @@ impl<C: Connection> Broker<C> {
         groups
     }
 
-    /// Returns a consumer group with a connected broadcasting consumer that has not read all queues of a topic that take no
-    /// more sends.
-    pub fn lagging_broadcaster(&self, topic: &Topic) -> Option<String> {
-        let name = &topic.name;
-        let lags = |group: &str, connection: u64| {
-            (topic.sent_queues()..topic.read_queues).any(|queue_id| {
-                let (first, end) = self.queues.offset_bounds(name, queue_id);
-                first < end && !self.traffic().has_pulled_up_to(group, name, queue_id, connection, end)
-            })
-        };
-        self.clients.groups_subscribing(name).into_iter().find(|group| {
-            let connections =
-                self.clients.consumer_clients(group).into_iter().map(|client| client.connection.id());
-            let mut broadcasting = connections.filter(|id| self.clients.broadcaster_id(group, *id).is_some());
-            broadcasting.any(|connection| lags(group, connection))
-        })
+    /// Returns the connected broadcasting consumers that may read those queues of these topics which take no more sends.
+    pub fn broadcast_readers(&self, topics: &[Arc<Topic>]) -> Vec<BroadcastReader<C>> {
+        let mut ends = Vec::new();
+        for topic in topics {
+            for queue_id in topic.sent_queues()..topic.read_queues {
+                let (first, end) = self.queues.offset_bounds(&topic.name, queue_id);
+                ends.extend((first < end).then_some((topic.name.as_str(), queue_id, end)));
+            }
+        }
+        let mut readers = Vec::new();
+        for group in self.clients.consumer_groups() {
+            let subscribed = BTreeSet::from_iter(self.clients.subscribed_topics(&group));
+            let may_assign = self
+                .clients
+                .consume_settings(&group)
+                .is_some_and(|settings| settings.kind == ConsumeType::Actively);
+            let mut ends =
+                ends.iter().filter(|(topic, ..)| may_assign || subscribed.contains(*topic)).peekable();
+            let clients = self.clients.broadcasters(&group);
+            if clients.is_empty() || ends.peek().is_none() {
+                continue;
+            }
+            for client in clients {
+                let mut reader = BroadcastReader {
+                    group: group.clone(),
+                    client,
+                    is_behind: false,
+                    unseen: BTreeSet::new(),
+                };
+                for &(topic, queue_id, end) in ends.clone() {
+                    match self.traffic().pulled_offset(&group, topic, queue_id, reader.client.connection.id())
+                    {
+                        Some(offset) => reader.is_behind |= offset < end.cast_signed(),
+                        None if subscribed.contains(topic) => reader.is_behind = true,
+                        None => drop(reader.unseen.insert((topic.to_owned(), queue_id))),
+                    }
+                }
+                readers.push(reader);
+            }
+        }
+        readers
     }
 
     /// Lets consumer groups begin a topic at its first messages, unless they have begun it. A consumer that finds no offset

@@ -8,9 +8,9 @@ use raftmq_raft::Role;
 
 use super::Broker;
 use crate::clients::Connection;
-use crate::consume::broadcasters::MarkWriter;
 use crate::consume::lite::LiteCleaner;
 use crate::consume::pop::PopTask;
+use crate::consume::start_marks::MarkWriter;
 use crate::leader::{LeaderTask, Leadership, run_while_leading};
 use crate::observe::tasks::Task;
 use crate::produce::delay::TIMER_DROP_INTERVAL;
@@ -44,7 +44,7 @@ impl<C: Connection> Broker<C> {
                 Box::pin(run_while_leading(&broker.replica, &broker.group_cleaner))
             }),
             broker_task(broker(), |broker| Box::pin(broker.clean_lite_topics())),
-            broker_task(broker(), |broker| Box::pin(broker.write_broadcaster_marks())),
+            broker_task(broker(), |broker| Box::pin(broker.write_start_marks())),
             broker_task(broker(), |broker| Box::pin(run_while_leading(&broker.replica, &broker.table_usage))),
             broker_task(broker(), |broker| Box::pin(broker.watch_tasks())),
         ]
@@ -73,7 +73,7 @@ impl<C: Connection> Broker<C> {
         run_while_leading(&self.replica, &cleaner).await;
     }
 
-    async fn write_broadcaster_marks(&self) {
+    async fn write_start_marks(&self) {
         run_while_leading(&self.replica, &MarkWriter(&self.replica)).await;
     }
 

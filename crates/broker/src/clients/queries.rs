@@ -92,6 +92,14 @@ impl<C: Connection> ClientRegistry<C> {
         known.members.get(connection).filter(|_| is_broadcasting).map(|member| member.client.id.to_string())
     }
 
+    /// Returns the members of a broadcasting consumer group, including all those that share a client id.
+    pub(crate) fn broadcasters(&self, group: &str) -> Vec<Client<C>> {
+        let tables = self.tables.lock();
+        let known = tables.consumers.get(group);
+        let known = known.filter(|known| known.consume_settings.model == MessageModel::Broadcasting);
+        known.map(|known| clients_of(&known.members)).unwrap_or_default()
+    }
+
     /// Returns the groups that heartbeats over `connection` have registered, one entry for each client id.
     pub fn registrations(&self, connection: u64) -> Vec<ClientRegistration<C>> {
         let tables = self.tables.lock();

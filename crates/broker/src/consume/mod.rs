@@ -10,11 +10,10 @@
 //! | [`locks`] | queue locks of orderly consumers |
 //! | [`owed`] | the backlog and the retries of each consumer group |
 //! | [`retry_queues`] | the owners of retry queues |
-//! | `broadcasters` | the broadcasting consumers that have begun a queue after its deletion |
+//! | `start_marks` | the consumers that have begun a queue after its deletion |
 //! | `readers` | the topics that consumer groups pull and pop |
 //! | [`pullers`] | the connection that has last pulled each queue |
 
-pub(crate) mod broadcasters;
 pub mod filter;
 pub mod filter_cache;
 pub mod lite;
@@ -27,3 +26,4 @@ pub mod pullers;
 pub(crate) mod readers;
 pub mod resets;
 pub mod retry_queues;
+pub(crate) mod start_marks;

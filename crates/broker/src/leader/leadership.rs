@@ -47,6 +47,11 @@ impl Leadership {
         self.term.number
     }
 
+    /// Returns the time for which this member has led in this term.
+    pub fn age(&self) -> Duration {
+        self.term.began.map_or(Duration::ZERO, |began| began.elapsed())
+    }
+
     fn is_lost(&self) -> bool {
         *self.term.is_lost.borrow()
     }

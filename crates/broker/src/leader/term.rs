@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// One term in which this member leads. `locks.rs` says what each lock is for.
 #[derive(Default)]
 pub(super) struct Term {
     pub(super) number: u64,
+    /// The time at which this member began to serve; `None` before its first term.
+    pub(super) began: Option<Instant>,
     /// Becomes true when a write ends with an unknown outcome. The member may learn of its successor only later.
     pub(super) is_lost: watch::Sender<bool>,
     /// Each write holds a receiver of this channel until it has its outcome.
@@ -27,7 +30,7 @@ impl LatestTerm {
     pub(super) fn get(&self, number: u64) -> Option<Arc<Term>> {
         let mut latest = self.0.lock();
         if latest.number < number {
-            *latest = Arc::new(Term { number, ..Term::default() });
+            *latest = Arc::new(Term { number, began: Some(Instant::now()), ..Term::default() });
         }
         (latest.number == number).then(|| latest.clone())
     }

@@ -10,15 +10,18 @@ use raftmq_raft::{Change, Purpose};
 use super::error::MetadataError;
 use super::topics::TopicRegistry;
 use crate::consume::lite::remove_children;
-use crate::consume::offsets::PendingOffsets;
+use crate::consume::offsets::{PendingOffsets, split_into_batches};
 use crate::consume::owed::{Retries, topics_of};
-use crate::consume::retry_queues::{Pair, is_retry_queue_of, is_shared};
-use crate::error::{Error, NotServing};
+use crate::consume::pull::SubscriptionLookup;
+use crate::consume::retry_queues::{Pair, is_retry_queue, is_retry_queue_of, is_shared};
+use crate::error::{Error, LimitReached, NotServing};
 use crate::leader::{CopyLock, Entry, Leadership};
+use crate::observe::traffic::Traffic;
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::state::{
     CLAIMS_FEATURE_LEVEL, DELETIONS_FEATURE_LEVEL, DeletionCommand, ExpiryCommand, ExpiryOffsets,
-    GroupCommand, Groups, Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, RecentDeletions,
+    GroupCommand, Groups, Named, NamedCommand, Note, OffsetCommand, OffsetCommit, Offsets, RecentDeletions,
     Removal, Removals, RequestModes, Rescues, UnusedGroupCommand, UnusedGroups, Views,
 };
 
@@ -60,6 +63,8 @@ pub(crate) struct Deletions {
     pub(crate) topics: Arc<TopicRegistry>,
     pub(crate) offsets: Arc<PendingOffsets>,
     pub(crate) retries: Arc<Retries>,
+    pub(crate) subscriptions: Arc<dyn SubscriptionLookup>,
+    pub(crate) traffic: Arc<Traffic>,
 }
 
 impl Deletions {
@@ -88,12 +93,16 @@ impl Deletions {
     /// name, so they are discarded before and after.
     async fn remove_topic(&self, leadership: &mut Leadership, topic: &str) -> Result<(), Error> {
         tracing::info!(topic, "deleting a topic");
+        self.commit_for_running_groups(leadership, topic).await?;
         // The remains of a topic with such a name still have their queues.
         let has_queues = || self.views.derived.queues().topics().into_iter().any(|name| *name == *topic);
         if self.replica.is_light_queue(topic) && !has_queues() {
-            let removal = self.light_queue_removal(topic)?;
-            let removing =
-                remove_light_queue(leadership.clone(), self.offsets.clone(), topic.to_owned(), removal);
+            let removing = remove_light_queue(
+                leadership.clone(),
+                self.replica.clone(),
+                self.offsets.clone(),
+                topic.to_owned(),
+            );
             // Pops have to wait for the removal even if the caller has stopped waiting.
             return raftmq_world::spawn(removing).await.unwrap_or(Err(NotServing::Stopping.into()));
         }
@@ -102,6 +111,41 @@ impl Deletions {
         let outcome = Box::pin(self.remove_topic_and_retries(&lock, topic)).await;
         self.offsets.discard_topic(topic);
         outcome
+    }
+
+    /// Gives an offset to each consumer group that reads a queue but has not committed there yet. The deletion then records
+    /// that the consumers may have an offset of their own.
+    async fn commit_for_running_groups(&self, leadership: &mut Leadership, topic: &str) -> Result<(), Error> {
+        let state = self.replica.state();
+        let queues = self.replica.topic_or_light_queue(topic).map_or(0, |topic| topic.read_queues);
+        let has_had_messages =
+            |queue_id: &u32| QueueReader::new(&self.replica, topic, *queue_id).unexpired().end > 0;
+        let queue_ids: Vec<_> = (0..queues).filter(has_had_messages).collect();
+        // An offset in a retry queue would make its consumer group an owner of that queue.
+        if queue_ids.is_empty() || is_retry_queue(topic) {
+            return Ok(());
+        }
+        let mut commits = Vec::new();
+        for group in state.groups.all().iter().map(|group| &group.name) {
+            let members = self.subscriptions.topic_filter(group, topic);
+            if members.as_ref().is_some_and(|members| members.is_broadcasting) {
+                continue;
+            }
+            let is_subscribed = members.is_some_and(|members| members.subscription.is_some());
+            let reads =
+                |queue_id: &u32| is_subscribed || self.traffic.last_pull(group, topic, *queue_id).is_some();
+            let commit = |queue_id| OffsetCommit {
+                group: group.clone(),
+                topic: topic.to_owned(),
+                queue_id,
+                offset: 0,
+            };
+            commits.extend(queue_ids.iter().copied().filter(reads).map(commit));
+            tokio::task::consume_budget().await;
+        }
+        let lock = leadership.lock_commits().await;
+        commits.retain(|commit| state.offsets.get(&commit.group, topic, commit.queue_id).is_none());
+        write_offsets(&lock, commits).await
     }
 
     /// Removes a topic with its pop retries. Fails if the topic itself holds pop retries that a consumer group is owed.
@@ -201,11 +245,13 @@ impl Deletions {
 
     /// Stores the removal of a topic with its messages and its consumer offsets.
     pub(crate) async fn store_topic_removal(&self, leadership: &Leadership, name: &str) -> Result<(), Error> {
+        note_offsets(&self.replica, leadership, name).await?;
         let remembered = remember(&self.replica, &DeletionCommand::Topic)?;
         let change = Change::append::<Removals>(
             self.keep_for_rescue(remembered, name)?,
             &Removal::Topic(name.to_owned()),
         )?;
+        let change = with_generation(&self.replica, change, name)?;
         leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
     }
 
@@ -232,36 +278,75 @@ impl Deletions {
         let rescue = RescueCommand::Begin { topic: topic.to_owned(), now_ms: group.clock().now_ms() };
         Ok(Some(Change::append::<Rescues>(change, &rescue)?))
     }
+}
 
-    fn light_queue_removal(&self, name: &str) -> Result<Change, Error> {
-        let store = self.replica.store();
-        let segment_start = store.log().segment_start(store.dispatched_physical_offset());
-        let deletion = DeletionCommand::LightQueue { name: name.to_owned(), segment_start };
-        Ok(Change::append::<Removals>(
-            remember(&self.replica, &deletion)?,
-            &Removal::LightQueue(name.to_owned()),
-        )?)
-    }
+fn has_table_of_deletions(replica: &Replica) -> bool {
+    replica.group().feature_level() >= DELETIONS_FEATURE_LEVEL
 }
 
 /// Begins a change with a command of the table of deletions; `None` if the feature level is too low for that table.
 fn remember(replica: &Replica, deletion: &DeletionCommand) -> Result<Option<Change>, Error> {
-    let is_possible = replica.group().feature_level() >= DELETIONS_FEATURE_LEVEL;
-    Ok(is_possible.then(|| Change::new::<RecentDeletions>(deletion)).transpose()?)
+    Ok(has_table_of_deletions(replica).then(|| Change::new::<RecentDeletions>(deletion)).transpose()?)
+}
+
+/// Ends the change of a removal with the number of this deletion. The end of the log is higher than all earlier numbers.
+fn with_generation(replica: &Replica, removal: Change, name: &str) -> Result<Change, Error> {
+    let generation = replica.store().max_physical_offset();
+    Ok(if has_table_of_deletions(replica) {
+        removal.with_command::<RecentDeletions>(&DeletionCommand::Generation {
+            name: name.to_owned(),
+            generation,
+        })?
+    } else {
+        removal
+            .with_command::<Offsets>(&OffsetCommand::Commit(vec![Note::Generation(generation).about(name)]))?
+    })
+}
+
+/// Before an upgrade is finished, writes the offsets of a queue that is about to be removed, for the members of an earlier
+/// release.
+async fn note_offsets(replica: &Replica, leadership: &Leadership, name: &str) -> Result<(), Error> {
+    if has_table_of_deletions(replica) {
+        return Ok(());
+    }
+    let offsets = replica.state().offsets.of_topic(name);
+    write_offsets(leadership, Note::of_offsets(&offsets).map(|note| note.about(name)).collect()).await
+}
+
+/// Writes offsets that prepare a deletion. It gives up on a full disk, because the deletion may be the only way to free it.
+async fn write_offsets(leadership: &Leadership, commits: Vec<OffsetCommit>) -> Result<(), Error> {
+    for batch in split_into_batches(commits.into_iter()) {
+        let entry = Entry::command::<Offsets>(Purpose::FreeingSpace, &OffsetCommand::Commit(batch))?;
+        match leadership.write(entry).in_time().await {
+            Err(Error::LimitReached(LimitReached::Disk(_))) => break,
+            outcome => drop(outcome?),
+        }
+    }
+    Ok(())
 }
 
 /// Removes a light queue with its offsets and leases. Its messages stay in their topics.
 async fn remove_light_queue(
     mut leadership: Leadership,
+    replica: Arc<Replica>,
     offsets: Arc<PendingOffsets>,
     name: String,
-    removal: Change,
 ) -> Result<(), Error> {
     let mut lock = leadership.lock_copies_and_commits().await;
     offsets.discard_topic(&name);
-    let outcome = remove_children(&mut lock, removal).await;
+    note_offsets(&replica, &lock, &name).await?;
+    let outcome = remove_children(&mut lock, light_queue_removal(&replica, &name)?).await;
     offsets.discard_topic(&name);
     outcome
+}
+
+fn light_queue_removal(replica: &Replica, name: &str) -> Result<Change, Error> {
+    let store = replica.store();
+    let segment_start = store.log().segment_start(store.dispatched_physical_offset());
+    let remembered =
+        remember(replica, &DeletionCommand::LightQueue { name: name.to_owned(), segment_start })?;
+    let removal = Change::append::<Removals>(remembered, &Removal::LightQueue(name.to_owned()))?;
+    with_generation(replica, removal, name)
 }
 
 #[cfg(test)]

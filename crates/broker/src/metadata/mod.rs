@@ -26,7 +26,6 @@ mod error;
 mod group_change;
 mod inheritance;
 pub mod names;
-pub mod perm;
 mod request_modes;
 pub mod rocketmq_limits;
 pub mod setting_format;
@@ -34,6 +33,7 @@ mod system_topics;
 mod topic_change;
 mod topics;
 
+pub use crate::state::perm;
 pub use attributes::AttributeChanges;
 pub use consumer_groups::ConsumerGroupRegistry;
 pub(crate) use deletion::Deletions;

@@ -83,16 +83,30 @@ impl<C: Connection> ConsumeProgress<C> {
         lite.map(|lite| LiteLag::of(&self.replica, lite)).transpose()
     }
 
-    /// Returns the topics that the connected members of a group subscribe to, including its retry topics. If no member is
-    /// connected, returns the topics for which the group has committed offsets.
-    pub fn consumed_topics(&self, group: &str) -> Vec<Arc<Topic>> {
-        let subscribed = self.clients.subscribed_topics(group);
+    /// Returns the topics in which a consumer group is owed messages: those in which it has offsets or retries, and those to
+    /// which its connected members subscribe.
+    pub fn owed_topics(&self, group: &str) -> Vec<Arc<Topic>> {
         let mut names = owed::topics_of(&self.replica, group);
-        names.retain(|name| subscribed.is_empty() || is_retry_queue_of(group, name));
+        let subscribed = self.clients.subscribed_topics(group);
         // A client may subscribe to the usual name of a pair's queue, although that is another group's.
         names.extend(subscribed.into_iter().filter(|name| Pair::of_queue(group, name).is_none()));
         names.extend(self.parent_of(group));
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
+    }
+
+    /// Like [`Self::owed_topics`], but as RocketMQ reports them: while a consumer group has members, the topics to which they
+    /// do not subscribe are left out.
+    pub fn consumed_topics(&self, group: &str) -> Vec<Arc<Topic>> {
+        let subscribed = BTreeSet::from_iter(self.clients.subscribed_topics(group));
+        let parent = self.parent_of(group);
+        let mut topics = self.owed_topics(group);
+        topics.retain(|topic| {
+            subscribed.is_empty()
+                || subscribed.contains(&topic.name)
+                || is_retry_queue_of(group, &topic.name)
+                || parent.as_ref() == Some(&topic.name)
+        });
+        topics
     }
 
     /// Returns a group's unconsumed messages in a queue. May block on the disk.

@@ -94,7 +94,7 @@ pub fn report_group<C: Connection>(broker: &Broker<C>, name: &str) -> Option<Gro
     let mut queues = Vec::new();
     let mut queues_omitted = 0;
     let mut lag = 0;
-    for topic in broker.consume_progress().consumed_topics(name) {
+    for topic in broker.consume_progress().owed_topics(name) {
         if owed::is_bound(broker.replica(), name, &topic.name) {
             continue;
         }

@@ -230,20 +230,17 @@ impl Traffic {
         }
     }
 
-    /// Returns true if a connection is known to have read a queue that takes no sends up to the offset `end`. A queue that
-    /// its consumer group has never pulled from this member counts as read.
-    pub(crate) fn has_pulled_up_to(
+    /// Returns the offset of a connection's last pull from a queue that takes no sends, if this member knows of one.
+    pub(crate) fn pulled_offset(
         &self,
         group: &str,
         topic: &str,
         queue_id: u32,
         connection: u64,
-        end: u64,
-    ) -> bool {
-        match self.pullers.of_connection(group, topic, queue_id, connection) {
-            Some(pull) => pull.offset >= end.cast_signed(),
-            None => self.pullers.get(group, topic, queue_id).is_none(),
-        }
+    ) -> Option<i64> {
+        let of_group =
+            || self.pullers.get(group, topic, queue_id).filter(|pull| pull.connection == connection);
+        Some(self.pullers.of_connection(group, topic, queue_id, connection).or_else(of_group)?.offset)
     }
 
     /// Returns a consumer group's last pull of a queue that this member has served.

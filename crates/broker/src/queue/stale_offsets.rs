@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::kind::QueueKind;
 use super::reader::QueueReader;
 use crate::replica::Replica;
-use crate::state::Broadcaster;
+use crate::state::OffsetHolder;
 
 /// The place of a consumer group in one queue.
 pub(crate) struct GroupPlace<'a> {
@@ -45,13 +45,19 @@ impl GroupPlace<'_> {
     }
 
     /// Like [`Self::restart_of_pull`], for a broadcasting consumer. Its offset in the deleted queue is unknown, so the
-    /// consumer has to begin the new queue at its start, or at an offset for which it has asked.
-    pub(crate) fn restart_of_broadcaster(&self, client_id: &str, offset: u64) -> Option<u64> {
+    /// consumer has to begin the new queue at its start, or at an offset that it has chosen there.
+    pub(crate) fn restart_of_broadcaster(
+        &self,
+        connection: u64,
+        client_id: &str,
+        offset: u64,
+    ) -> Option<u64> {
         let recent = &self.replica.state().removals.recent;
         let broadcaster =
-            Broadcaster { group: self.group, client_id, topic: self.topic, queue_id: self.queue_id };
+            OffsetHolder { group: self.group, client_id, topic: self.topic, queue_id: self.queue_id };
         let start = recent.awaits(broadcaster).then(|| self.stored().start)?;
-        if offset > start {
+        let asker = recent.asker(connection, self.topic, self.queue_id)?;
+        if offset > start && !recent.queries.accepts(asker, offset) {
             return Some(start);
         }
         recent.mark(broadcaster);

@@ -288,11 +288,15 @@ fn changes() -> Vec<(&'static str, Change)> {
             "broadcaster has begun",
             change::<RecentDeletions>(DeletionCommand::Begun {
                 name: "%LMQ%q".into(),
-                marks: vec![recent_deletions::BroadcasterMark::new(
-                    Broadcaster { group: "g", client_id: "c", topic: "%LMQ%q", queue_id: 0 },
+                marks: vec![recent_deletions::StartMark::new(
+                    OffsetHolder { group: "g", client_id: "c", topic: "%LMQ%q", queue_id: 0 },
                     1,
                 )],
             }),
+        ),
+        (
+            "generation of a deletion",
+            change::<RecentDeletions>(DeletionCommand::Generation { name: "%LMQ%q".into(), generation: 1 }),
         ),
         (
             "layout",

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 pub enum HandoverCommand {
     /// Begins the handover for the change with this id, which is not 0.
     Begin(u64),
-    /// Other broker groups have all messages of a queue before this offset.
+    /// Other broker groups have all messages of a queue before this offset. A broker group that takes such messages records
+    /// in the same way how far it has got, under a name that no topic can have.
     Copied { topic: String, queue_id: u32, next_offset: u64 },
     /// The change was cancelled. The copied offsets stay, so that a further handover copies no message twice.
     End,

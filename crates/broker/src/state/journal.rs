@@ -113,16 +113,20 @@ impl Journal {
         self.0.read().announced.clone()
     }
 
-    /// Returns the first entry after a revision that `is_wanted` accepts.
-    pub fn first_after(
-        &self,
-        revision: u64,
-        is_wanted: impl Fn(&JournalEntry) -> bool,
-    ) -> Option<Arc<JournalEntry>> {
+    pub fn first_after(&self, revision: u64) -> Option<Arc<JournalEntry>> {
         let content = self.0.read();
-        let mut later =
-            content.entries.range((Bound::Excluded(revision), Bound::Unbounded)).map(|(_, entry)| entry);
-        later.find(|entry| is_wanted(entry)).cloned()
+        content
+            .entries
+            .range((Bound::Excluded(revision), Bound::Unbounded))
+            .next()
+            .map(|(_, entry)| entry.clone())
+    }
+
+    /// Returns the entries after a revision that are [`JournalEntry::is_kept`].
+    pub fn kept_after(&self, revision: u64) -> Vec<Arc<JournalEntry>> {
+        let content = self.0.read();
+        let later = content.entries.range((Bound::Excluded(revision), Bound::Unbounded));
+        later.map(|(_, entry)| entry).filter(|entry| entry.is_kept).cloned().collect()
     }
 
     /// Returns the entries whose subjects begin with `prefix`.
@@ -203,7 +207,7 @@ mod tests {
     }
 
     fn revisions(journal: &Journal) -> Vec<u64> {
-        let next = |after: &u64| Some(journal.first_after(*after, |_| true)?.revision);
+        let next = |after: &u64| Some(journal.first_after(*after)?.revision);
         std::iter::successors(next(&0), next).collect()
     }
 

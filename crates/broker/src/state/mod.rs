@@ -59,7 +59,10 @@ pub mod lite_attributes;
 mod lite_subscriptions;
 mod locks;
 mod named;
+mod offset_commit;
+mod offset_queries;
 mod offsets;
+pub mod perm;
 mod pops;
 mod producer_keys;
 mod recalls;
@@ -107,12 +110,14 @@ pub use lite_attributes::LiteGroup;
 pub use lite_subscriptions::{LiteNames, LiteSubscriptionCommand, LiteSubscriptions, Subscriber};
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
-pub use offsets::{OffsetCommand, OffsetCommit, Offsets, OffsetsImage, PendingReset};
+pub use offset_commit::OffsetCommit;
+pub use offset_queries::OffsetQuery;
+pub use offsets::{OffsetCommand, Offsets, OffsetsImage, PendingReset};
 pub(crate) use pops::RETRIES_FEATURE_LEVEL;
 pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, Receipt};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
-pub(crate) use recent_deletions::{Broadcaster, BroadcasterMark, DELETIONS_FEATURE_LEVEL};
+pub(crate) use recent_deletions::{DELETIONS_FEATURE_LEVEL, OffsetHolder, StartMark};
 pub use recent_deletions::{DeletionCommand, RecentDeletions};
 pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
@@ -123,7 +128,7 @@ pub(crate) use topics::DEDUP_WINDOW_MS;
 pub use topics::{
     FilterType, MESSAGE_TYPE, MessageType, RESERVE_TIME, RETENTION_MS, Topic, TopicCommand, Topics,
 };
-pub(crate) use unfinished_upgrade::resets_for_marks;
+pub(crate) use unfinished_upgrade::Note;
 pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
 pub use users::{UserCommand, Users};
 

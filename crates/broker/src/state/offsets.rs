@@ -16,22 +16,10 @@ use serde::{Deserialize, Serialize};
 use super::applied_reset::AppliedReset;
 use super::by_queue::QueueMap;
 use super::child_offsets::{ChildOffsets, is_child};
+use super::offset_commit::OffsetCommit;
 use super::recent_deletions::{OffsetsByGroup, RecentDeletions};
 use super::topics::Topics;
-use super::unfinished_upgrade::{Appendix, marks_in};
-
-/// The offset of a consumer group in one queue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OffsetCommit {
-    /// The consumer group.
-    pub group: String,
-    /// Name of the topic.
-    pub topic: String,
-    /// Id of the queue.
-    pub queue_id: u32,
-    /// Offset of the next message that the group will consume.
-    pub offset: u64,
-}
+use super::unfinished_upgrade::{Note, deletions_in, notes_of};
 
 /// A reset of a consumer offset that no consumer has applied yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,14 +67,14 @@ struct PendingResets {
     count: u64,
 }
 
-/// The consumer offsets and pending resets as written into checkpoints, sorted by group, topic and queue.
+/// The consumer offsets and pending resets as written into checkpoints, sorted by group, topic and queue. The notes about
+/// deletions follow the offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetsImage {
     committed: Vec<OffsetCommit>,
     /// Pending resets with their numbers.
     resets: Vec<(OffsetCommit, u64)>,
     reset_count: u64,
-    deletions: Appendix,
 }
 
 impl Offsets {
@@ -138,7 +126,7 @@ impl Offsets {
         self.committed.read().groups_with(topic).map(str::to_owned).collect()
     }
 
-    pub(super) fn of_topic(&self, topic: &str) -> OffsetsByGroup {
+    pub(crate) fn of_topic(&self, topic: &str) -> OffsetsByGroup {
         let committed = self.committed.read();
         let with_offsets = |group: &str| Some((group.to_owned(), committed.of_topic(group, topic)?.clone()));
         committed.groups_with(topic).filter_map(with_offsets).collect()
@@ -164,6 +152,17 @@ impl Offsets {
         for commit in commits.iter().filter(|commit| self.has_topic(commit)) {
             if self.pending_reset(&commit.group, &commit.topic, commit.queue_id).is_none() {
                 committed.insert(&commit.group, &commit.topic, commit.queue_id, commit.offset);
+            }
+        }
+    }
+
+    fn apply_notes(&self, notes: &[OffsetCommit]) {
+        for (name, note) in notes.iter().filter_map(Note::read) {
+            match note {
+                Note::Generation(generation) => self.deletions.set_generation(name, generation),
+                Note::Mark(mark) => self.deletions.add_marks(name, &[mark]),
+                // The removal itself tells this release the offsets.
+                Note::Offset { .. } | Note::Unwatched(_) => {}
             }
         }
     }
@@ -259,12 +258,12 @@ impl Table for Offsets {
 
     fn apply(&self, command: OffsetCommand) -> Result<(), StoreError> {
         match command {
+            OffsetCommand::Commit(notes) if notes.first().and_then(Note::read).is_some() => {
+                self.apply_notes(&notes)
+            }
             OffsetCommand::Commit(commits) => self.commit(&commits),
             OffsetCommand::Reset(resets) => self.reset(&resets),
-            OffsetCommand::ClearResets(applied) => match marks_in(&applied) {
-                Some((name, marks)) => self.deletions.add_marks(name, &marks),
-                None => self.clear_resets(&applied),
-            },
+            OffsetCommand::ClearResets(applied) => self.clear_resets(&applied),
             OffsetCommand::ForgetGroup(group) => {
                 self.committed.write().remove_group(&group);
                 self.children.forget_group(&group);
@@ -279,11 +278,12 @@ impl Table for Offsets {
     fn capture_image(&self) -> impl FnOnce() -> OffsetsImage + Send + Sync + 'static {
         let committed = self.committed.read().clone();
         let resets = self.resets.read().clone();
-        let deletions = self.deletions.capture_appendix();
+        let deletions = self.deletions.capture_for_notes();
         move || OffsetsImage {
             committed: committed
                 .all()
                 .map(|(group, topic, queue_id, offset)| commit(group, topic, queue_id, *offset))
+                .chain(deletions().iter().flat_map(notes_of))
                 .collect(),
             resets: resets
                 .pending
@@ -293,13 +293,13 @@ impl Table for Offsets {
                 })
                 .collect(),
             reset_count: resets.count,
-            deletions: Appendix(deletions()),
         }
     }
 
     fn restore(&self, image: OffsetsImage) -> Result<(), StoreError> {
         let mut committed = QueueMap::default();
-        for OffsetCommit { group, topic, queue_id, offset } in &image.committed {
+        let of_consumers = image.committed.iter().filter(|commit| Note::read(commit).is_none());
+        for OffsetCommit { group, topic, queue_id, offset } in of_consumers {
             committed.insert(group, topic, *queue_id, *offset);
         }
         *self.committed.write() = committed;
@@ -308,7 +308,7 @@ impl Table for Offsets {
             pending.insert(&group, &topic, queue_id, PendingReset { offset, number });
         }
         self.change_resets(|resets| *resets = PendingResets { pending, count: image.reset_count });
-        self.deletions.restore_appendix(image.deletions.0);
+        self.deletions.restore_from_notes(deletions_in(&image.committed));
         Ok(())
     }
 }

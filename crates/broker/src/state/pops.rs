@@ -18,7 +18,8 @@ use super::by_queue::QueueMap;
 use super::carried::Carried;
 use super::child_offsets::{CHILDREN_FEATURE_LEVEL, is_child};
 use super::leases::{Lease, LeaseTerms, POP_FEATURE_LEVEL, QueueLeases};
-use super::offsets::{OffsetCommit, Offsets};
+use super::offset_commit::OffsetCommit;
+use super::offsets::Offsets;
 
 /// The feature level of spare names for retry queues, of retry cutoffs, and of commits that end leases.
 pub(crate) const RETRIES_FEATURE_LEVEL: FeatureLevel = 7;

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
-use super::by_queue::QueueMap;
+use super::offset_queries::{Asker, OffsetQueries};
 
 /// From this level on, the log and the checkpoints may name this table.
 pub(crate) const DELETIONS_FEATURE_LEVEL: FeatureLevel = 9;
@@ -32,63 +32,73 @@ const TOPIC_ENTRIES_MAX: usize = 1_200_000;
 /// The same limit for light queues. These come and go by the thousand, so they must not push the topics out.
 const LIGHT_QUEUE_ENTRIES_MAX: usize = 65_536;
 
-/// The most [`BroadcasterMark`]s of one [`Content`]. Beyond this number, the oldest deletions stop watching broadcasters.
+/// The most [`StartMark`]s of one [`Content`]. Beyond this number, the oldest deletions are no longer watched.
 const MARKS_MAX: usize = 1_000_000;
 
 /// The committed offsets in one topic, by consumer group and queue id.
-pub(super) type OffsetsByGroup = BTreeMap<String, BTreeMap<u32, u64>>;
+pub(crate) type OffsetsByGroup = BTreeMap<String, BTreeMap<u32, u64>>;
 
-/// A broadcasting consumer in one queue. Such a consumer keeps its offset on its own host, under its client id.
+/// The holder of an offset in one queue. A broadcasting consumer keeps its offset on its own host, under its client id.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Broadcaster<'a> {
+pub(crate) struct OffsetHolder<'a> {
     pub(crate) group: &'a str,
     pub(crate) client_id: &'a str,
     pub(crate) topic: &'a str,
     pub(crate) queue_id: u32,
 }
 
-/// Says that a [`Broadcaster`] has begun the queue that followed one particular deletion. It is a hash, so that its
+impl<'a> OffsetHolder<'a> {
+    /// The members of any other consumer group share one offset, so they count as one holder without a client id.
+    fn whole_group(group: &'a str, topic: &'a str, queue_id: u32) -> Self {
+        Self { group, client_id: "", topic, queue_id }
+    }
+}
+
+/// Says that a [`OffsetHolder`] has begun the queue that followed one particular deletion. It is a hash, so that its
 /// size does not depend on the names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct BroadcasterMark(pub(super) [u8; 8]);
+pub struct StartMark(pub(super) [u8; 8]);
 
-impl BroadcasterMark {
-    pub(super) fn new(broadcaster: Broadcaster<'_>, generation: u64) -> Self {
+impl StartMark {
+    pub(super) fn new(holder: OffsetHolder<'_>, generation: u64) -> Self {
         // The name of a consumer group has no zero byte.
         let digest = Sha256::new()
             .chain_update(generation.to_le_bytes())
-            .chain_update(broadcaster.queue_id.to_le_bytes())
-            .chain_update(broadcaster.group)
+            .chain_update(holder.queue_id.to_le_bytes())
+            .chain_update(holder.group)
             .chain_update([0])
-            .chain_update(broadcaster.client_id)
+            .chain_update(holder.client_id)
             .finalize();
         Self(std::array::from_fn(|index| digest[index]))
     }
 }
 
-/// From the first command on, the table is in every checkpoint. That command is one of the two that precede a
-/// [`Removal`](super::Removal) in the same change.
+/// From the first command on, the table is in every checkpoint. One of the first two commands precedes each
+/// [`Removal`](super::Removal) in the same change, and [`Self::Generation`] follows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeletionCommand {
     /// A topic is deleted.
     Topic,
     /// A light queue is deleted. A new one with this name has no message in a segment before `segment_start`.
     LightQueue { name: String, segment_start: u64 },
-    /// Broadcasting consumers have begun the present queues with this name.
-    Begun { name: String, marks: Vec<BroadcasterMark> },
+    /// Consumers have begun the present queues with this name.
+    Begun { name: String, marks: Vec<StartMark> },
+    /// Gives the last deletion of a name the same number on all members. Their own counts differ if some of them have
+    /// missed a deletion under an earlier release.
+    Generation { name: String, generation: u64 },
 }
 
 /// All deletions of one name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deletion {
-    name: String,
+    pub(super) name: String,
     /// This is 0 unless a light queue had the name.
-    segment_start: u64,
-    offsets: OffsetsByGroup,
-    /// The number of times that the name was deleted.
-    generation: u64,
-    /// The broadcasting consumers that have begun the present queues; `None` if they are not watched.
-    begun: Option<BTreeSet<BroadcasterMark>>,
+    pub(super) segment_start: u64,
+    pub(super) offsets: OffsetsByGroup,
+    /// Each deletion of the name has a higher number than the one before it.
+    pub(super) generation: u64,
+    /// The holders of offsets that have begun the present queues; `None` if they are not watched.
+    pub(super) begun: Option<BTreeSet<StartMark>>,
 }
 
 impl Deletion {
@@ -146,9 +156,12 @@ impl Content {
         self.take(&oldest)
     }
 
-    fn add_marks(&mut self, name: &str, marks: &[BroadcasterMark]) {
-        let deletion = self.numbers.get(name).and_then(|number| self.by_number.get_mut(number));
-        if let Some(begun) = deletion.and_then(|deletion| Arc::make_mut(deletion).begun.as_mut()) {
+    fn get_mut(&mut self, name: &str) -> Option<&mut Deletion> {
+        self.by_number.get_mut(self.numbers.get(name)?).map(Arc::make_mut)
+    }
+
+    fn add_marks(&mut self, name: &str, marks: &[StartMark]) {
+        if let Some(begun) = self.get_mut(name).and_then(|deletion| deletion.begun.as_mut()) {
             self.marks += marks.iter().filter(|mark| begun.insert(**mark)).count();
         }
         // A single mark is never dropped, because its consumer would be sent back although it has begun.
@@ -203,13 +216,12 @@ pub struct RecentDeletions {
     /// Most brokers delete nothing, so their pulls take no lock here.
     has_any: AtomicBool,
     known: RwLock<Known>,
-    /// The queues in which this process has seen a consumer group leave its old offset behind. This is not replicated.
-    left_behind: RwLock<QueueMap<()>>,
     unannounced: Mutex<HashSet<String>>,
     deleted: Notify,
     /// The marks that this member has made and that are not in the table yet, by the deleted name.
-    unwritten: Mutex<BTreeSet<(String, BroadcasterMark)>>,
+    unwritten: Mutex<BTreeSet<(String, StartMark)>>,
     marked: Notify,
+    pub(crate) queries: OffsetQueries,
 }
 
 impl RecentDeletions {
@@ -224,11 +236,9 @@ impl RecentDeletions {
             deletion.generation += 1;
             deletion.begun = Some(BTreeSet::new());
         });
-        content.get(topic).into_iter().for_each(|deletion| self.recall_offsets(deletion));
         let entries_max = if is_light_queue(topic) { LIGHT_QUEUE_ENTRIES_MAX } else { TOPIC_ENTRIES_MAX };
         while let Some(oldest) = content.take_excess(entries_max) {
             warn_of_limit(&oldest.name, entries_max);
-            self.recall_offsets(&oldest);
             self.unannounced.lock().remove(&oldest.name);
         }
         self.unannounced.lock().insert(topic.to_owned());
@@ -236,14 +246,17 @@ impl RecentDeletions {
         self.deleted.notify_one();
     }
 
-    /// Undoes [`Self::forget_offset`] for the offsets of a deletion.
-    fn recall_offsets(&self, deletion: &Deletion) {
-        let mut left_behind = self.left_behind.write();
-        for (group, queues) in &deletion.offsets {
-            for queue_id in queues.keys() {
-                left_behind.remove_value_if(group, &deletion.name, *queue_id, |()| true);
-            }
+    pub(super) fn set_generation(&self, name: &str, generation: u64) {
+        if let Some(deletion) = self.known.write().content_for_change(name).get_mut(name) {
+            deletion.generation = generation;
         }
+    }
+
+    /// Returns `None` if no queue with this name was deleted.
+    pub(crate) fn asker<'a>(&self, connection: u64, topic: &'a str, queue_id: u32) -> Option<Asker<'a>> {
+        self.read(topic, |deletion| {
+            Some(Asker { connection, topic, queue_id, generation: deletion.generation })
+        })
     }
 
     fn read<T>(&self, name: &str, read: impl Fn(&Deletion) -> Option<T>) -> Option<T> {
@@ -266,40 +279,40 @@ impl RecentDeletions {
         self.read(light_queue, |deletion| Some(deletion.segment_start)).unwrap_or(0)
     }
 
-    /// Returns the offset that a consumer group had in a queue when that was deleted.
+    /// Returns the offset that a consumer group had in a queue when that was deleted, unless it has begun the new queue.
     pub(crate) fn old_offset(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
         let offset = self.read(topic, |deletion| deletion.offsets.get(group)?.get(&queue_id).copied())?;
-        self.left_behind.read().get(group, topic, queue_id).is_none().then_some(offset)
+        self.awaits(OffsetHolder::whole_group(group, topic, queue_id)).then_some(offset)
     }
 
-    /// Lets this member alone forget an old offset. Another member at worst sends the consumer group back once more.
+    /// Notes that a consumer group has left its old offset behind.
     pub(crate) fn forget_offset(&self, group: &str, topic: &str, queue_id: u32) {
-        self.left_behind.write().insert(group, topic, queue_id, ());
+        self.mark(OffsetHolder::whole_group(group, topic, queue_id));
     }
 
-    /// Returns the mark that the table lacks for a broadcasting consumer; `None` if it needs none.
-    fn missing_mark(&self, broadcaster: Broadcaster<'_>) -> Option<(String, BroadcasterMark)> {
-        self.read(broadcaster.topic, |deletion| {
+    /// Returns the mark that the table lacks for a holder; `None` if it needs none.
+    fn missing_mark(&self, holder: OffsetHolder<'_>) -> Option<(String, StartMark)> {
+        self.read(holder.topic, |deletion| {
             let begun = deletion.begun.as_ref()?;
-            let mark = BroadcasterMark::new(broadcaster, deletion.generation);
+            let mark = StartMark::new(holder, deletion.generation);
             (!begun.contains(&mark)).then(|| (deletion.name.clone(), mark))
         })
     }
 
-    /// Returns true if a broadcasting consumer may still have its offset from a deleted queue.
-    pub(crate) fn awaits(&self, broadcaster: Broadcaster<'_>) -> bool {
-        let Some(mark) = self.missing_mark(broadcaster) else { return false };
+    /// Returns true if a holder may still have its offset from a deleted queue.
+    pub(crate) fn awaits(&self, holder: OffsetHolder<'_>) -> bool {
+        let Some(mark) = self.missing_mark(holder) else { return false };
         let unwritten = self.unwritten.lock();
         // Without room for its mark, the consumer would be sent back after every pull.
         let is_awaited = unwritten.len() < MARKS_MAX && !unwritten.contains(&mark);
         drop(unwritten);
         // The mark may have moved into the table in the meantime.
-        is_awaited && self.missing_mark(broadcaster).is_some()
+        is_awaited && self.missing_mark(holder).is_some()
     }
 
-    /// Notes that a broadcasting consumer has begun the present queue.
-    pub(crate) fn mark(&self, broadcaster: Broadcaster<'_>) {
-        let Some(mark) = self.missing_mark(broadcaster) else { return };
+    /// Notes that a holder has begun the present queue.
+    pub(crate) fn mark(&self, holder: OffsetHolder<'_>) {
+        let Some(mark) = self.missing_mark(holder) else { return };
         let mut unwritten = self.unwritten.lock();
         if unwritten.len() < MARKS_MAX && unwritten.insert(mark) {
             self.marked.notify_one();
@@ -307,7 +320,7 @@ impl RecentDeletions {
     }
 
     /// Waits for marks that are not in the table, and returns one deleted name with at most `max` of its marks.
-    pub(crate) async fn next_marks(&self, max: usize) -> (String, Vec<BroadcasterMark>) {
+    pub(crate) async fn next_marks(&self, max: usize) -> (String, Vec<StartMark>) {
         loop {
             if let Some(marks) = self.unwritten_marks(max) {
                 return marks;
@@ -316,12 +329,12 @@ impl RecentDeletions {
         }
     }
 
-    /// Returns true while a failover could send a broadcasting consumer back that has begun its queue.
+    /// Returns true while a failover could send a consumer back that has begun its queue.
     pub fn has_unwritten_marks(&self) -> bool {
         !self.unwritten.lock().is_empty()
     }
 
-    fn unwritten_marks(&self, max: usize) -> Option<(String, Vec<BroadcasterMark>)> {
+    fn unwritten_marks(&self, max: usize) -> Option<(String, Vec<StartMark>)> {
         let unwritten = self.unwritten.lock();
         let name = unwritten.first()?.0.clone();
         let of_name = unwritten.iter().take_while(|(other, _)| *other == name);
@@ -330,7 +343,7 @@ impl RecentDeletions {
     }
 
     /// Enters marks that the log has.
-    pub(super) fn add_marks(&self, name: &str, marks: &[BroadcasterMark]) {
+    pub(super) fn add_marks(&self, name: &str, marks: &[StartMark]) {
         self.known.write().content_for_change(name).add_marks(name, marks);
         let mut unwritten = self.unwritten.lock();
         for mark in marks {
@@ -339,14 +352,14 @@ impl RecentDeletions {
     }
 
     /// Captures the deletions for the image of the offsets. There are none once this table has an image of its own.
-    pub(super) fn capture_appendix(&self) -> impl FnOnce() -> Vec<Deletion> + Send + Sync + use<> {
+    pub(super) fn capture_for_notes(&self) -> impl FnOnce() -> Vec<Deletion> + Send + Sync + use<> {
         let known = Some(self.known.read().clone()).filter(|known| !known.has_own_image);
         move || known.unwrap_or_default().into_image()
     }
 
     /// Replaces the content by the deletions in the image of the offsets. If the checkpoint has an image of this table,
     /// that image is restored afterwards.
-    pub(super) fn restore_appendix(&self, deletions: Vec<Deletion>) {
+    pub(super) fn restore_from_notes(&self, deletions: Vec<Deletion>) {
         self.replace(Known::default(), deletions);
     }
 
@@ -356,7 +369,6 @@ impl RecentDeletions {
             known.content_for_change(&deletion.name).push(deletion);
         }
         *self.known.write() = known;
-        *self.left_behind.write() = QueueMap::default();
     }
 }
 
@@ -384,6 +396,7 @@ impl Table for RecentDeletions {
                     .renew(&name, |deletion| deletion.segment_start = segment_start);
             }
             DeletionCommand::Begun { name, marks } => self.add_marks(&name, &marks),
+            DeletionCommand::Generation { name, generation } => self.set_generation(&name, generation),
         }
         Ok(())
     }
@@ -438,8 +451,8 @@ mod tests {
         deletions.record(topic, OffsetsByGroup::default());
     }
 
-    fn broadcaster(topic: &str, queue_id: u32) -> Broadcaster<'_> {
-        Broadcaster { group: "G", client_id: "host@DEFAULT", topic, queue_id }
+    fn broadcaster(topic: &str, queue_id: u32) -> OffsetHolder<'_> {
+        OffsetHolder { group: "G", client_id: "host@DEFAULT", topic, queue_id }
     }
 
     #[test]
@@ -460,8 +473,8 @@ mod tests {
         let deletions = RecentDeletions::default();
         for topic in ["old", "new"] {
             delete(&deletions, topic);
-            let others = (0..MARKS_MAX as u64 / 2).map(|number| BroadcasterMark(number.to_be_bytes()));
-            let marks: Vec<_> = others.chain([BroadcasterMark::new(broadcaster(topic, 0), 1)]).collect();
+            let others = (0..MARKS_MAX as u64 / 2).map(|number| StartMark(number.to_be_bytes()));
+            let marks: Vec<_> = others.chain([StartMark::new(broadcaster(topic, 0), 1)]).collect();
             deletions.add_marks(topic, &marks);
         }
         assert_eq!(["old", "new"].map(|topic| deletions.awaits(broadcaster(topic, 0))), [false, false]);
@@ -474,7 +487,7 @@ mod tests {
         let restarted = RecentDeletions::default();
         running.record("before the upgrade", offsets(1));
         assert!(!running.has_image());
-        restarted.restore_appendix(running.capture_appendix()());
+        restarted.restore_from_notes(running.capture_for_notes()());
         for member in [&running, &restarted] {
             member.apply(DeletionCommand::LightQueue { name: "q".into(), segment_start: 4096 }).unwrap();
             member.record("q", offsets(1));

@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::limits::REGISTRATION_BYTES_PER_TOPIC;
 
 use super::named::{Named, NamedCommand, NamedTable};
+use super::perm;
 
 /// RocketMQ's `TopicFilterType`, which says whether a message has one tag or several. The broker only stores it and returns
 /// it to clients.
@@ -92,8 +93,7 @@ impl Topic {
 
     /// Returns the number of queues that routes offer to producers, which is 0 for a topic that is read-only.
     pub fn sent_queues(&self) -> u32 {
-        const WRITE: u32 = 2;
-        if self.perm & WRITE == 0 { 0 } else { self.write_queues }
+        if self.perm & perm::WRITE == 0 { 0 } else { self.write_queues }
     }
 
     /// Validates the queue id in a request and returns it as unsigned.

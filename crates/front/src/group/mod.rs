@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `body_digests` | digests of the messages that gRPC consumers have got |
+//! | `broadcasters` | the progress of broadcasting consumers in queues that are about to go |
 //! | `config` | settings of one broker |
 //! | `dedup`, `producer_groups` | detection of retried sends, and the producer groups at each address |
 //! | `earlier_attempts` | search for the messages that earlier attempts of a send have stored |
@@ -33,6 +34,7 @@
 //! | `waiting_reads` | pulls and receives within their user's share |
 
 pub(crate) mod body_digests;
+pub(crate) mod broadcasters;
 pub(crate) mod config;
 pub(crate) mod dedup;
 pub(crate) mod earlier_attempts;

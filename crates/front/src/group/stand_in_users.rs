@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftmq_access::Directory;
+use raftmq_access::{AclKey, Directory};
 use tokio::sync::watch;
 
 /// Holds users that stand in for a member's own table, or nothing while that table is current. The node keeps this value
@@ -33,6 +33,13 @@ impl StandInUsers {
                 true
             }
             _ => false,
+        });
+    }
+
+    /// Takes everything from the users that stand in which `table` does not allow too.
+    pub fn narrow(&self, table: &Directory, key: &AclKey) {
+        self.0.send_if_modified(|stand_in| {
+            stand_in.as_mut().map(|users| *users = Arc::new(users.shared_with(table, key))).is_some()
         });
     }
 

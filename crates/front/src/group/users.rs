@@ -14,7 +14,7 @@ use raftmq_message::record::RecordView;
 use raftmq_raft::{CHANGE_BYTES_MAX, Change, Purpose};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, signature};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::group::first_users::FirstUsers;
 use crate::group::group_context::GroupContext;
@@ -29,6 +29,8 @@ const FIRST_USERS_INTERVAL: Duration = Duration::from_millis(50);
 const FIRST_USERS_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A leader warns if it has had no users for this long. Shorter waits are normal while the nodes of a cluster start.
 const FIRST_USERS_PATIENCE: Duration = Duration::from_secs(5);
+/// A change of users waits this long for the end of the users that stand in for the table.
+const STAND_IN_PATIENCE: Duration = Duration::from_millis(500);
 /// Limits the edits in one log entry, and leaves space for the other fields of the change.
 const EDITS_BYTES_MAX: usize = CHANGE_BYTES_MAX - 1024;
 
@@ -151,14 +153,26 @@ impl GroupContext {
         if self.unchecked_restore_ms().is_some() {
             turn.disable_outdated_users(&self.look_up_users().await).await?;
         }
-        turn.edit(edit).await
+        turn.edit(edit).await?;
+        drop(turn);
+        self.wait_for_own_users().await;
+        Ok(())
+    }
+
+    /// Gives the node a moment to notice that the table of a new leader is current, so that a new login works at once.
+    async fn wait_for_own_users(&self) {
+        let mut stand_in = self.config.stand_in_users.subscribe();
+        let _ = timeout(STAND_IN_PATIENCE, stand_in.wait_for(Option::is_none)).await;
     }
 
     /// Makes this broker group's users and trusted addresses equal to those of another one, unless that would take
     /// away its last enabled super user.
     pub(crate) async fn copy_users(&self, source: &str) -> Result<(), UserChangeError> {
         let (turn, edits) = self.edits_towards(source).await?;
-        turn.propose_in_parts(edits).await
+        turn.propose_in_parts(edits).await?;
+        drop(turn);
+        self.wait_for_own_users().await;
+        Ok(())
     }
 
     /// Like [`Self::copy_users`], but makes only the selected edits, which this broker group has missed. Returns their number.
@@ -171,7 +185,7 @@ impl GroupContext {
         edits.retain(is_selected);
         let count = edits.len();
         if count > 0 {
-            UserTurn { is_catching_up: true, ..turn }.propose_in_parts(edits).await?;
+            turn.propose_in_parts(edits).await?;
         }
         Ok(count)
     }
@@ -194,7 +208,7 @@ impl GroupContext {
         let lock = self.user_change_lock.lock().await;
         self.replica.group().wait_for_first_feature_level().await;
         let leadership = Leadership::current(&self.replica).map_err(Error::from)?;
-        Ok(UserTurn { context: self, key, leadership, is_catching_up: false, _lock: lock })
+        Ok(UserTurn { context: self, key, leadership, _lock: lock })
     }
 
     /// Asks all broker groups of the cluster for their users.
@@ -244,8 +258,6 @@ struct UserTurn<'a> {
     context: &'a GroupContext,
     key: &'a AclKey,
     leadership: Leadership,
-    /// True for a change that the broker group has missed. It may have missed later revocations too.
-    is_catching_up: bool,
     _lock: tokio::sync::MutexGuard<'a, ()>,
 }
 
@@ -333,10 +345,8 @@ impl UserTurn<'_> {
         let change = Change::new::<Users>(&UserCommand::Change(change)).map_err(Error::from)?;
         // A full disk must not keep an operator from revoking a right.
         let outcomes = self.leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
-        // The leader's own table is the newest one, so nothing has to stand in for it.
-        if !self.is_catching_up {
-            context.config.stand_in_users.end();
-        }
+        // The table may still have users that the cluster has revoked, so it only narrows the users that stand in for it.
+        context.config.stand_in_users.narrow(&self.directory(), self.key);
         context.close_revoked_connections();
         match outcomes.first::<Users>() {
             Some(true) => Ok(()),

@@ -105,8 +105,10 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
     // Register once more before unregistering: the name server may still list this member under the leader's broker id 0, which
     // now belongs to another member.
     let is_retired = context.registration_status.is_retired.load(Ordering::Acquire);
-    let outcome =
-        if is_retired { Ok(0) } else { register(&name_server, &mut guard, &mut session, false).await };
+    let outcome = match is_retired {
+        true => None,
+        false => Some(register(&name_server, &mut guard, &mut session, false).await),
+    };
     // Mark the name server as failing, so that topic changes stop waiting for their registration there.
     record_outcome(
         context,
@@ -115,9 +117,9 @@ pub(crate) async fn maintain_registration(context: &GroupContext, known: &KnownN
         false,
     );
     let unregistered = match (outcome, name_server.identity()) {
-        _ if is_retired => name_server.unregister_retired().await,
-        (Ok(_), Some(identity)) => name_server.unregister(identity).await,
-        (outcome, _) => outcome.map(drop),
+        (None, _) => name_server.unregister_retired().await,
+        (Some(Ok(_)), Some(identity)) => name_server.unregister(identity).await,
+        (Some(outcome), _) => outcome.map(drop),
     };
     if let Err(error) = unregistered {
         tracing::debug!(name_server = name_server.address, %error, "this member could not be unregistered");

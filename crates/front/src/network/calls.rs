@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftmq_remoting::codes::request;
 use raftmq_remoting::command::language;
 use raftmq_remoting::encode::EncodeError;
+use raftmq_remoting::header::ConsumerClientHeader;
 use raftmq_remoting::{Command, Ext};
 use tokio::sync::oneshot;
 
@@ -16,6 +18,18 @@ pub(crate) fn request_to_client(code: i32, ext: Ext) -> Command {
     let mut request = Command::request(code, ext);
     request.language = language::JAVA;
     request
+}
+
+/// Returns the request for the state of a consumer, without the stack traces of its threads.
+pub(crate) fn running_info_request(group: &str, client_id: &str) -> Command {
+    let header = ConsumerClientHeader {
+        consumer_group: group.to_owned(),
+        client_id: client_id.to_owned(),
+        msg_id: None,
+    };
+    let mut ext = header.to_ext();
+    ext.set("jstackEnable", "false");
+    request_to_client(request::GET_CONSUMER_RUNNING_INFO, ext)
 }
 
 /// Reason why a request to a client got no answer.

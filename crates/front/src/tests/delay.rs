@@ -93,6 +93,30 @@ fn timer_property(due_ms: i64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_that_are_handed_over_again_are_stored_once() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    for body in ["a", "b", "c"] {
+        client.call_ok(send("T", body)).await;
+    }
+    f.wait_until(|f| f.broker.context.broker.queues().offset_bounds("T", 0).1 == 3).await;
+    let originals = client.call_ok(pull("T", 0, 0, "*")).await.body;
+    let adopt = async |f: &Fixture, series: &str, count: usize| {
+        let records = raftmq_message::RecordIter::new(&originals).flatten().take(count);
+        let messages: Vec<_> =
+            records.map(|record| raftmq_broker::Adoptee { record, due_ms: None }).collect();
+        let broker = &f.broker.context.broker;
+        broker.adopt(series, &messages).await.unwrap();
+        broker.replica().wait_until_visible().await;
+        broker.queues().offset_bounds("T", 0).1 - 3
+    };
+    assert_eq!([adopt(&f, "one series", 2).await, adopt(&f, "one series", 3).await], [2, 3]);
+    let f = f.restart().await;
+    assert_eq!([adopt(&f, "one series", 3).await, adopt(&f, "another series", 1).await], [3, 4]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delayed_messages_are_delivered_once_when_due() {
     let f = Fixture::start().await;
     f.client().await.call_ok(send("D", "first")).await;

@@ -1,6 +1,7 @@
 //! Tests of topics that are deleted and created again.
 
 use raftmq_broker::state::Topic;
+use raftmq_remoting::body::{ConsumerRunningInfo, MessageQueue, ProcessQueueInfo};
 use raftmq_remoting::header::CreateTopicHeader;
 
 use super::test_cluster::TestCluster;
@@ -237,6 +238,27 @@ async fn offsets_from_a_deleted_topic_hide_no_message_after_a_restart() {
     f.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_group_that_has_never_committed_is_sent_back_once_after_a_deletion() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    client.call_ok(put_group_with_reader("G", 0)).await;
+    client.call_ok(create_topic_request()).await;
+    send_and_get_offset(&mut client, "old").await;
+    assert_eq!(pull_from_start(&mut client).await.len(), 1);
+    client.call_ok(delete_topic_request()).await;
+    client.call_ok(create_topic_request()).await;
+    for _ in 0..2 {
+        send_and_get_offset(&mut client, "new").await;
+    }
+    assert_eq!(moved_to(&client.call(pull("T", 1, 0, "*")).await), 0);
+    assert_eq!(pull_from_start(&mut client).await.len(), 2);
+    f.wait_until(|f| !f.state.removals.recent.has_unwritten_marks()).await;
+    let f = f.restart().await;
+    f.client().await.call_ok(pull("T", 1, 0, "*")).await;
+    f.stop().await;
+}
+
 /// Connects a broadcasting consumer of topic T.
 async fn broadcaster(f: &Fixture, id: &str) -> Client {
     let mut client = f.client().await;
@@ -265,11 +287,22 @@ async fn broadcasting_consumer_is_sent_back_once_after_a_deletion() {
     // A consumer without an offset of its own asks where to start.
     let mut fresh = broadcaster(&f, "fresh").await;
     assert_eq!(max_offset(&mut fresh).await, 3);
+    assert_eq!(
+        moved_to(&fresh.call(from_offset_2()).await),
+        0,
+        "a query of the end is no reason to be elsewhere"
+    );
+    assert_eq!(fresh.call_for_code(pull("T", 3, 0, "*")).await, response::PULL_NOT_FOUND);
     fresh.call_ok(from_offset_2()).await;
+    // A consumer that seeks asks for both ends first.
+    let mut seeking = broadcaster(&f, "seeking").await;
+    seeking.call_ok(request_with_fields(request::GET_MIN_OFFSET, [("topic", "T"), ("queueId", "0")])).await;
+    assert_eq!(max_offset(&mut seeking).await, 3);
+    seeking.call_ok(from_offset_2()).await;
     f.wait_until(|f| !f.state.removals.recent.has_unwritten_marks()).await;
 
     let f = f.restart().await;
-    for id in ["returning", "fresh"] {
+    for id in ["returning", "fresh", "seeking"] {
         broadcaster(&f, id).await.call_ok(from_offset_2()).await;
     }
     assert_eq!(moved_to(&broadcaster(&f, "late").await.call(from_offset_2()).await), 0);
@@ -285,13 +318,42 @@ async fn queue_without_sends_is_in_use_until_each_broadcasting_consumer_has_read
     send_and_get_offset(&mut client, "last").await;
     let mut fast = broadcaster(&f, "fast").await;
     let mut slow = broadcaster(&f, "slow").await;
-    assert_eq!(pull_from_start(&mut slow).await.len(), 1);
-    let broker = &f.broker.context.broker;
-    let read_only = Topic { perm: 4, ..(*f.state.topics.get("T").unwrap()).clone() };
-    super::changes::store_topic(broker, read_only.clone()).await.unwrap();
-    fast.call(pull("T", 1, 0, "*")).await;
-    assert_eq!(broker.lagging_broadcaster(&read_only).as_deref(), Some("G"));
-    slow.call(pull("T", 1, 0, "*")).await;
-    assert_eq!(broker.lagging_broadcaster(&read_only), None);
+    assert_eq!(pull_from_start(&mut fast).await.len(), 1);
+    // A consumer with assigned queues has no subscription.
+    let mut assigned = f.client().await;
+    let data = ConsumerData {
+        message_model: raftmq_remoting::body::MessageModel::Broadcasting,
+        consume_type: raftmq_remoting::body::ConsumeType::Actively,
+        ..consumer("H", &[])
+    };
+    assert_eq!(assigned.call_for_code(heartbeat("assigned", data)).await, response::SUCCESS);
+    let read_only = Arc::new(Topic { perm: 4, ..(*f.state.topics.get("T").unwrap()).clone() });
+    super::changes::store_topic(&f.broker.context.broker, (*read_only).clone()).await.unwrap();
+    let finished = async || {
+        let progress = f.broker.broadcaster_progress(std::slice::from_ref(&read_only)).await;
+        progress.into_values().collect::<Vec<_>>()
+    };
+    let broker_name = &f.broker.context.config.broker_name;
+    let report = async |consumer: &mut Client, cached_msg_count| {
+        let queue = MessageQueue { topic: "T".into(), broker_name: broker_name.clone(), queue_id: 0 };
+        let mq_table = [(queue, ProcessQueueInfo { cached_msg_count, ..Default::default() })].into();
+        let body = ConsumerRunningInfo { mq_table, ..Default::default() }.to_json().unwrap();
+        let request = consumer.next_request().await;
+        consumer.reply(&Command::response_to(&request, response::SUCCESS).with_body(body)).await;
+    };
+    let (unseen, ()) = tokio::join!(biased; finished(), report(&mut assigned, 0));
+    assert_eq!(unseen, [false; 3], "no consumer is known to have pulled everything");
+    drop(assigned);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("H").is_empty()).await;
+    for consumer in [&mut fast, &mut slow] {
+        consumer.call(pull("T", 1, 0, "*")).await;
+    }
+    for cached in [1, 0] {
+        let (finished, (), ()) =
+            tokio::join!(biased; finished(), report(&mut fast, 0), report(&mut slow, cached));
+        assert_eq!(finished, [true, cached == 0]);
+    }
+    let (finished, ()) = tokio::join!(biased; finished(), report(&mut fast, 0));
+    assert_eq!(finished, [true, false], "a silent consumer may still have messages");
     f.stop().await;
 }

@@ -60,9 +60,10 @@ pub(crate) enum Call {
     },
     /// Asks the leader for the revision of the journal that its broker group has reached.
     Followed,
-    /// Asks the leader of the home whether its journal changes users after this revision.
-    HasUserChanges {
+    /// Asks a member of the home for the [`MissedUsers`](crate::missed_users::MissedUsers) of a broker group at this revision of the journal.
+    UserChanges {
         after: u64,
+        needs_leader: bool,
     },
     /// Asks the leader of the home for the broker groups that have missed changes of its journal.
     Behind,
@@ -82,12 +83,14 @@ pub(crate) enum Call {
     },
     /// Asks the leader for the first unconsumed [`Era`](raftmq_broker::state::Era) of each query.
     Eras(Vec<EraQuery>),
-    /// Removes the queues of a topic that take no sends. The answer names a consumer group that still needs them.
+    /// Removes the queues of a topic that take no sends. The answer is a [`Laggard`] that still needs them.
     TrimTopic(String),
     BeginHandover(u64),
     /// Asks the leader of a retiring broker group for its next [`Cargo`].
     NextCargo,
     Adopt {
+        /// Names the queue of the retiring broker group from which the items come.
+        source: String,
         definitions: Vec<Definition>,
         items: Vec<CargoItem>,
     },
@@ -145,11 +148,10 @@ impl Call {
     pub(crate) fn needs_leader(&self) -> bool {
         match self {
             Self::Operation(request) => matches!(**request, Request::PreviewSetting(_)),
-            Self::Layout { needs_leader, .. } => *needs_leader,
+            Self::Layout { needs_leader, .. } | Self::UserChanges { needs_leader, .. } => *needs_leader,
             Self::Membership
             | Self::Remains
             | Self::Followed
-            | Self::HasUserChanges { .. }
             | Self::Behind
             | Self::TopicNames { .. }
             | Self::Shapes(_)
@@ -272,6 +274,8 @@ pub(crate) struct EraQuery {
 /// Some delayed messages or dead letters from one queue of a retiring broker group.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Cargo {
+    /// The id of the retiring broker group.
+    pub(crate) group_id: String,
     pub(crate) topic: String,
     pub(crate) queue_id: u32,
     pub(crate) next_offset: u64,
@@ -299,14 +303,25 @@ pub(crate) struct LayoutAnswer {
     pub(crate) kv: Option<(u64, Namespaces)>,
 }
 
+/// One of the readers that have not finished some queues.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum Laggard {
+    Group(String),
+    Broadcaster {
+        group: String,
+        client_id: String,
+    },
+    /// The leader is new, so some broadcasting consumers may not have reached it yet.
+    Unknown,
+}
+
 /// The things that would be lost with a broker group.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Remains {
     pub(crate) is_handing_over: bool,
     /// True if a handover would end soon, because the consumers keep up and no transaction is open.
     pub(crate) is_nearly_empty: bool,
-    /// One of the consumer groups that have a lag.
-    pub(crate) lagging_group: Option<String>,
+    pub(crate) laggard: Option<Laggard>,
     pub(crate) has_transactions: bool,
     pub(crate) messages: u64,
 }

@@ -27,6 +27,7 @@ use crate::history::SAMPLE_INTERVAL;
 use crate::layout::Intention;
 use crate::member::{Members, direction_of, traced_event};
 use crate::merge::{Listed, Merge, combined, merge_pages, message_key};
+use crate::missed_users::{MissedUsers, UserLag};
 use crate::node::NodeParts;
 use crate::overview::Reports;
 use crate::permissions::Caller;
@@ -77,9 +78,14 @@ impl Admin {
         tokio::join!(biased; self.follower.run(brokers), control(brokers), journal, lift_barriers(brokers));
     }
 
-    /// Returns true if one of this node's broker groups has missed a change of users; `None` if the home does not answer.
-    pub async fn misses_user_changes(&self, broker: &str) -> Option<bool> {
-        Box::pin(journal::misses_user_changes(&self.brokers, broker)).await
+    /// Finds out whether one of this node's broker groups has missed a change of users.
+    pub async fn user_lag(&self, broker: &str) -> UserLag {
+        Box::pin(journal::user_lag(&self.brokers, broker)).await
+    }
+
+    /// Returns the changes of users that any of the answering broker groups has missed.
+    pub async fn users_missed_by_any_group(&self) -> MissedUsers {
+        Box::pin(journal::missed_by_any_group(&self.brokers)).await
     }
 
     /// Returns the reason if this node has not joined the cluster yet, or has left it.

@@ -40,6 +40,7 @@ mod journal_entry;
 mod layout;
 mod member;
 mod merge;
+mod missed_users;
 mod node;
 mod outgoing_message;
 mod overview;
@@ -54,6 +55,7 @@ mod vanished;
 
 pub use cluster::Admin;
 pub use layout::{GroupRecord, Layout, NodeRecord, PORT_STRIDE, is_plain_name};
+pub use missed_users::{MissedUsers, UserLag};
 pub use node::{NodeMember, NodeParts, SettingCatalog, reachable_address};
 pub use permissions::Caller;
 pub use routes::routed_brokers;

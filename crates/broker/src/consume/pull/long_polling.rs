@@ -419,7 +419,7 @@ impl PullService {
             return None;
         }
         let client_id = self.validator.subscriptions.broadcaster_id(place.group, connection)?;
-        place.restart_of_broadcaster(&client_id, valid_pull.offset.try_into().ok()?)
+        place.restart_of_broadcaster(connection, &client_id, valid_pull.offset.try_into().ok()?)
     }
 
     /// If an operator has reset the group's offset and the client has not been told yet, returns an `OffsetReset` result with the

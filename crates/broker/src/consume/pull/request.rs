@@ -276,6 +276,11 @@ impl PullValidator {
         filter.map_err(FilterError::into)
     }
 
+    /// The leader serves the queues that take no more sends, because it has to know who is still reading them.
+    fn suggested_reader(&self, ValidPull { group, topic, queue_id, .. }: &ValidPull) -> u64 {
+        if *queue_id < topic.sent_queues() { self.replica.preferred_broker_id(group) } else { 0 }
+    }
+
     /// Creates the answer from the result of a search.
     pub(super) fn answer(&self, valid_pull: &ValidPull, found: &ScanResult, reader: ReadRole) -> PullResult {
         let mut result = PullResult {
@@ -285,7 +290,7 @@ impl PullValidator {
             next_offset: found.next_offset,
             min_offset: found.min_offset,
             max_offset: found.max_offset,
-            suggested_reader: self.replica.preferred_broker_id(&valid_pull.group),
+            suggested_reader: self.suggested_reader(valid_pull),
             topic_sys_flag: valid_pull.topic.sys_flag,
             group_sys_flag: valid_pull.group.group_sys_flag,
             messages: found.messages,

@@ -127,7 +127,7 @@ impl SendEncoder {
     ///
     /// # Errors
     /// The copy does not fit into an entry. Nothing is written then.
-    pub fn adopt(
+    pub(crate) fn adopt(
         &self,
         record: &RecordView<'_>,
         due_ms: Option<i64>,

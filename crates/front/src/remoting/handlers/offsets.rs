@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftmq_broker::state::OffsetQuery;
 use raftmq_message::topic::{RETRY_PREFIX, is_system_group};
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::response;
@@ -141,15 +142,19 @@ pub(crate) async fn max_offset(
     context.replica.wait_until_visible().await;
     context.leader_term()?;
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
+    let end = queue_bounds(context, &topic, queue_id).1;
     if let Ok(queue_id) = u32::try_from(queue_id) {
-        context.broker.note_offset_query(channel.id, &topic, queue_id);
+        context.broker.note_offset_query(channel.id, &topic, queue_id, OffsetQuery::End(end));
     }
-    offset_reply(queue_bounds(context, &topic, queue_id).1)
+    offset_reply(end)
 }
 
 /// Handles request 31: returns the offset of a queue's first message.
-pub(crate) fn min_offset(context: &GroupContext, command: &Command) -> HandlerResult {
+pub(crate) fn min_offset(context: &GroupContext, channel: &Channel, command: &Command) -> HandlerResult {
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
+    if let Ok(queue_id) = u32::try_from(queue_id) {
+        context.broker.note_offset_query(channel.id, &topic, queue_id, OffsetQuery::First);
+    }
     offset_reply(queue_bounds(context, &topic, queue_id).0)
 }
 
@@ -178,11 +183,13 @@ pub(crate) async fn search_offset(
     let Some(queue_id) = context.broker.queues().existing_queue_id(&header.topic, header.queue_id) else {
         return offset_reply(0);
     };
-    context.broker.note_offset_query(channel.id, &header.topic, queue_id);
+    let topic = header.topic.to_string();
     let is_upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("UPPER"));
     let boundary = if is_upper { Boundary::Upper } else { Boundary::Lower };
     let search = context.run_patient_lookup(move |context| {
         context.broker.queues().offset_at_time(&header.topic, queue_id, header.timestamp, boundary)
     });
-    offset_reply(search.await??)
+    let offset = search.await??;
+    context.broker.note_offset_query(channel.id, &topic, queue_id, OffsetQuery::AtTime(offset));
+    offset_reply(offset)
 }

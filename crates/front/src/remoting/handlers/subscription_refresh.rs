@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use raftmq_broker::clients::{Client, Connection, ConsumerData};
 use raftmq_remoting::body::RunningSubscriptions;
-use raftmq_remoting::codes::{request, response};
-use raftmq_remoting::header::{ConsumerClientHeader, PullHeader};
+use raftmq_remoting::codes::response;
+use raftmq_remoting::header::PullHeader;
 use raftmq_remoting::{Command, fastjson};
 
 use crate::bodies::subscription_from;
@@ -23,7 +23,7 @@ use crate::group::group_context::GroupContext;
 use crate::group::heartbeats::join_consumer_group;
 use crate::group::subscription_refreshes::EnqueueOutcome;
 use crate::limits::{HEARTBEAT_BYTES_MAX, SUBSCRIPTION_REFRESH_TIMEOUT};
-use crate::network::calls::request_to_client;
+use crate::network::calls::running_info_request;
 use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
 use crate::remoting::handlers::call_consumer::RUNNING_INFO_VERSION_MIN;
@@ -109,11 +109,7 @@ async fn refresh_subscriptions(
     client: &Client<ClientConnection>,
     group: &str,
 ) -> Result<(), String> {
-    let consumer_group = group.to_owned();
-    let client_id = client.id.to_string();
-    let mut ext = ConsumerClientHeader { consumer_group, client_id, msg_id: None }.to_ext();
-    ext.set("jstackEnable", "false");
-    let request = request_to_client(request::GET_CONSUMER_RUNNING_INFO, ext);
+    let request = running_info_request(group, &client.id);
     let answer = client
         .connection
         .call(request, SUBSCRIPTION_REFRESH_TIMEOUT)

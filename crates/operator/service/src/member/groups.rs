@@ -33,8 +33,7 @@ const THOROUGH_READS_MAX: usize = 10_000;
 impl LocalMember {
     pub(super) fn list_groups(&self, list: &ListGroups) -> Result<Page<GroupSummary>, Problem> {
         let matches = matcher(list.search.as_deref());
-        let mut names = self.broker().replica().device_groups();
-        names.extend(self.state().groups.all().iter().map(|group| group.name.clone()));
+        let mut names = self.group_names();
         names.retain(|name| Some(name) > list.after.as_ref() && matches(&[name]));
         names.sort_unstable();
         let groups = names.iter().filter_map(|name| self.existing_group(name).ok());
@@ -46,6 +45,13 @@ impl LocalMember {
         Ok(Page::first_of(listed?, size, Listed::key))
     }
 
+    /// Returns the names of all consumer groups, including those of devices, which consist only of their offsets.
+    pub(super) fn group_names(&self) -> Vec<String> {
+        let mut names = self.broker().replica().device_groups();
+        names.extend(self.state().groups.all().iter().map(|group| group.name.clone()));
+        names
+    }
+
     pub(super) fn group_summary(&self, group: &SubscriptionGroup) -> Result<GroupSummary, Problem> {
         let (children, _) = self.progress_in_children(group, 0).map_err(unreadable)?;
         Ok(self.summary_with(group, children))
@@ -54,7 +60,7 @@ impl LocalMember {
     fn summary_with(&self, group: &SubscriptionGroup, children: LiteLag) -> GroupSummary {
         let name = &group.name;
         let broker = self.broker();
-        let topics = broker.consume_progress().consumed_topics(name);
+        let topics = broker.consume_progress().owed_topics(name);
         let backlogs: Vec<_> = topics.iter().flat_map(|topic| self.backlogs(name, topic)).collect();
         GroupSummary {
             name: name.clone(),
@@ -131,7 +137,7 @@ impl LocalMember {
     pub(super) fn group(&self, name: &str) -> Result<Group, Problem> {
         let group = self.existing_group(name)?;
         let broker = self.broker();
-        let topics = broker.consume_progress().consumed_topics(name);
+        let topics = broker.consume_progress().owed_topics(name);
         let of_topic =
             |at: usize| self.backlogs(name, &topics[at]).into_iter().map(move |backlog| (at, backlog));
         let mut backlogs: Vec<_> = (0..topics.len()).flat_map(of_topic).collect();

@@ -1,18 +1,17 @@
 //! One member's part in the retirement of a broker group: it gives its delayed messages and dead letters away, or takes them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use raftmq_api::{ListTransactions, Problem, ProblemKind};
 use raftmq_broker::metadata::{Definition, perm};
 use raftmq_broker::produce::delay::waiting::WaitingMessages;
-use raftmq_broker::produce::send::RecordBuffer;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::HandoverCommand;
+use raftmq_broker::{Adoptee, SENDS_IN_PROGRESS_TIME};
 use raftmq_message::properties::names;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_message::{RecordView, timer};
@@ -20,15 +19,13 @@ use tokio::time::sleep;
 
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
-use crate::call::{Cargo, CargoItem, Remains};
+use crate::call::{Cargo, CargoItem, Laggard, Remains};
 
-/// One piece of cargo has about this many bytes, which also fit into one log entry.
+/// One piece of cargo has about this many bytes.
 const CARGO_BYTES: usize = 128 << 10;
 const DEAD_LETTERS_PER_CARGO_MAX: usize = 256;
 /// Delayed messages keep arriving until a handover begins, so consumers that keep up may always have a lag of this age.
 const FRESH_LAG_MS: u64 = 1_000;
-/// The sends that were admitted before a handover are in the log after this time.
-const SENDS_IN_PROGRESS_TIME: Duration = Duration::from_millis(500);
 
 impl LocalMember {
     /// Returns the id of the change for which this broker group refuses all sends.
@@ -53,25 +50,34 @@ impl LocalMember {
         self.server.change_settings(&[("brokerPermission", &bits.to_string())]).await.map_err(problem_of)
     }
 
-    /// Finds what keeps this broker group from being deleted. May block on disk reads.
-    pub(super) fn remains(&self) -> Result<Remains, Problem> {
+    /// Finds what keeps this broker group from being deleted.
+    pub(super) async fn remains(&self) -> Result<Remains, Problem> {
+        let topics = self.state().topics.all();
+        let topics: Vec<_> =
+            topics.iter().filter(|topic| self.is_application_topic(&topic.name)).cloned().collect();
+        let stored = self.on_thread(Self::stored_remains).await?;
+        let broadcaster = self.lagging_broadcaster(&topics).await?;
+        let is_nearly_empty = stored.is_nearly_empty && broadcaster.is_none();
+        Ok(Remains { is_nearly_empty, laggard: stored.laggard.or(broadcaster), ..stored })
+    }
+
+    /// Like [`Self::remains`], but without the broadcasting consumers. May block on disk reads.
+    fn stored_remains(&self) -> Result<Remains, Problem> {
         self.leadership()?;
         // A transaction that is committed meanwhile shows as a lag.
         let transactions =
             self.list_transactions(&ListTransactions { limit: Some(1), ..Default::default() })?;
-        let groups = self.state().groups.all();
-        let summaries: Vec<_> =
-            groups.iter().map(|group| self.group_summary(group)).collect::<Result<_, _>>()?;
+        let groups = self.group_names().into_iter().filter_map(|name| self.existing_group(&name).ok());
+        let summaries: Vec<_> = groups.map(|group| self.group_summary(&group)).collect::<Result<_, _>>()?;
         let oldest = summaries.into_iter().filter(|group| group.lag > 0).max_by_key(|group| group.lag_ms);
         let topics = self.state().topics.all();
         let of_applications = topics.iter().filter(|topic| self.is_application_topic(&topic.name));
-        let broadcaster = of_applications.clone().find_map(|topic| self.broker().lagging_broadcaster(topic));
         let has_transactions = !transactions.items.is_empty();
         let has_old_lag = oldest.as_ref().is_some_and(|group| group.lag_ms > FRESH_LAG_MS);
         Ok(Remains {
             is_handing_over: self.handover().is_some(),
-            is_nearly_empty: !has_old_lag && !has_transactions && broadcaster.is_none(),
-            lagging_group: broadcaster.or(oldest.map(|group| group.name)),
+            is_nearly_empty: !has_old_lag && !has_transactions,
+            laggard: oldest.map(|group| Laggard::Group(group.name)),
             has_transactions,
             messages: of_applications.map(|topic| self.broker().message_count(topic)).sum(),
         })
@@ -97,6 +103,7 @@ impl LocalMember {
                 };
                 let definitions = self.definitions_for(&items);
                 return Ok(Some(Cargo {
+                    group_id: self.status().group_id.unwrap_or_default(),
                     topic: topic.name.clone(),
                     queue_id,
                     next_offset,
@@ -180,28 +187,26 @@ impl LocalMember {
     /// Stores the delayed messages and dead letters of another broker group.
     pub(super) async fn adopt(
         &self,
+        source: &str,
         definitions: Vec<Definition>,
         items: &[CargoItem],
     ) -> Result<(), Problem> {
         self.leadership()?;
         self.inherit(definitions).await?;
-        let mut records = RecordBuffer::default();
-        let mut count = 0;
-        for (index, item) in items.iter().enumerate() {
-            let bytes = STANDARD.decode(&item.record).map_err(|error| ProblemKind::Invalid.with(error))?;
-            self.broker()
-                .send_encoder()
-                .adopt(&parse(&bytes)?, item.due_ms, &mut records)
-                .map_err(problem_of)?;
-            count += 1;
-            if items.get(index + 1).is_none_or(|next| records.bytes.len() + next.record.len() > CARGO_BYTES) {
-                let entry = std::mem::take(&mut records).bytes;
-                self.broker()
-                    .replica()
-                    .store_messages(entry, std::mem::take(&mut count))
-                    .await
-                    .map_err(problem_of)?;
-            }
+        let decode = |item: &CargoItem| {
+            STANDARD.decode(&item.record).map_err(|error| ProblemKind::Invalid.with(error))
+        };
+        let records: Vec<_> = items.iter().map(decode).collect::<Result<_, _>>()?;
+        // The messages of another topic may go to another broker group in the next attempt, so each topic is a series of its own.
+        let mut by_origin = BTreeMap::<_, Vec<_>>::new();
+        for (item, bytes) in items.iter().zip(&records) {
+            by_origin
+                .entry(&item.origin)
+                .or_default()
+                .push(Adoptee { record: parse(bytes)?, due_ms: item.due_ms });
+        }
+        for (origin, messages) in by_origin {
+            self.broker().adopt(&format!("{source} {origin}"), &messages).await.map_err(problem_of)?;
         }
         Ok(())
     }

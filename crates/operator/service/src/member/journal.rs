@@ -1,6 +1,8 @@
 //! One member's part in the cluster's journal. The home makes each change first and records it. The other broker groups
 //! follow in the same order.
 
+use std::sync::Arc;
+
 use raftmq_access::Edit;
 use raftmq_api::{Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
@@ -12,6 +14,7 @@ use super::local::{LocalMember, problem_of};
 use super::users::problem_of_change;
 use crate::call::{Decreed, JournalStep, Order};
 use crate::journal_entry::{ChangedUsers, Content, RecordedChange, entry_for};
+use crate::missed_users::MissedUsers;
 
 /// Returns true if another attempt may have another result.
 fn is_temporary(result: &Result<Value, Problem>) -> bool {
@@ -31,9 +34,27 @@ impl LocalMember {
         Ok(self.can_follow_journal().then(|| self.journal().followed()))
     }
 
-    pub(super) fn has_user_changes_after(&self, revision: u64) -> Result<bool, Problem> {
-        self.leadership()?;
-        Ok(self.journal().first_after(revision, |entry| entry.is_kept).is_some())
+    pub(super) fn user_changes_after(
+        &self,
+        revision: u64,
+        needs_leader: bool,
+    ) -> Result<MissedUsers, Problem> {
+        if needs_leader {
+            self.leadership()?;
+        }
+        let mut missed = MissedUsers { home: self.name().to_owned(), ..MissedUsers::default() };
+        // A member that does not lead may never have learned that the announced change was confirmed.
+        let announced = self
+            .journal()
+            .announced()
+            .filter(|entry| !needs_leader && entry.is_kept && entry.revision > revision);
+        for entry in self.journal().kept_after(revision).into_iter().chain(announced.map(Arc::new)) {
+            match RecordedChange::of(&entry)?.content {
+                Content::Users(ChangedUsers::One(name)) => drop(missed.names.insert(name)),
+                _ => missed.are_all_affected = true,
+            }
+        }
+        Ok(missed)
     }
 
     async fn change_journal(&self, command: JournalCommand) -> Result<(), Problem> {

@@ -15,12 +15,14 @@
 //! | `layout` | the stored layout of the cluster, and the facts that its changes need |
 //! | `journal` | the changes that apply to all broker groups |
 //! | `reshaping`, `handover` | changes of the queues of topics; the emptying of a broker group |
+//! | `broadcasters` | the broadcasting consumers for which these changes wait |
 //! | `report` | the member's state |
 //! | `settings`, `membership` | replicated settings; changes of members and leadership |
 
 mod actions;
 mod archive;
 mod backlog;
+mod broadcasters;
 mod clients;
 mod dead_letters;
 mod groups;
@@ -70,7 +72,9 @@ impl LocalMember {
             Call::AdvanceBarriers { id, stage } => json_of(Box::pin(self.advance_barriers(id, stage)).await),
             Call::TrimTopic(topic) => json_of(Box::pin(self.trim_topic(topic)).await),
             Call::BeginHandover(id) => json_of(Box::pin(self.begin_handover(id)).await),
-            Call::Adopt { definitions, items } => json_of(Box::pin(self.adopt(definitions, &items)).await),
+            Call::Adopt { source, definitions, items } => {
+                json_of(Box::pin(self.adopt(&source, definitions, &items)).await)
+            }
             Call::ConfirmCargo(copied) => json_of(Box::pin(self.confirm_cargo(&copied)).await),
             Call::Inherit(definitions) => json_of(Box::pin(self.inherit(definitions)).await),
             Call::ChangeKv { namespace, key, value } => {
@@ -82,6 +86,7 @@ impl LocalMember {
                 Some(leader) => {
                     Box::pin(self.ask(leader, query.to_command())).await.and_then(|answer| answer.result)
                 }
+                None if matches!(query, Call::Remains) => json_of(Box::pin(self.remains()).await),
                 None => self.on_thread(move |member| member.query(query)).await,
             },
         };
@@ -107,9 +112,10 @@ impl LocalMember {
             }
             Call::Membership => return json_of(self.membership()),
             Call::NodeRecord => return Ok(json!((self.node.node_id, &self.node.record))),
-            Call::Remains => return json_of(self.remains()),
             Call::Followed => return json_of(self.followed_revision()),
-            Call::HasUserChanges { after } => return json_of(self.has_user_changes_after(after)),
+            Call::UserChanges { after, needs_leader } => {
+                return json_of(self.user_changes_after(after, needs_leader));
+            }
             Call::Behind => return json_of(self.leadership().map(|_| self.lasting.behind.lock().clone())),
             Call::TopicNames { after } => return json_of(self.topic_names_after(&after)),
             Call::Shapes(topics) => return json_of(self.shapes(&topics)),

@@ -37,7 +37,7 @@ impl LocalMember {
         let size = page_size(limit)?;
         let cursor =
             after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
-        let topics = self.broker().consume_progress().consumed_topics(&group);
+        let topics = self.broker().consume_progress().owed_topics(&group);
         let mut pages = Vec::new();
         for topic in topics.iter().filter(|topic| is_retry_queue_of(&group, &topic.name)) {
             for backlog in self.backlogs(&group, topic) {

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
-use crate::call::{AddedQueues, EraQuery, TopicShape};
+use crate::call::{AddedQueues, EraQuery, Laggard, TopicShape};
 
 /// One call names or changes this many topics at most, so that it is answered within its time limit.
 const TOPICS_PER_CALL_MAX: usize = 50;
@@ -153,16 +153,12 @@ impl LocalMember {
         topics
     }
 
-    /// Removes the queues of a topic that take no sends. Returns a consumer group that has not consumed them yet instead,
+    /// Removes the queues of a topic that take no sends. Returns a reader that has not finished them yet instead,
     /// if there is one.
-    pub(super) async fn trim_topic(&self, name: String) -> Result<Option<String>, Problem> {
+    pub(super) async fn trim_topic(&self, name: String) -> Result<Option<Laggard>, Problem> {
         let topic = self.state().topics.get(&name).filter(|topic| topic.sent_queues() > 0);
         let Some(topic) = topic.filter(|topic| topic.write_queues < topic.read_queues) else {
             return Ok(None);
-        };
-        let find_reader = || {
-            let topic = topic.clone();
-            self.on_thread(move |member| Ok(member.reader_of_removed_queues(&topic)))
         };
         let set_read_queues = async |count: u32| {
             let change = TopicChange {
@@ -172,19 +168,26 @@ impl LocalMember {
             };
             self.server.change_topic(&change).await.map_err(problem_of)
         };
-        if let Some(group) = find_reader().await? {
-            return Ok(Some(group));
+        if let Some(reader) = self.reader_of_removed_queues(&topic).await? {
+            return Ok(Some(reader));
         }
         set_read_queues(topic.write_queues).await?;
         sleep(DELIVERY_TIME).await;
-        let reader = find_reader().await;
+        let reader = self.reader_of_removed_queues(&topic).await;
         if !matches!(reader, Ok(None)) {
             set_read_queues(topic.read_queues).await?;
         }
         reader
     }
 
-    fn reader_of_removed_queues(&self, topic: &Topic) -> Option<String> {
+    async fn reader_of_removed_queues(&self, topic: &Arc<Topic>) -> Result<Option<Laggard>, Problem> {
+        let checked = topic.clone();
+        let group = self.on_thread(move |member| Ok(member.group_in_removed_queues(&checked))).await?;
+        let broadcaster = self.lagging_broadcaster(std::slice::from_ref(topic)).await?;
+        Ok(group.map(Laggard::Group).or(broadcaster))
+    }
+
+    fn group_in_removed_queues(&self, topic: &Topic) -> Option<String> {
         let is_bound =
             |group: &str| self.state().groups.get(group).is_some_and(|group| group.lite().is_some());
         let lags = |group: &String| {
@@ -192,10 +195,6 @@ impl LocalMember {
                 && (topic.write_queues..topic.read_queues)
                     .any(|queue| self.backlog(group, &topic.name, queue).lag() > 0)
         };
-        self.broker()
-            .readers_of(&topic.name)
-            .into_iter()
-            .find(lags)
-            .or_else(|| self.broker().lagging_broadcaster(topic))
+        self.broker().readers_of(&topic.name).into_iter().find(lags)
     }
 }

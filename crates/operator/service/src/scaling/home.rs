@@ -115,6 +115,9 @@ impl<'a> Home<'a> {
 
     /// Returns the survey on which a change can be based.
     pub(super) async fn current_survey(&self) -> Result<Survey, Problem> {
+        if let Some(member) = self.brokers.members.running(&self.name) {
+            member.server.broker().replica().group().wait_for_first_feature_level().await;
+        }
         let survey = self.survey(self.read().await?).await;
         let name = &self.name;
         match survey.memberships.get(name) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftmq_api::text::quoted;
 use raftmq_api::{ChangeTopic, Problem, TopicPermission};
 use raftmq_broker::state::{HandoverCommand, Stage};
 use serde_json::Value;
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 
 use super::home::Home;
 use super::shapes::Shapes;
-use crate::call::{AddedQueues, Call, Cargo, CargoItem, Remains};
+use crate::call::{AddedQueues, Call, Cargo, CargoItem, Laggard, Remains};
 use crate::layout::{Aim, Job, JobReport, Phase, Reshape};
 
 /// One round of a handover copies messages for this long, and then looks whether the change was cancelled.
@@ -102,10 +103,10 @@ impl Home<'_> {
 
     async fn trim(&self, topic: &str, brokers: &BTreeSet<String>) -> Result<Option<String>, Problem> {
         for broker in brokers {
-            if let Some(group) =
-                self.call::<Option<String>>(broker, &Call::TrimTopic(topic.to_owned())).await?
+            if let Some(laggard) =
+                self.call::<Option<Laggard>>(broker, &Call::TrimTopic(topic.to_owned())).await?
             {
-                return Ok(Some(consumption_by(&group, broker)));
+                return Ok(Some(consumption_by(&laggard, broker)));
             }
         }
         Ok(None)
@@ -126,6 +127,7 @@ impl Home<'_> {
                     ChangeTopic { topic, permission: Some(TopicPermission::Both), ..ChangeTopic::default() };
                 self.tell(heir, Call::of(change)).await?;
             }
+            // The step above has given these topics their readers from the other broker groups, which may have a lag.
             let remains: Remains = self.call(from, &Call::Remains).await?;
             if !remains.is_nearly_empty {
                 return Ok(obstacle(from, remains));
@@ -144,16 +146,18 @@ impl Home<'_> {
         }
         // A consumer's failure turns a lag into a retry, and a commit turns a transaction into a lag. So the broker group is
         // empty only if nothing was found before, during and after the search for cargo.
-        match before {
-            Some(obstacle) => Ok(Some(obstacle)),
-            None if has_copied => Ok(Some("the copies".to_owned())),
-            None => Ok(obstacle(from, self.call(from, &Call::Remains).await?)),
-        }
+        let waits_for = match before {
+            Some(obstacle) => Some(obstacle),
+            None if has_copied => Some("the copies".to_owned()),
+            None => obstacle(from, self.call(from, &Call::Remains).await?),
+        };
+        Ok(waits_for.map(|reason| format!("{reason} (the copying has begun)")))
     }
 
     /// Copies each message to a broker group that takes the sends of its topic, and records that on the old broker group.
     async fn ship(&self, reshape: &Reshape, from: &str, heir: &String, cargo: Cargo) -> Result<(), Problem> {
-        let Cargo { topic, queue_id, next_offset, items, definitions } = cargo;
+        let Cargo { group_id, topic, queue_id, next_offset, items, definitions } = cargo;
+        let source = format!("{from} {group_id} {topic} {queue_id}");
         let origins: BTreeSet<_> = items.iter().map(|item| item.origin.clone()).collect();
         let mut others = reshape.brokers.clone();
         others.retain(|broker| broker != from && !origins.is_empty());
@@ -165,7 +169,11 @@ impl Home<'_> {
             by_broker.entry(broker).or_default().push(item);
         }
         for (broker, items) in by_broker {
-            self.tell(broker, Call::Adopt { definitions: definitions.clone(), items }).await?;
+            self.tell(
+                broker,
+                Call::Adopt { source: source.clone(), definitions: definitions.clone(), items },
+            )
+            .await?;
         }
         self.tell(from, Call::ConfirmCargo(HandoverCommand::Copied { topic, queue_id, next_offset })).await
     }
@@ -176,15 +184,22 @@ fn first_broker(shapes: &Shapes) -> Option<&String> {
     shapes.writable_brokers().chain(shapes.0.keys()).next()
 }
 
-fn consumption_by(group: &str, broker: &str) -> String {
-    format!(
-        "the consumer group {group} to catch up on {broker}; `raftmq group show {group}` says why it lags; if it is out of use, delete it"
-    )
+fn consumption_by(laggard: &Laggard, broker: &str) -> String {
+    match laggard {
+        Laggard::Group(group) => format!(
+            "the consumer group {group} to catch up on {broker}; `raftmq group show {group}` says why it lags; if it is out of use, delete it"
+        ),
+        Laggard::Broadcaster { group, client_id } => format!(
+            "the broadcasting consumer {} of {group} to catch up on {broker}; if it does not need these messages, stop it",
+            quoted(client_id)
+        ),
+        Laggard::Unknown => format!("broadcasting consumers to register at the new leader of {broker}"),
+    }
 }
 
 fn obstacle(broker: &str, remains: Remains) -> Option<String> {
-    match remains.lagging_group {
-        Some(group) => Some(consumption_by(&group, broker)),
+    match remains.laggard {
+        Some(laggard) => Some(consumption_by(&laggard, broker)),
         None => remains
             .has_transactions
             .then(|| format!("the open transactions of {broker}; see `raftmq transaction list`")),

@@ -11,11 +11,12 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::home::Home;
-use crate::brokers::Brokers;
+use crate::brokers::{Brokers, Directory, RemoteMember};
 use crate::call::{Call, Decreed, JournalStep, Order};
 use crate::fan_out::FanOut;
 use crate::journal_entry::entry_for;
 use crate::member::LocalMember;
+use crate::missed_users::{MissedUsers, UserLag};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// A restore takes a broker group back to an earlier revision, so all broker groups are asked again after this many rounds.
@@ -117,19 +118,63 @@ pub(crate) async fn act_everywhere(
     })
 }
 
-/// Returns true if the journal has changes of users that a broker group of this node has not made; `None` if the home
-/// does not answer.
-pub(crate) async fn misses_user_changes(brokers: &Brokers, broker: &str) -> Option<bool> {
+/// Finds out whether the journal has changes of users that a broker group of this node has not made.
+pub(crate) async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
     let circle = Circle::of(brokers).filter(|circle| circle.followers.contains(broker));
     let member = brokers.members.running(broker).filter(LocalMember::can_follow_journal);
-    let Some((circle, member)) = circle.zip(member) else { return Some(false) };
-    let query = Call::HasUserChanges { after: member.journal().followed() };
-    let ask = async { brokers.call(&brokers.directory(false).await, &circle.home, &query).await };
-    match timeout(HOME_PATIENCE, ask).await.ok()? {
-        Ok(is_behind) => Some(is_behind),
+    let Some((circle, member)) = circle.zip(member) else { return UserLag::Unconcerned };
+    let after = member.journal().followed();
+    let directory = brokers.directory(false).await;
+    let query = Call::UserChanges { after, needs_leader: true };
+    match timeout(HOME_PATIENCE, brokers.call::<MissedUsers>(&directory, &circle.home, &query)).await {
+        Ok(Ok(missed)) if missed.is_empty() => UserLag::UpToDate,
+        Ok(Ok(missed)) => UserLag::Behind(missed),
         // The leader of the home runs an earlier release, which has no journal.
-        Err(problem) => (problem.kind == ProblemKind::Refused).then_some(false),
+        Ok(Err(problem)) if problem.kind == ProblemKind::Refused => UserLag::UpToDate,
+        _ => {
+            let of_home = ask_members_of_home(brokers, &directory, &circle, after);
+            let (missed, revisions) =
+                tokio::join!(biased; of_home, followed_revisions(brokers, &directory, &circle));
+            let is_overtaken = revisions.iter().any(|revision| *revision > after);
+            if is_overtaken || !missed.is_empty() { UserLag::Behind(missed) } else { UserLag::Unknown }
+        }
     }
+}
+
+/// Returns the changes of users that any broker group with a leader has missed, as far as the members of the home can tell.
+pub(crate) async fn missed_by_any_group(brokers: &Brokers) -> MissedUsers {
+    let Some(circle) = Circle::of(brokers) else { return MissedUsers::default() };
+    let directory = brokers.directory(false).await;
+    let lowest = followed_revisions(brokers, &directory, &circle).await.into_iter().min();
+    ask_members_of_home(brokers, &directory, &circle, lowest.unwrap_or(u64::MAX)).await
+}
+
+/// Asks each member of the home for the changes of users after a revision. The home needs no leader for that.
+async fn ask_members_of_home(
+    brokers: &Brokers,
+    directory: &Directory,
+    circle: &Circle,
+    after: u64,
+) -> MissedUsers {
+    let query = Call::UserChanges { after, needs_leader: false };
+    let addresses = directory.addresses.get(&circle.home).into_iter().flatten();
+    let remote = addresses.map(|address| RemoteMember { address: address.clone(), in_own_group: None });
+    let mut members: Vec<_> = remote.map(|member| brokers.query_member(&member, &query)).collect();
+    if let Some(own) = brokers.members.running(&circle.home) {
+        members.push(Box::pin(async move { Ok(own.execute(query).await) }));
+    }
+    let answers = join_all(members.into_iter().map(|answer| timeout(HOME_PATIENCE, answer))).await;
+    let results = answers.into_iter().flatten().flatten().flat_map(|answer| answer.result);
+    let mut missed = MissedUsers { home: circle.home.clone(), ..MissedUsers::default() };
+    results.flat_map(serde_json::from_value).for_each(|known| missed.absorb(known));
+    missed
+}
+
+/// Returns the revisions that the other broker groups have reached, as far as their leaders answer.
+async fn followed_revisions(brokers: &Brokers, directory: &Directory, circle: &Circle) -> Vec<u64> {
+    let ask = |name| timeout(HOME_PATIENCE, brokers.call::<Option<u64>>(directory, name, &Call::Followed));
+    let answers = join_all(circle.followers.iter().map(String::as_str).map(ask)).await;
+    answers.into_iter().flatten().flatten().flatten().collect()
 }
 
 /// Names the broker groups that the leader of the home has not seen at the end of its journal.
@@ -207,9 +252,7 @@ async fn repeat_on(home: &Home<'_>, leader: &LocalMember, broker: &str, end: u64
     };
     let deadline = Instant::now() + REPEATING_TIME_MAX;
     while Instant::now() < deadline {
-        let Some(entry) =
-            leader.journal().first_after(previous, |_| true).filter(|entry| entry.revision <= end)
-        else {
+        let Some(entry) = leader.journal().first_after(previous).filter(|entry| entry.revision <= end) else {
             return Some(previous.max(end));
         };
         let step = JournalStep { previous, revision: entry.revision };

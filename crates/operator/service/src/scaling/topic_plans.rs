@@ -8,11 +8,14 @@ use raftmq_broker::Limits;
 
 use super::home::Home;
 use super::shapes::Shapes;
-use crate::call::{Call, Remains};
+use crate::call::{Call, Laggard, Remains};
 use crate::layout::{Aim, Job, Reshape, Survey, no_leader};
 
 const SINGLE_PRODUCER_NOTE: &str = "Orderly consumers keep the order in which each producer sends a key. Messages of different \
                                     producers can change places if both are sent between the two marks.";
+
+const BROADCASTERS_NOTE: &str =
+    "The cluster waits only for broadcasting consumers that are running, so start yours now.";
 
 /// The jobs with which a change begins, and what the operator should know about them.
 #[derive(Default)]
@@ -122,6 +125,7 @@ impl Home<'_> {
         }
         if !trimmed.is_empty() {
             plan.notes.push("Nobody can read the messages of the removed queues again, unless you add these queues again.".to_owned());
+            plan.notes.push(BROADCASTERS_NOTE.to_owned());
             plan.jobs.push(Job::Trim { topic: topic.to_owned(), brokers: trimmed });
         }
         Ok(plan)
@@ -166,16 +170,16 @@ impl Home<'_> {
             let topics = counted(unordered.len() as u64, "topic");
             format!("Several broker groups keep {topics}, such as {first}. {}", window_note(seconds))
         }));
-        let Remains { messages, lagging_group, .. } = self.call(broker, &Call::Remains).await?;
+        let Remains { messages, laggard, .. } = self.call(broker, &Call::Remains).await?;
         plan.notes.push(format!(
             "{broker} is deleted with its {} when all consumer groups have consumed them. This includes messages that no \
              consumer group reads.",
             counted(messages, "message")
         ));
-        plan.notes.extend(
-            lagging_group
-                .map(|group| format!("The consumer group {group} has not consumed all of them yet.")),
-        );
+        plan.notes.push(BROADCASTERS_NOTE.to_owned());
+        if let Some(Laggard::Group(group) | Laggard::Broadcaster { group, .. }) = laggard {
+            plan.notes.push(format!("The consumer group {group} has not consumed all of them yet."));
+        }
         Ok(plan)
     }
 }

@@ -267,7 +267,7 @@ pub(super) fn write_map<V: Serialize>(out: &mut Vec<u8>, map: &QueueMap<V>) -> R
 }
 
 /// Reads a map keyed by queue. [`crate::fastjson`] has already turned each key object into a string of JSON.
-fn read_map<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
+pub(super) fn read_map<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<QueueMap<V>, D::Error> {
     let by_text = BTreeMap::<String, V>::deserialize(deserializer)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::queue::write_map;
+use super::queue::{read_map, write_map};
 use super::{QueueMap, SubscriptionData};
 use crate::fastjson::BodyError;
 
@@ -49,6 +49,14 @@ impl ConsumerRunningInfo {
 #[serde(rename_all = "camelCase", default)]
 pub struct RunningSubscriptions {
     pub subscription_set: Vec<SubscriptionData>,
+}
+
+/// The part of an answer to request 307 that contains the consumer's queues.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RunningQueues {
+    #[serde(deserialize_with = "read_map")]
+    pub mq_table: QueueMap<ProcessQueueInfo>,
 }
 
 /// State of a queue that is assigned to a consumer. All times are in milliseconds since 1970.
@@ -125,5 +133,7 @@ mod tests {
         let info = ConsumerRunningInfo { subscription_set: vec![subscription.clone()], ..info };
         let read: RunningSubscriptions = crate::fastjson::parse(&info.to_json().unwrap()).unwrap();
         assert_eq!(read.subscription_set, [subscription]);
+        let read: RunningQueues = crate::fastjson::parse(&info.to_json().unwrap()).unwrap();
+        assert_eq!(read.mq_table, info.mq_table);
     }
 }

@@ -1,0 +1,78 @@
+//! Finds out whether broadcasting consumers have finished the queues that take no more sends. Such a consumer keeps its
+//! offsets on its own host. Its pulls show what it has fetched, and only the consumer itself can say what it still has to
+//! process. It would drop these messages together with their queue.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use raftmq_broker::BroadcastReader;
+use raftmq_broker::state::Topic;
+use raftmq_remoting::body::{MessageQueue, RunningQueues};
+use raftmq_remoting::codes::response;
+use raftmq_remoting::fastjson;
+use tokio::time::{Instant, timeout_at};
+
+use super::group_context::GroupContext;
+use crate::limits::CONSUMER_STATUS_CALLS_MAX;
+use crate::network::calls::running_info_request;
+use crate::network::client_connection::ClientConnection;
+
+/// All consumers together get this long to answer, which is less than another node waits for the result.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
+
+/// One broadcasting consumer.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BroadcasterName {
+    pub group: String,
+    pub client_id: Arc<str>,
+}
+
+impl GroupContext {
+    /// Returns the connected broadcasting consumers of these topics, each with true if it has finished the queues that take
+    /// no more sends.
+    pub(crate) async fn broadcaster_progress(
+        &self,
+        topics: &[Arc<Topic>],
+    ) -> BTreeMap<BroadcasterName, bool> {
+        let sent_queues: BTreeMap<_, _> =
+            topics.iter().map(|topic| (topic.name.as_str(), topic.sent_queues())).collect();
+        let is_closed = |queue: &MessageQueue| {
+            let sent = sent_queues.get(queue.topic.as_str());
+            queue.broker_name == self.config.broker_name
+                && sent.is_some_and(|sent| i64::from(queue.queue_id) >= i64::from(*sent))
+        };
+        let deadline = Instant::now() + ANSWER_TIME;
+        let readers = self.broker.broadcast_readers(topics).into_iter();
+        let checks: Vec<_> = readers.map(|reader| check(reader, &is_closed, deadline)).collect();
+        let mut results = stream::iter(checks).buffer_unordered(CONSUMER_STATUS_CALLS_MAX);
+        let mut progress = BTreeMap::new();
+        while let Some((name, has_finished)) = results.next().await {
+            // Several processes can have the same client id.
+            *progress.entry(name).or_insert(true) &= has_finished;
+        }
+        progress
+    }
+}
+
+/// A consumer that does not answer has not finished. If it cannot report its queues, its pulls decide.
+async fn check(
+    BroadcastReader { group, client, is_behind, unseen }: BroadcastReader<ClientConnection>,
+    is_closed: &(impl Fn(&MessageQueue) -> bool + Sync),
+    deadline: Instant,
+) -> (BroadcasterName, bool) {
+    let name = BroadcasterName { group, client_id: client.id.clone() };
+    if is_behind {
+        return (name, false);
+    }
+    let call = client.connection.call(running_info_request(&name.group, &client.id), ANSWER_TIME);
+    let Ok(Ok(answer)) = timeout_at(deadline, call).await else { return (name, false) };
+    let running = (answer.code == response::SUCCESS).then(|| fastjson::parse::<RunningQueues>(&answer.body));
+    let queues = running.and_then(Result::ok).unwrap_or_default().mq_table;
+    let mut held = queues.into_iter().filter(|(queue, info)| is_closed(queue) && !info.droped);
+    let has_finished = held.all(|(queue, info)| {
+        info.cached_msg_count == 0 && !unseen.contains(&(queue.topic, queue.queue_id.cast_unsigned()))
+    });
+    (name, has_finished)
+}

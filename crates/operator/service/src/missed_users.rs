@@ -1,0 +1,43 @@
+//! The changes of users that a broker group has missed while it was away.
+
+use std::collections::BTreeSet;
+
+use raftmq_access::Directory;
+use serde::{Deserialize, Serialize};
+
+/// Says whether a broker group has made all changes of users that the journal of its cluster has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UserLag {
+    /// The broker group is the home, or it follows no journal at the moment.
+    Unconcerned,
+    UpToDate,
+    Behind(MissedUsers),
+    /// The home has no leader that answers, and no other member knows of a missed change.
+    Unknown,
+}
+
+/// The users that have changed after some revision of the journal, as far as that is known.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct MissedUsers {
+    /// The broker group that keeps the journal, and whose users are right.
+    pub home: String,
+    pub(crate) names: BTreeSet<String>,
+    /// True after an import or a copy, which may have changed any user.
+    pub(crate) are_all_affected: bool,
+}
+
+impl MissedUsers {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.names.is_empty() && !self.are_all_affected
+    }
+
+    pub(crate) fn absorb(&mut self, other: Self) {
+        self.names.extend(other.names);
+        self.are_all_affected |= other.are_all_affected;
+    }
+
+    /// Returns the users that the missed changes leave alone.
+    pub fn unaffected(&self, users: &Directory) -> Directory {
+        if self.are_all_affected { Directory::default() } else { users.without_users(&self.names) }
+    }
+}
