@@ -7,6 +7,10 @@ names a build for both, as an old one may lack some loads. The defaults take abo
 cpu_us is the CPU time of the nodes and the generator for a message (fanout: for a pull with messages), and
 servers_us that of the nodes alone. NEW is slower, and the exit code 1, if the interval of a speed is entirely
 below 0.95 or the median ratio of cpu_us is above 1.05.
+
+On a machine whose speed varies from second to second, even equal builds miss the limit for cpu_us. With
+--together, both builds run each load at the same time, so such variations hit both alike. The builds then
+compete for the processors, so compare speeds and latencies without this option.
 """
 
 import json
@@ -14,20 +18,24 @@ import shutil
 import subprocess
 import tempfile
 from argparse import Namespace
+from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack
+from multiprocessing import get_context
 from pathlib import Path
 from statistics import median
 
 from bench import loads
 from bench.loads import Load
 from bench.rounds import Results, in_turn, sign_test
-from bench.systems import WORK, RaftMq, new_folder, raftmq
+from bench.systems import PORT_OFFSET, SECOND_OFFSET, WORK, RaftMq, new_folder, raftmq
 from bench.usage import CpuMeter
 from lib.broker_group import NODES
 from lib.commands import REPOSITORY, Failure, build_raftmq, check_raftmq, find_raftmq, run, run_afterwards
 from lib.reports import table
 
 OPTIONS = {"OLD": {}, "NEW": {}, "--rounds": 9, "--seconds": 4.0, "--warm-up": 5.0, "--loads": ".",
-           "--load": "", "--port-offset": 20700}
+           "--load": "", "--port-offset": 20700, "--together": False}
 SPEED_MIN = 0.95
 CPU_MAX = 1.05
 OTHERS_PERCENT_MAX = 10
@@ -79,6 +87,26 @@ def measure(system: RaftMq, server: Path, load: Load) -> dict[str, float]:
     return load.pick(report) | meter.per_message(messages)
 
 
+def measure_all(
+    systems: dict[str, RaftMq], servers: dict[str, Path], load: Load
+) -> dict[str, dict[str, float]]:
+    """Runs a load on these systems at the same time. Each gets a process, which counts its own generator."""
+    with ProcessPoolExecutor(len(systems), get_context("fork")) as pool:
+        futures = {side: pool.submit(measure, systems[side], servers[side], load) for side in systems}
+        results = {side: future.result() for side, future in futures.items()}
+    if len(systems) > 1:
+        for figures in results.values():
+            del figures["others_percent"]
+    return results
+
+
+def turns(args: Namespace) -> Iterator[tuple[int, list[str]]]:
+    """Yields the number of each round with the builds that run at the same time."""
+    sides = in_turn(["old", "new"], args.rounds)
+    for turn, side in enumerate(sides):
+        yield (turn + 1, [side, next(sides)]) if args.together else (turn // 2 + 1, [side])
+
+
 def judge(results: Results, selected: list[Load], rounds: int) -> bool:
     dropped, cover = sign_test(rounds)
     rows = []
@@ -97,9 +125,10 @@ def judge(results: Results, selected: list[Load], rounds: int) -> bool:
     if cover < 0.95:
         print("At least 6 rounds are needed to distinguish a slower build from chance.")
     others = [value for key, values in results.items() if "others_percent" in key for value in values]
-    print(f"Other processes used {median(others):.1f} % of the machine, and {max(others):.1f} % at most.")
-    if median(others) > OTHERS_PERCENT_MAX:
-        print("That is too much for a reliable comparison.")
+    if others:
+        print(f"Other processes used {median(others):.1f} % of the machine, and {max(others):.1f} % at most.")
+        if median(others) > OTHERS_PERCENT_MAX:
+            print("That is too much for a reliable comparison.")
     slower = [f"{row[0]} {row[1]}" for row in rows if row[-1]]
     print(f"slower: {'; '.join(slower)}" if slower else "not slower")
     return not slower
@@ -120,16 +149,22 @@ def main(args: Namespace) -> bool:
         builds = {side: copy_build(binary, copies / f"raftmq-{side}") for side, binary in given.items()}
         starters = {side: build for side, build in builds.items() if has_cluster_command(build)}
         fallback = next(iter(starters.values()), None) or find_raftmq()
-        for turn, side in enumerate(in_turn(["old", "new"], args.rounds)):
-            starter = starters.get(side, fallback)
-            with new_folder() as data, raftmq(starter, data, "", args.port_offset, builds[side]) as system:
-                system.generator = builds.get("load", builds[side])
-                system.run(f"{loads.WARM_UP} --seconds {args.warm_up} {QUEUES}")
-                if any(load.name.startswith(("drain", "pop")) for load in selected):
-                    system.run(f"{loads.DRAIN} {QUEUES}")
+        offsets = [args.port_offset, args.port_offset + SECOND_OFFSET - PORT_OFFSET]
+        for number, sides in turns(args):
+            with ExitStack() as running:
+                systems = {}
+                for side, offset in zip(sides, offsets, strict=False):
+                    data = running.enter_context(new_folder())
+                    starter = starters.get(side, fallback)
+                    systems[side] = running.enter_context(raftmq(starter, data, "", offset, builds[side]))
+                    systems[side].generator = builds.get("load", builds[side])
+                for system in systems.values():
+                    system.run(f"{loads.WARM_UP} --seconds {args.warm_up} {QUEUES}")
+                    if any(load.name.startswith(("drain", "pop")) for load in selected):
+                        system.run(f"{loads.DRAIN} {QUEUES}")
                 for load in selected:
-                    figures = measure(system, builds[side], load)
-                    results.add(side, load.name, figures)
-                    for figure, value in figures.items():
-                        print(turn // 2 + 1, side, load.name, figure, f"{value:.3f}", sep="\t", file=file)
+                    for side, figures in measure_all(systems, builds, load).items():
+                        results.add(side, load.name, figures)
+                        for figure, value in figures.items():
+                            print(number, side, load.name, figure, f"{value:.3f}", sep="\t", file=file)
     return judge(results, selected, args.rounds)
