@@ -23,6 +23,7 @@ use raftmq_raft::{DesiredRole, GroupStatus};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::member::{Member, RunningMember};
+use crate::node::refused_users::RefusedUsers;
 
 /// Outdated users are noticed, and the users of a leader are fetched, at this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,6 +45,7 @@ pub(crate) async fn keep_current(member: Arc<Member>) {
         started: Instant::now(),
         last_lag: Mutex::new(UserLag::Unconcerned),
         has_heard_leader: AtomicBool::new(false),
+        refused: RefusedUsers::read(&member),
     };
     logins.keep_current().await;
 }
@@ -56,6 +58,7 @@ struct MemberLogins<'a> {
     last_lag: Mutex<UserLag>,
     /// True once a leader of the member's broker group has reported its users.
     has_heard_leader: AtomicBool,
+    refused: RefusedUsers,
 }
 
 impl MemberLogins<'_> {
@@ -94,6 +97,26 @@ impl MemberLogins<'_> {
     /// clients of this broker group have to be served, also while the first broker group is down.
     async fn missed_changes(&self) -> Option<MissedUsers> {
         let lag = self.member.user_lag().await;
+        let has_users_of_home = self.refused.get().is_some_and(|refused| refused.home == self.member.name())
+            && !self.is_borrowing();
+        if lag == UserLag::UpToDate || has_users_of_home {
+            self.refused.set(None).await;
+        }
+        self.with_refused(self.missed_by(lag))
+    }
+
+    /// Returns true while the node has no replica of the member's broker group, and has never heard of its users.
+    fn is_borrowing(&self) -> bool {
+        self.member.is_idle() && !self.has_heard_leader.load(Ordering::Relaxed)
+    }
+
+    fn with_refused(&self, missed: Option<MissedUsers>) -> Option<MissedUsers> {
+        let Some(mut refused) = self.refused.get() else { return missed };
+        refused.absorb(missed.unwrap_or_default());
+        Some(refused)
+    }
+
+    fn missed_by(&self, lag: UserLag) -> Option<MissedUsers> {
         let mut last_lag = self.last_lag.lock();
         match (lag, &*last_lag) {
             (UserLag::Unconcerned, _) => return None,
@@ -146,14 +169,20 @@ impl MemberLogins<'_> {
             )
             .await;
         }
-        let has_answered = found.answered.contains_key(self.member.name());
-        let has_heard_leader =
-            self.has_heard_leader.fetch_or(has_answered, Ordering::Relaxed) || has_answered;
-        let missed = match self.member.is_idle() && !has_heard_leader {
-            true => Some(self.member.users_missed_by_any_group().await),
+        self.has_heard_leader.fetch_or(found.answered.contains_key(self.member.name()), Ordering::Relaxed);
+        let missed = match self.is_borrowing() {
+            true => self.with_refused(Some(self.member.users_missed_by_any_group().await)),
             false => self.missed_changes().await.or(missed_before),
         };
-        config.stand_in_users.replace(self.choose_users(&found, missed.as_ref()));
+        let chosen = self.choose_users(&found, missed.as_ref());
+        config.stand_in_users.replace(chosen.clone());
+        let is_home_away =
+            |missed: &MissedUsers| !missed.home.is_empty() && !found.answered.contains_key(&missed.home);
+        if let Some(mut refused) = missed.filter(is_home_away) {
+            let compared = found.answered.values().filter(|_| chosen.version() > 0);
+            compared.for_each(|users| refused.add_difference(users, &chosen));
+            self.refused.set(Some(refused).filter(|refused| !refused.is_empty())).await;
+        }
         sleep(REFRESH_INTERVAL).await;
     }
 

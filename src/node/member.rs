@@ -9,6 +9,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -201,6 +202,10 @@ impl Member {
             Some(admin) => admin.users_missed_by_any_group().await,
             None => MissedUsers::default(),
         }
+    }
+
+    pub(crate) fn node_dir(&self) -> &Path {
+        &self.resources.args.dir
     }
 
     pub(crate) fn is_idle(&self) -> bool {

@@ -8,13 +8,15 @@
 //! | `placement`, `placement_file` | starts and stops members as the cluster's layout says; the node's copy of that layout |
 //! | `archive_check` | tries the archive after the start |
 //! | `kv` | the KV configuration of the node's name server |
-//! | `logins` | the users that may log in while a member's own table may be outdated |
+//! | `logins`, `refused_users` | the users that may log in while a member's own table may be outdated |
+//! | `checked_file` | the format of the node's small files |
 //! | `join` | fetches the settings of a group or a cluster that this node joins |
 //! | `occupied` | waits until an earlier process has released addresses and directories |
 //! | `private_data` | closes data on disk to the other users of the host |
 //! | `dev_addresses` | the addresses of `raftmq dev` in a container |
 
 mod archive_check;
+mod checked_file;
 pub(crate) mod dev_addresses;
 pub(crate) mod join;
 pub(crate) mod kv;
@@ -27,3 +29,4 @@ mod placement;
 mod placement_file;
 pub(crate) mod private_data;
 pub(crate) mod process;
+mod refused_users;

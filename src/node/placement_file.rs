@@ -6,12 +6,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
 use raftmq_admin::Layout;
 use raftmq_world::Disk;
 use serde::{Deserialize, Serialize};
 
 use crate::config::BrokerArgs;
+use crate::node::checked_file;
 use crate::node::member_config::{GROUPS_DIR, member_dir};
 
 const FILE_NAME: &str = "layout";
@@ -56,37 +56,16 @@ impl PlacementFile {
     /// A missing or corrupt file says nothing. The node then gets the layout from the cluster, and deletes no data that
     /// it has from before.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Self {
-        let path = dir.join(FILE_NAME);
-        let read = disk.read(&path).map_err(anyhow::Error::from);
-        let parsed = read.and_then(|content| content.map(|content| Self::parse(&content)).transpose());
-        parsed
-            .inspect_err(|error| {
-                tracing::warn!(event = "corrupt-data", "cannot use {}: {error:#}", path.display())
-            })
-            .ok()
-            .flatten()
-            .unwrap_or_default()
-    }
-
-    /// The first line has the CRC-32C of the rest, which is JSON.
-    fn parse(content: &[u8]) -> anyhow::Result<Self> {
-        let (checksum, json) = str::from_utf8(content)?.split_once('\n').context("it has no checksum")?;
-        ensure!(checksum == checksum_of(json), "its content does not match its checksum");
-        Ok(serde_json::from_str(json)?)
+        checked_file::read(disk, &dir.join(FILE_NAME)).unwrap_or_default()
     }
 
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let json = serde_json::to_string(self)?;
-        disk.replace(&dir.join(FILE_NAME), format!("{}\n{json}", checksum_of(&json)).as_bytes())
+        checked_file::write(disk, &dir.join(FILE_NAME), self)
     }
 
     pub(super) fn shared_layout(&self) -> Option<Arc<Layout>> {
         self.layout.clone().map(Arc::new)
     }
-}
-
-fn checksum_of(json: &str) -> String {
-    format!("{:08x}", crc32c::crc32c(json.as_bytes()))
 }
 
 /// Returns the broker groups of which a member has been started in the node's directory, or restored there.
@@ -132,7 +111,7 @@ mod tests {
         for at in 0..content.len() {
             let mut changed = content.clone();
             changed[at] ^= 1;
-            assert!(PlacementFile::parse(&changed).is_err(), "byte {at}");
+            assert!(checked_file::parse::<PlacementFile>(&changed).is_err(), "byte {at}");
         }
     }
 }

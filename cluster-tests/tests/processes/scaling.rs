@@ -418,6 +418,10 @@ fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_ma
         wait_for_logins();
         cluster.kill(4);
     }
+    // Now no running node but node 4 has ever known of the revocation.
+    cluster.kill(1);
+    cluster.spawn(4, &format!("--join-cluster {}", cluster.address(1, PortKind::Admin)));
+    wait_for_logins();
 }
 
 #[test]

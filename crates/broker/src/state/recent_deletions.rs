@@ -54,7 +54,7 @@ impl<'a> OffsetHolder<'a> {
     }
 }
 
-/// Says that a [`OffsetHolder`] has begun the queue that followed one particular deletion. It is a hash, so that its
+/// Says that an [`OffsetHolder`] has begun the queue that followed one particular deletion. It is a hash, so that its
 /// size does not depend on the names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StartMark(pub(super) [u8; 8]);

@@ -27,13 +27,19 @@ pub struct MissedUsers {
 }
 
 impl MissedUsers {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.names.is_empty() && !self.are_all_affected
     }
 
-    pub(crate) fn absorb(&mut self, other: Self) {
+    pub fn absorb(&mut self, other: Self) {
         self.names.extend(other.names);
         self.are_all_affected |= other.are_all_affected;
+    }
+
+    /// Adds the users of `all` that `kept` lacks.
+    pub fn add_difference(&mut self, all: &Directory, kept: &Directory) {
+        self.names
+            .extend(all.users().map(|user| &user.name).filter(|name| kept.user(name).is_none()).cloned());
     }
 
     /// Returns the users that the missed changes leave alone.
