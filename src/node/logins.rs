@@ -97,12 +97,18 @@ impl MemberLogins<'_> {
     /// clients of this broker group have to be served, also while the first broker group is down.
     async fn missed_changes(&self) -> Option<MissedUsers> {
         let lag = self.member.user_lag().await;
-        let has_users_of_home = self.refused.get().is_some_and(|refused| refused.home == self.member.name())
-            && !self.is_borrowing();
-        if lag == UserLag::UpToDate || has_users_of_home {
+        let followed = self.member.running().map_or(0, |running| running.server.state().journal.followed());
+        let is_settled = |missed: &MissedUsers| match missed.home == self.member.name() {
+            true => !self.is_borrowing(),
+            false => !missed.concerns(followed),
+        };
+        if lag == UserLag::UpToDate || self.refused.get().as_ref().is_some_and(is_settled) {
             self.refused.set(None).await;
         }
-        self.with_refused(self.missed_by(lag))
+        let missed = self.missed_by(lag, is_settled);
+        let Some(mut refused) = self.refused.get() else { return missed };
+        refused.absorb(missed.unwrap_or_default());
+        Some(refused)
     }
 
     /// Returns true while the node has no replica of the member's broker group, and has never heard of its users.
@@ -110,17 +116,11 @@ impl MemberLogins<'_> {
         self.member.is_idle() && !self.has_heard_leader.load(Ordering::Relaxed)
     }
 
-    fn with_refused(&self, missed: Option<MissedUsers>) -> Option<MissedUsers> {
-        let Some(mut refused) = self.refused.get() else { return missed };
-        refused.absorb(missed.unwrap_or_default());
-        Some(refused)
-    }
-
-    fn missed_by(&self, lag: UserLag) -> Option<MissedUsers> {
+    fn missed_by(&self, lag: UserLag, is_settled: impl Fn(&MissedUsers) -> bool) -> Option<MissedUsers> {
         let mut last_lag = self.last_lag.lock();
         match (lag, &*last_lag) {
             (UserLag::Unconcerned, _) => return None,
-            (UserLag::Unknown, UserLag::Behind(_)) => {}
+            (UserLag::Unknown, UserLag::Behind(missed)) if !is_settled(missed) => {}
             (lag, _) => *last_lag = lag,
         }
         match &*last_lag {
@@ -171,7 +171,7 @@ impl MemberLogins<'_> {
         }
         self.has_heard_leader.fetch_or(found.answered.contains_key(self.member.name()), Ordering::Relaxed);
         let missed = match self.is_borrowing() {
-            true => self.with_refused(Some(self.member.users_missed_by_any_group().await)),
+            true => Some(self.member.users_missed_by_any_group(self.refused.of_all_members().await).await),
             false => self.missed_changes().await.or(missed_before),
         };
         let chosen = self.choose_users(&found, missed.as_ref());

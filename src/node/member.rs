@@ -197,9 +197,9 @@ impl Member {
         }
     }
 
-    pub(crate) async fn users_missed_by_any_group(&self) -> MissedUsers {
+    pub(crate) async fn users_missed_by_any_group(&self, remembered: Vec<MissedUsers>) -> MissedUsers {
         match self.resources.admin.get().and_then(Weak::upgrade) {
-            Some(admin) => admin.users_missed_by_any_group().await,
+            Some(admin) => admin.users_missed_by_any_group(remembered).await,
             None => MissedUsers::default(),
         }
     }

@@ -84,8 +84,8 @@ impl Admin {
     }
 
     /// Returns the changes of users that any of the answering broker groups has missed.
-    pub async fn users_missed_by_any_group(&self) -> MissedUsers {
-        Box::pin(journal::missed_by_any_group(&self.brokers)).await
+    pub async fn users_missed_by_any_group(&self, remembered: Vec<MissedUsers>) -> MissedUsers {
+        Box::pin(journal::missed_by_any_group(&self.brokers, remembered)).await
     }
 
     /// Returns the reason if this node has not joined the cluster yet, or has left it.

@@ -21,6 +21,8 @@ pub enum UserLag {
 pub struct MissedUsers {
     /// The broker group that keeps the journal, and whose users are right.
     pub home: String,
+    /// A broker group that has reached this revision of the journal has all these changes.
+    pub(crate) revision: u64,
     pub(crate) names: BTreeSet<String>,
     /// True after an import or a copy, which may have changed any user.
     pub(crate) are_all_affected: bool,
@@ -31,7 +33,13 @@ impl MissedUsers {
         self.names.is_empty() && !self.are_all_affected
     }
 
+    /// Returns true if a broker group at this revision of the journal lacks some of these changes.
+    pub fn concerns(&self, followed: u64) -> bool {
+        followed < self.revision
+    }
+
     pub fn absorb(&mut self, other: Self) {
+        self.revision = self.revision.max(other.revision);
         self.names.extend(other.names);
         self.are_all_affected |= other.are_all_affected;
     }

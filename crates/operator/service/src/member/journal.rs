@@ -49,6 +49,7 @@ impl LocalMember {
             .announced()
             .filter(|entry| !needs_leader && entry.is_kept && entry.revision > revision);
         for entry in self.journal().kept_after(revision).into_iter().chain(announced.map(Arc::new)) {
+            missed.revision = missed.revision.max(entry.revision);
             match RecordedChange::of(&entry)?.content {
                 Content::Users(ChangedUsers::One(name)) => drop(missed.names.insert(name)),
                 _ => missed.are_all_affected = true,

@@ -135,18 +135,29 @@ pub(crate) async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
             let of_home = ask_members_of_home(brokers, &directory, &circle, after);
             let (missed, revisions) =
                 tokio::join!(biased; of_home, followed_revisions(brokers, &directory, &circle));
-            let is_overtaken = revisions.iter().any(|revision| *revision > after);
-            if is_overtaken || !missed.is_empty() { UserLag::Behind(missed) } else { UserLag::Unknown }
+            let revision = revisions.into_iter().fold(missed.revision, u64::max);
+            if revision > after {
+                UserLag::Behind(MissedUsers { revision, ..missed })
+            } else {
+                UserLag::Unknown
+            }
         }
     }
 }
 
-/// Returns the changes of users that any broker group with a leader has missed, as far as the members of the home can tell.
-pub(crate) async fn missed_by_any_group(brokers: &Brokers) -> MissedUsers {
+/// Returns the changes of users that any broker group with a leader has missed. The members of the home tell them, and so
+/// does what this node has `remembered`.
+pub(crate) async fn missed_by_any_group(brokers: &Brokers, remembered: Vec<MissedUsers>) -> MissedUsers {
     let Some(circle) = Circle::of(brokers) else { return MissedUsers::default() };
     let directory = brokers.directory(false).await;
-    let lowest = followed_revisions(brokers, &directory, &circle).await.into_iter().min();
-    ask_members_of_home(brokers, &directory, &circle, lowest.unwrap_or(u64::MAX)).await
+    let revisions = followed_revisions(brokers, &directory, &circle).await;
+    let lowest = revisions.iter().copied().min();
+    let mut missed = ask_members_of_home(brokers, &directory, &circle, lowest.unwrap_or(u64::MAX)).await;
+    missed.revision = revisions.into_iter().fold(missed.revision, u64::max);
+    for known in remembered.into_iter().filter(|known| known.concerns(lowest.unwrap_or(0))) {
+        missed.absorb(known);
+    }
+    missed
 }
 
 /// Asks each member of the home for the changes of users after a revision. The home needs no leader for that.
