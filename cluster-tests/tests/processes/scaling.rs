@@ -406,9 +406,10 @@ fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_ma
     let wait_for_logins = || {
         wait_until("the logins", || {
             assert_ne!(broker_code(broker_b, &revoked), ACCEPTED);
-            assert!(!opens_http(&revoked));
             broker_code(broker_b, &kept) == ACCEPTED && opens_http(&kept)
         });
+        // The HTTP port locks an address out after ten failed logins, so this one is not part of the polling.
+        assert!(!opens_http(&revoked));
     };
     // A change for broker-b alone makes its users look newer than those of the cluster.
     for name in ["carol", "dave"] {
