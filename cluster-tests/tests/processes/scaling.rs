@@ -394,6 +394,10 @@ fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_ma
     cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
     let broker_b = cluster.client_address(4, 10_921);
     wait_until("the first users", || broker_code(broker_b, &revoked) == ACCEPTED);
+    wait_until("the end of the change in the layout of node 4", || {
+        let layout = fs::read_to_string(cluster.folder.path("n4/layout")).unwrap().to_lowercase();
+        !layout.contains("\"running\"") && !layout.contains("\"planned\"")
+    });
     cluster.kill(4);
     wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("repeats the change"));
     wait_until("the removal at node 1", || !cluster.run(1, "user list --broker broker-a").1.contains("bob"));

@@ -120,11 +120,7 @@ pub(crate) async fn act_everywhere(
 
 /// Finds out whether the journal has changes of users that a broker group of this node has not made.
 pub(crate) async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
-    // A node that returns may have a copy of the layout from the time when its broker group was still being added.
-    let layout = brokers.members.node.layout();
-    let is_listed = layout.is_some_and(|layout| layout.live_groups().any(|(name, _)| name == broker));
-    let circle = Circle::of(brokers)
-        .filter(|circle| circle.followers.contains(broker) || is_listed && circle.home != broker);
+    let circle = Circle::of(brokers).filter(|circle| circle.followers.contains(broker));
     let member = brokers.members.running(broker).filter(LocalMember::can_follow_journal);
     let Some((circle, member)) = circle.zip(member) else { return UserLag::Unconcerned };
     let after = member.journal().followed();
