@@ -39,6 +39,14 @@ impl Cluster {
         Self { folder: Folder::new(), guard, ports, processes: BTreeMap::new(), flags: "" }
     }
 
+    /// Commands log in with the key of the nodes.
+    fn with_access_control() -> Self {
+        let mut cluster = Self { flags: "--acl --acl-key-file acl.key", ..Self::new() };
+        fs::write(cluster.folder.path("acl.key"), "the key of this cluster").unwrap();
+        cluster.folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "acl.key");
+        cluster
+    }
+
     fn address(&self, node: u64, kind: PortKind) -> SocketAddr {
         self.ports[&node].addr(kind)
     }
@@ -258,9 +266,7 @@ fn move_to_a_node_that_cannot_start_its_member_can_be_cancelled() {
 
 #[test]
 fn node_without_a_replica_follows_the_users_of_the_cluster() {
-    let mut cluster = Cluster { flags: "--acl --acl-key-file acl.key", ..Cluster::new() };
-    fs::write(cluster.folder.path("acl.key"), "the key of this cluster").unwrap();
-    cluster.folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "acl.key");
+    let mut cluster = Cluster::with_access_control();
     cluster.start(&FOUNDERS);
     let secret_of = |output: String| output.lines().next().unwrap().rsplit(' ').next().unwrap().to_owned();
     let first = secret_of(cluster.succeed(1, "user add alice --role view"));
@@ -305,9 +311,7 @@ fn node_without_a_replica_follows_the_users_of_the_cluster() {
 
 #[test]
 fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_overrides() {
-    let mut cluster = Cluster { flags: "--acl --acl-key-file acl.key", ..Cluster::new() };
-    fs::write(cluster.folder.path("acl.key"), "the key of this cluster").unwrap();
-    cluster.folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "acl.key");
+    let mut cluster = Cluster::with_access_control();
     cluster.start(&FOUNDERS);
     for command in ["user add alice --role view", "user add bob --role view", "group create old"] {
         cluster.succeed(1, command);
@@ -380,9 +384,7 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
 
 #[test]
 fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_majority() {
-    let mut cluster = Cluster { flags: "--acl --acl-key-file acl.key", ..Cluster::new() };
-    fs::write(cluster.folder.path("acl.key"), "the key of this cluster").unwrap();
-    cluster.folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "acl.key");
+    let mut cluster = Cluster::with_access_control();
     cluster.start(&FOUNDERS);
     let add = |name: &str| {
         let output = cluster.succeed(1, &format!("user add {name} --role own"));
