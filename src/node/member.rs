@@ -16,8 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
-use raftmq_admin::{Admin, Layout};
-use raftmq_admin::{MissedUsers, UserLag};
+use raftmq_admin::{Admin, Layout, MissedUsers, UserLag};
 use raftmq_broker::state::{KvConfigTable, State, Views};
 use raftmq_front::{
     BrokerConfig, BrokerLookup, BrokerServer, ClusterNameServers, ProcessContext, vip_address,

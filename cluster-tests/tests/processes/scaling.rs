@@ -363,7 +363,11 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
         broker_code(broker_b, &token_in(&replaced.1)) == ACCEPTED
     });
     cluster.wait_until_ready(4);
-    wait_until("the changes", || !cluster.succeed(2, "cluster overview").contains("has missed changes"));
+    let mut overview = String::new();
+    wait_until("the changes", || {
+        overview = cluster.succeed(2, "cluster overview");
+        !["has missed changes", "ask again", "no leader"].iter().any(|text| overview.contains(text))
+    });
     let listed = |command, field: &str| {
         let items = cluster.json(4, command)["items"].as_array().unwrap().clone();
         items.iter().map(|item| json!([item[field], item["brokers"]])).collect::<Vec<_>>()
@@ -378,7 +382,6 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
     assert_eq!(listed("settings list --search retention_hours --changed", "value"), [json!(["720", both])]);
     assert_eq!(listed("topic list", "name"), [json!(["Changed", both]), json!(["New", both])]);
     assert_eq!(cluster.json(4, "topic show Changed")["configs"][1]["ordered"], true);
-    let overview = cluster.succeed(2, "cluster overview");
     assert!(overview.contains("broker-b overrides these settings of the cluster: max_topics."), "{overview}");
 }
 
@@ -396,10 +399,6 @@ fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_ma
     cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
     let broker_b = cluster.client_address(4, 10_921);
     wait_until("the first users", || broker_code(broker_b, &revoked) == ACCEPTED);
-    wait_until("the end of the change in the layout of node 4", || {
-        let layout = fs::read_to_string(cluster.folder.path("n4/layout")).unwrap().to_lowercase();
-        !layout.contains("\"running\"") && !layout.contains("\"planned\"")
-    });
     cluster.kill(4);
     wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("repeats the change"));
     wait_until("the removal at node 1", || !cluster.run(1, "user list --broker broker-a").1.contains("bob"));

@@ -13,7 +13,7 @@ use crate::consume::owed::{Fate, bound_groups, fate_of};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::stale_offsets::GroupPlace;
-use crate::state::{OffsetQuery, Subscriber, SubscriptionGroup};
+use crate::state::{Subscriber, SubscriptionGroup};
 
 /// Two consumer groups that [`Broker::check_offset_copy`] has accepted.
 #[derive(Clone, Copy, Debug)]
@@ -47,12 +47,12 @@ impl<C: Connection> Broker<C> {
         self.offsets.commit_offset(group, topic, queue_id, offset)
     }
 
-    /// Notes that a client has asked for an offset of a queue. A broadcasting consumer does that when it has no offset
-    /// of its own, or when it seeks.
-    pub fn note_offset_query(&self, connection: u64, topic: &str, queue_id: u32, query: OffsetQuery) {
+    /// Notes that a client was told an offset of a queue. A broadcasting consumer asks for one when it has no offset
+    /// of its own.
+    pub fn note_offset_query(&self, connection: u64, topic: &str, queue_id: u32, offset: u64) {
         let recent = &self.replica.state().removals.recent;
         if let Some(asker) = recent.asker(connection, topic, queue_id) {
-            recent.queries.record(asker, query);
+            recent.queries.record(asker, offset);
         }
     }
 

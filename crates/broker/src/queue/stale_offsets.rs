@@ -45,7 +45,7 @@ impl GroupPlace<'_> {
     }
 
     /// Like [`Self::restart_of_pull`], for a broadcasting consumer. Its offset in the deleted queue is unknown, so the
-    /// consumer has to begin the new queue at its start, or at an offset that it has chosen there.
+    /// consumer has to begin the new queue at its start, or at an offset that this member has told it.
     pub(crate) fn restart_of_broadcaster(
         &self,
         connection: u64,
@@ -57,7 +57,7 @@ impl GroupPlace<'_> {
             OffsetHolder { group: self.group, client_id, topic: self.topic, queue_id: self.queue_id };
         let start = recent.awaits(broadcaster).then(|| self.stored().start)?;
         let asker = recent.asker(connection, self.topic, self.queue_id)?;
-        if offset > start && !recent.queries.accepts(asker, offset) {
+        if offset > start && !recent.queries.was_told(asker, offset) {
             return Some(start);
         }
         recent.mark(broadcaster);

@@ -111,7 +111,6 @@ pub use lite_subscriptions::{LiteNames, LiteSubscriptionCommand, LiteSubscriptio
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
 pub use offset_commit::OffsetCommit;
-pub use offset_queries::OffsetQuery;
 pub use offsets::{OffsetCommand, Offsets, OffsetsImage, PendingReset};
 pub(crate) use pops::RETRIES_FEATURE_LEVEL;
 pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, Receipt};

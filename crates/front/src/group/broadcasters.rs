@@ -56,7 +56,8 @@ impl GroupContext {
     }
 }
 
-/// A consumer that does not answer has not finished. If it cannot report its queues, its pulls decide.
+/// A consumer that does not answer has not finished. A consumer that reports no queues may have any queue, so it has
+/// finished only if it has pulled all closed queues to their ends.
 async fn check(
     BroadcastReader { group, client, is_behind, unseen }: BroadcastReader<ClientConnection>,
     is_closed: &(impl Fn(&MessageQueue) -> bool + Sync),
@@ -70,6 +71,9 @@ async fn check(
     let Ok(Ok(answer)) = timeout_at(deadline, call).await else { return (name, false) };
     let running = (answer.code == response::SUCCESS).then(|| fastjson::parse::<RunningQueues>(&answer.body));
     let queues = running.and_then(Result::ok).unwrap_or_default().mq_table;
+    if queues.is_empty() {
+        return (name, unseen.is_empty());
+    }
     let mut held = queues.into_iter().filter(|(queue, info)| is_closed(queue) && !info.droped);
     let has_finished = held.all(|(queue, info)| {
         info.cached_msg_count == 0 && !unseen.contains(&(queue.topic, queue.queue_id.cast_unsigned()))

@@ -36,7 +36,7 @@ impl StandInUsers {
         });
     }
 
-    /// Takes everything from the users that stand in which `table` does not allow too.
+    /// Keeps only those logins and rights of the users that stand in which `table` has too.
     pub fn narrow(&self, table: &Directory, key: &AclKey) {
         self.0.send_if_modified(|stand_in| {
             stand_in.as_mut().map(|users| *users = Arc::new(users.shared_with(table, key))).is_some()

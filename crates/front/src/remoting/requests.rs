@@ -344,12 +344,7 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         (Topic, &[Pub, Sub, Get]),
         ordered!(offsets::max_offset, channel),
     ),
-    RequestSpec::new(
-        GET_MIN_OFFSET,
-        Leader,
-        (Topic, &[Pub, Sub, Get]),
-        immediate!(offsets::min_offset, channel),
-    ),
+    RequestSpec::new(GET_MIN_OFFSET, Leader, (Topic, &[Pub, Sub, Get]), immediate!(offsets::min_offset)),
     RequestSpec::new(
         SEARCH_OFFSET_BY_TIMESTAMP,
         Leader,

@@ -294,15 +294,16 @@ async fn broadcasting_consumer_is_sent_back_once_after_a_deletion() {
     );
     assert_eq!(fresh.call_for_code(pull("T", 3, 0, "*")).await, response::PULL_NOT_FOUND);
     fresh.call_ok(from_offset_2()).await;
-    // A consumer that seeks asks for both ends first.
-    let mut seeking = broadcaster(&f, "seeking").await;
-    seeking.call_ok(request_with_fields(request::GET_MIN_OFFSET, [("topic", "T"), ("queueId", "0")])).await;
-    assert_eq!(max_offset(&mut seeking).await, 3);
-    seeking.call_ok(from_offset_2()).await;
+    // A client that watches its lag asks for both ends, and its consumer still has the old offset.
+    let mut watching = broadcaster(&f, "watching").await;
+    watching.call_ok(request_with_fields(request::GET_MIN_OFFSET, [("topic", "T"), ("queueId", "0")])).await;
+    assert_eq!(max_offset(&mut watching).await, 3);
+    assert_eq!(moved_to(&watching.call(from_offset_2()).await), 0);
+    assert_eq!(pull_from_start(&mut watching).await.len(), 3);
     f.wait_until(|f| !f.state.removals.recent.has_unwritten_marks()).await;
 
     let f = f.restart().await;
-    for id in ["returning", "fresh", "seeking"] {
+    for id in ["returning", "fresh", "watching"] {
         broadcaster(&f, id).await.call_ok(from_offset_2()).await;
     }
     assert_eq!(moved_to(&broadcaster(&f, "late").await.call(from_offset_2()).await), 0);
@@ -343,6 +344,12 @@ async fn queue_without_sends_is_in_use_until_each_broadcasting_consumer_has_read
     };
     let (unseen, ()) = tokio::join!(biased; finished(), report(&mut assigned, 0));
     assert_eq!(unseen, [false; 3], "no consumer is known to have pulled everything");
+    let cannot_report = async {
+        let request = assigned.next_request().await;
+        assigned.reply(&Command::response_to(&request, response::REQUEST_CODE_NOT_SUPPORTED)).await;
+    };
+    let (unreported, ()) = tokio::join!(biased; finished(), cannot_report);
+    assert_eq!(unreported, [false; 3], "a consumer that reports no queues may have this one");
     drop(assigned);
     f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("H").is_empty()).await;
     for consumer in [&mut fast, &mut slow] {

@@ -1,5 +1,7 @@
 //! The requests and answers by which a node has a member execute its part of an operation. Both are JSON.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use raftmq_api::{
     Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
@@ -233,6 +235,10 @@ pub(crate) struct Decreed {
     pub(crate) result: Result<Value, Problem>,
     /// `None` if the journal does not have the change.
     pub(crate) step: Option<JournalStep>,
+    /// The broker groups on which the home will repeat the change, if the cluster has a layout. The caller's copy of the
+    /// layout may lack one of them, and a change outside the journal would then be made there twice.
+    #[serde(default)]
+    pub(crate) followers: Option<BTreeSet<String>>,
 }
 
 /// The way in which a broker group reaches the next revision of the journal.

@@ -1,13 +1,13 @@
 //! Executes each operation on the brokers that it concerns, and merges their parts.
 
+mod differences;
 mod spread;
 mod users;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
-use futures_util::future::{join, join_all, join3};
+use futures_util::future::join;
 use raftmq_api::*;
 use raftmq_front::{AdminHandler, Refusal};
 use raftmq_message::child::is_light_queue;
@@ -16,7 +16,6 @@ use raftmq_message::properties::names;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use crate::archive::check_take_over;
 use crate::brokers::Brokers;
@@ -35,7 +34,7 @@ use crate::scaling::{Follower, Home, control, journal, lift_barriers};
 use crate::sender::Sender;
 use crate::turns::Turns;
 use crate::vanished::{KnownBrokers, LOOKUP_INTERVAL};
-use crate::{consumption, definitions, findings};
+use crate::{consumption, findings};
 use users::UserComparison;
 
 /// Executes operations for the operators who talk to this node, and for other nodes.
@@ -178,9 +177,8 @@ impl Admin {
         let mut result = match &request {
             Request::GetOverview(_) => {
                 let users = Box::pin(self.user_comparison.findings(&fan_out, caller));
-                let differences = Box::pin(differences_between_brokers(&fan_out));
-                let (overview, of_users, differences) =
-                    join3(self.reports.overview(&fan_out), users, differences).await;
+                let (overview, of_users) = join(self.reports.overview(&fan_out), users).await;
+                let differences = Box::pin(differences::findings(&fan_out, &overview.brokers)).await;
                 let mut findings = [vanished, of_users, overview.findings, differences].concat();
                 findings.sort_by_key(|finding| finding.severity);
                 json!(Overview { findings, ..overview })
@@ -303,23 +301,6 @@ impl Admin {
         }
         Ok(result)
     }
-}
-
-/// Compares the broker groups that answer in time. The overview names the others anyway, and must not wait for them.
-async fn differences_between_brokers(fan_out: &FanOut<'_>) -> Vec<Finding> {
-    const PATIENCE: Duration = Duration::from_millis(250);
-    if fan_out.directory.addresses.len() < 2 {
-        return Vec::new();
-    }
-    let ask = |name: String| async move {
-        let answer =
-            timeout(PATIENCE, fan_out.brokers.execute(&fan_out.directory, &name, &Call::Definitions)).await;
-        Some((name, serde_json::from_value(answer.ok()?.ok()?).ok()?))
-    };
-    let answers = join_all(fan_out.directory.addresses.keys().cloned().map(ask));
-    let (answers, missed) = join(answers, timeout(PATIENCE, journal::findings(fan_out))).await;
-    [missed.unwrap_or_default(), definitions::findings(&answers.into_iter().flatten().collect::<Vec<_>>())]
-        .concat()
 }
 
 fn with_reached_time(mut page: Value, direction: Direction) -> Value {

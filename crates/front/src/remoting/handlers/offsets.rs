@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use raftmq_broker::state::OffsetQuery;
 use raftmq_message::topic::{RETRY_PREFIX, is_system_group};
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::response;
@@ -144,17 +143,14 @@ pub(crate) async fn max_offset(
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
     let end = queue_bounds(context, &topic, queue_id).1;
     if let Ok(queue_id) = u32::try_from(queue_id) {
-        context.broker.note_offset_query(channel.id, &topic, queue_id, OffsetQuery::End(end));
+        context.broker.note_offset_query(channel.id, &topic, queue_id, end);
     }
     offset_reply(end)
 }
 
 /// Handles request 31: returns the offset of a queue's first message.
-pub(crate) fn min_offset(context: &GroupContext, channel: &Channel, command: &Command) -> HandlerResult {
+pub(crate) fn min_offset(context: &GroupContext, command: &Command) -> HandlerResult {
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
-    if let Ok(queue_id) = u32::try_from(queue_id) {
-        context.broker.note_offset_query(channel.id, &topic, queue_id, OffsetQuery::First);
-    }
     offset_reply(queue_bounds(context, &topic, queue_id).0)
 }
 
@@ -190,6 +186,6 @@ pub(crate) async fn search_offset(
         context.broker.queues().offset_at_time(&header.topic, queue_id, header.timestamp, boundary)
     });
     let offset = search.await??;
-    context.broker.note_offset_query(channel.id, &topic, queue_id, OffsetQuery::AtTime(offset));
+    context.broker.note_offset_query(channel.id, &topic, queue_id, offset);
     offset_reply(offset)
 }

@@ -255,6 +255,12 @@ impl Layout {
         expected.map(|(name, _)| name)
     }
 
+    /// Returns the broker groups that get the changes of the home's journal one by one.
+    pub(crate) fn journal_followers(&self) -> BTreeSet<String> {
+        let follows = |name: &&String| **name != self.home && !self.is_inheriting(name);
+        self.expected_groups().filter(follows).cloned().collect()
+    }
+
     /// Returns the nodes that are learners of the home, as those of a second site are. They get a learner of every
     /// broker group, and never a voter.
     pub(super) fn standby_nodes(&self) -> BTreeSet<u64> {

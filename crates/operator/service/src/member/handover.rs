@@ -10,7 +10,7 @@ use raftmq_api::{ListTransactions, Problem, ProblemKind};
 use raftmq_broker::metadata::{Definition, perm};
 use raftmq_broker::produce::delay::waiting::WaitingMessages;
 use raftmq_broker::queue::reader::QueueReader;
-use raftmq_broker::state::HandoverCommand;
+use raftmq_broker::state::{HandoverCommand, Topic};
 use raftmq_broker::{Adoptee, SENDS_IN_PROGRESS_TIME};
 use raftmq_message::properties::names;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC};
@@ -55,14 +55,15 @@ impl LocalMember {
         let topics = self.state().topics.all();
         let topics: Vec<_> =
             topics.iter().filter(|topic| self.is_application_topic(&topic.name)).cloned().collect();
-        let stored = self.on_thread(Self::stored_remains).await?;
+        let counted = topics.clone();
+        let stored = self.on_thread(move |member| member.stored_remains(&counted)).await?;
         let broadcaster = self.lagging_broadcaster(&topics).await?;
         let is_nearly_empty = stored.is_nearly_empty && broadcaster.is_none();
         Ok(Remains { is_nearly_empty, laggard: stored.laggard.or(broadcaster), ..stored })
     }
 
     /// Like [`Self::remains`], but without the broadcasting consumers. May block on disk reads.
-    fn stored_remains(&self) -> Result<Remains, Problem> {
+    fn stored_remains(&self, topics: &[Arc<Topic>]) -> Result<Remains, Problem> {
         self.leadership()?;
         // A transaction that is committed meanwhile shows as a lag.
         let transactions =
@@ -70,8 +71,6 @@ impl LocalMember {
         let groups = self.group_names().into_iter().filter_map(|name| self.existing_group(&name).ok());
         let summaries: Vec<_> = groups.map(|group| self.group_summary(&group)).collect::<Result<_, _>>()?;
         let oldest = summaries.into_iter().filter(|group| group.lag > 0).max_by_key(|group| group.lag_ms);
-        let topics = self.state().topics.all();
-        let of_applications = topics.iter().filter(|topic| self.is_application_topic(&topic.name));
         let has_transactions = !transactions.items.is_empty();
         let has_old_lag = oldest.as_ref().is_some_and(|group| group.lag_ms > FRESH_LAG_MS);
         Ok(Remains {
@@ -79,7 +78,7 @@ impl LocalMember {
             is_nearly_empty: !has_old_lag && !has_transactions,
             laggard: oldest.map(|group| Laggard::Group(group.name)),
             has_transactions,
-            messages: of_applications.map(|topic| self.broker().message_count(topic)).sum(),
+            messages: topics.iter().map(|topic| self.broker().message_count(topic)).sum(),
         })
     }
 

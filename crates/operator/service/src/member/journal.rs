@@ -69,6 +69,7 @@ impl LocalMember {
         let entry = entry_for(&request, brokers, &*self.node.settings);
         let entry =
             entry.ok_or_else(|| ProblemKind::Invalid.with("the journal records no such operation"))?;
+        let followers = self.layout()?.map(|layout| layout.journal_followers());
         let previous = self.journal().followed();
         let revision = self.now_ms().max(0).cast_unsigned().max(previous + 1);
         self.change_journal(JournalCommand::Announce(JournalEntry { revision, ..entry })).await?;
@@ -85,7 +86,10 @@ impl LocalMember {
         self.change_journal(end).await.map_err(|problem| ProblemKind::OutcomeUnknown.with(problem))?;
         match result {
             Err(problem) if problem.kind == ProblemKind::Unavailable => Err(problem),
-            result => Ok(Decreed { result, step: is_entered.then_some(JournalStep { previous, revision }) }),
+            result => {
+                let step = is_entered.then_some(JournalStep { previous, revision });
+                Ok(Decreed { result, step, followers })
+            }
         }
     }
 

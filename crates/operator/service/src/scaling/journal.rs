@@ -39,10 +39,7 @@ impl Circle {
         let node = &brokers.members.node;
         let layout = node.layout();
         let (home, mut followers): (_, BTreeSet<_>) = match &layout {
-            Some(layout) => {
-                let settled = layout.expected_groups().filter(|name| !layout.is_inheriting(name));
-                (layout.home.clone(), settled.cloned().collect())
-            }
+            Some(layout) => (layout.home.clone(), layout.journal_followers()),
             None => (node.record.first_group.clone(), node.record.fixed_ports.keys().cloned().collect()),
         };
         followers.remove(&home);
@@ -74,7 +71,7 @@ pub(crate) async fn act_everywhere(
     };
     let names = listed.iter().map(|name| (*name).to_owned()).collect();
     let decree = Call::Decree { request: Box::new(request.clone()), brokers: names };
-    let Decreed { result, step } = match brokers.call(directory, &home, &decree).await {
+    let Decreed { result, step, followers: of_home } = match brokers.call(directory, &home, &decree).await {
         Ok(decreed) => decreed,
         Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
             return Err(problem
@@ -89,6 +86,7 @@ pub(crate) async fn act_everywhere(
         }
         Err(_) => return fan_out.execute(None, plain).await,
     };
+    let followers = of_home.unwrap_or(followers);
     if step.is_none() && result.as_ref().is_err_and(|problem| problem.kind != ProblemKind::Exists) {
         return fan_out.combine(&plain, vec![(&home, result)]);
     }
@@ -120,7 +118,11 @@ pub(crate) async fn act_everywhere(
 
 /// Finds out whether the journal has changes of users that a broker group of this node has not made.
 pub(crate) async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
-    let circle = Circle::of(brokers).filter(|circle| circle.followers.contains(broker));
+    // A node that returns may have a copy of the layout from the time when its broker group was still being added.
+    let layout = brokers.members.node.layout();
+    let is_listed = layout.is_some_and(|layout| layout.live_groups().any(|(name, _)| name == broker));
+    let circle = Circle::of(brokers)
+        .filter(|circle| circle.followers.contains(broker) || is_listed && circle.home != broker);
     let member = brokers.members.running(broker).filter(LocalMember::can_follow_journal);
     let Some((circle, member)) = circle.zip(member) else { return UserLag::Unconcerned };
     let after = member.journal().followed();
@@ -189,15 +191,16 @@ async fn followed_revisions(brokers: &Brokers, directory: &Directory, circle: &C
 }
 
 /// Names the broker groups that the leader of the home has not seen at the end of its journal.
-pub(crate) async fn findings(fan_out: &FanOut<'_>) -> Vec<Finding> {
-    let Some(circle) = Circle::of(fan_out.brokers) else { return Vec::new() };
-    let behind = fan_out.brokers.call::<Vec<String>>(&fan_out.directory, &circle.home, &Call::Behind).await;
+pub(crate) async fn findings(fan_out: &FanOut<'_>, with_leader: &[&str]) -> Result<Vec<Finding>, Problem> {
+    let circle = Circle::of(fan_out.brokers).filter(|circle| with_leader.contains(&circle.home.as_str()));
+    let Some(circle) = circle else { return Ok(Vec::new()) };
+    let behind: Vec<String> = fan_out.brokers.call(&fan_out.directory, &circle.home, &Call::Behind).await?;
     let finding = |broker: String| {
         let text = format!("{broker} has missed changes of users, settings, topics or consumer groups.");
         let remedy = "Start its nodes. It gets these changes as soon as it has a leader.";
         Finding { broker: Some(broker), ..Finding::new(Severity::Warning, text, remedy) }
     };
-    behind.unwrap_or_default().into_iter().map(finding).collect()
+    Ok(behind.into_iter().map(finding).collect())
 }
 
 /// The leader of the home keeps this state between rounds, so that it asks only the broker groups that are behind.
