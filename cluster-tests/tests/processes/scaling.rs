@@ -431,6 +431,32 @@ fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_ma
 }
 
 #[test]
+fn broker_group_that_is_down_while_it_is_added_gets_the_present_users() {
+    let mut cluster = Cluster::with_access_control();
+    cluster.start(&FOUNDERS);
+    let add = |name: &str| {
+        let output = cluster.succeed(1, &format!("user add {name} --role own"));
+        output.lines().find(|line| line.starts_with(&format!("{name}:"))).unwrap().to_owned()
+    };
+    let kept = add("alice");
+    let revoked = add("bob");
+    cluster.start(&[4]);
+    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes --detach");
+    let broker_b = cluster.client_address(4, 10_921);
+    wait_until("the first users", || broker_code(broker_b, &revoked) == ACCEPTED);
+    cluster.kill(4);
+    cluster.run(1, "user remove bob --yes");
+    wait_until("the removal", || !cluster.run(1, "user list --broker broker-a").1.contains("bob"));
+    cluster.start(&[4]);
+    assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
+    wait_until("the logins", || {
+        assert_ne!(broker_code(broker_b, &revoked), ACCEPTED);
+        broker_code(broker_b, &kept) == ACCEPTED
+            && !cluster.succeed(4, "user list --broker broker-b").contains("bob")
+    });
+}
+
+#[test]
 fn broker_groups_from_flags_hold_up_no_restart_and_spread_their_leaders_over_new_voters() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);

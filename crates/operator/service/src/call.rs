@@ -248,8 +248,9 @@ pub(crate) enum Order {
     Now(Box<Request>),
     /// The broker group has missed this entry.
     Late { home: String, entry: Box<JournalEntry> },
-    /// The broker group has copied the definitions of the home instead.
-    Inherited,
+    /// The broker group has copied the definitions of the home instead. It now copies the users too, if the home has any,
+    /// because the users that it got at its start may have changed since.
+    Inherited { users_of: Option<String> },
 }
 
 /// A topic on one broker group.

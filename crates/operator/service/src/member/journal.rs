@@ -7,6 +7,7 @@ use raftmq_access::Edit;
 use raftmq_api::{Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
 use raftmq_broker::state::{Journal, JournalCommand, JournalEntry};
+use raftmq_front::UserChangeError;
 use raftmq_raft::GroupId;
 use serde_json::{Value, json};
 
@@ -116,6 +117,9 @@ impl LocalMember {
     /// it holds up no later one.
     pub(super) async fn follow(&self, step: JournalStep, order: Order) -> Result<Value, Problem> {
         let _turn = self.lasting.journal_turn.lock().await;
+        if let Order::Inherited { users_of: Some(home) } = &order {
+            self.inherit_users(home).await?;
+        }
         match self.followed_revision()? {
             Some(followed) if followed >= step.revision => return Ok(Value::Null),
             Some(followed) if followed < step.previous => {
@@ -126,7 +130,7 @@ impl LocalMember {
         let result = match order {
             Order::Now(request) => Box::pin(self.act(*request)).await,
             Order::Late { home, entry } => Box::pin(self.make_late_change(&home, &entry)).await,
-            Order::Inherited => Ok(Value::Null),
+            Order::Inherited { .. } => Ok(Value::Null),
         };
         if !is_temporary(&result)
             && self.can_follow_journal()
@@ -135,6 +139,13 @@ impl LocalMember {
             tracing::debug!(%problem, "the home will repeat a change whose revision is not recorded");
         }
         result
+    }
+
+    async fn inherit_users(&self, home: &str) -> Result<(), Problem> {
+        match self.server.copy_some_users(home, |_| true).await {
+            Ok(_) | Err(UserChangeError::NoKey) => Ok(()),
+            Err(error) => Err(problem_of_change(error)),
+        }
     }
 
     async fn make_late_change(&self, home: &str, entry: &JournalEntry) -> Result<Value, Problem> {

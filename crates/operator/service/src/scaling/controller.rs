@@ -117,7 +117,9 @@ async fn act(home: &Home<'_>, leader: &LocalMember, broker: &str, action: Action
             let definitions = leader.inheritance();
             let copies =
                 definitions.chunks(DEFINITIONS_PER_REQUEST_MAX).map(|part| Call::Inherit(part.to_vec()));
-            copies.chain([Call::Follow { step, order: Order::Inherited }]).collect()
+            let has_users = leader.server.state().users.directory().version() > 0;
+            let order = Order::Inherited { users_of: has_users.then(|| leader.name().to_owned()) };
+            copies.chain([Call::Follow { step, order }]).collect()
         }
     };
     for call in calls {
